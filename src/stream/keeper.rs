@@ -7,6 +7,7 @@
 //! takes effect completely or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -78,6 +79,27 @@ pub struct Operation {
     pub reply: Option<Address>,
     /// Rights of the sender.
     pub rights: Arc<dyn Rights>,
+}
+
+impl Operation {
+    /// Returns the size of the operation for the order of tenants.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        const OVERHEAD: usize = 64;
+        (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
+    }
+
+    /// Returns true if the operation stores a message.
+    #[must_use]
+    pub fn is_publish(&self) -> bool {
+        !self.subject.starts_with("$JS.")
+    }
+}
+
+impl fmt::Debug for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} bytes", self.subject, self.payload.len())
+    }
 }
 
 /// Result of a step.
@@ -272,6 +294,12 @@ impl Keeper {
             return self.acknowledge(delivery, operation, decided).map(|()| Progress::Done);
         }
         self.publish(operation, decided).map(|()| Progress::Done)
+    }
+
+    /// Makes consumers wait for the next event, after rows could not be read.
+    pub fn rest(&mut self) {
+        self.hungry.clear();
+        self.scans = Scans::default();
     }
 
     /// Answers an operation that could not be stored. Acknowledgements and pulls get no answer.

@@ -6,6 +6,7 @@ mod clock;
 mod codec;
 pub mod config;
 pub mod error;
+pub mod home;
 pub mod keeper;
 pub mod key;
 mod rows;

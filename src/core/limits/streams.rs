@@ -22,3 +22,16 @@ pub const STREAMS_DEFAULT: u32 = 1000;
 pub const CONSUMERS_DEFAULT: u32 = 10_000;
 /// Number of acknowledged deliveries that the home remembers for each tenant, to answer a repeated acknowledgement again.
 pub const FINISHED_DELIVERIES_MAX: usize = 65_536;
+/// Maximum size of the operations in one commit of a home, in bytes: larger commits delay all answers in them.
+pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
+/// Maximum number of operations in one commit of a home.
+pub const COMMIT_OPERATIONS_MAX: usize = 512;
+/// Bytes of operations that a tenant of weight 1 may add to a commit before it is the turn of the next tenant.
+pub const COMMIT_QUANTUM_BYTES: u64 = 16 * 1024;
+/// Shortest time between the beginnings of two commits that are not full, in milliseconds: each commit writes whole pages.
+pub const COMMIT_PAUSE_MS: u64 = 10;
+/// Longest time that a change without an answer waits for a commit, in milliseconds.
+pub const COMMIT_DELAY_MS_MAX: u64 = 100;
+/// Time after which a running commit counts as slow, in milliseconds. New operations are then refused, because their publishers
+/// would otherwise wait until the mesh closes the home as a slow reader.
+pub const COMMIT_SLOW_MS: u64 = 1000;
