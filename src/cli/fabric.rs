@@ -188,6 +188,7 @@ fn refused(error: &glocal_fabric::ApplyError) -> anyhow::Error {
 fn plan(file: &Path, directory: Option<&Path>, above: Above, json: bool) -> anyhow::Result<ExitCode> {
     let plan = read_plan(file)?;
     let (applied, events) = glocal_fabric::preview(&plan, directory, above).map_err(|error| refused(&error))?;
+    applied.notes.iter().for_each(|note| output::complain("note", note));
     output::print(json, &document(&plan, &applied, &events), |out| {
         print_plan(out, &plan)?;
         out.lines(events.iter().map(would))?;
@@ -212,7 +213,8 @@ fn print_plan(out: &mut Out, plan: &Plan) -> anyhow::Result<()> {
     for tenant in &plan.tenants {
         let superuser = if plan.superusers.contains(&tenant.id) { ", superuser" } else { "" };
         let regions = join(tenant.regions.iter());
-        out.line(&format!("  tenant {}  weight {}, in {regions}{superuser}", tenant.id, tenant.weight))?;
+        let home = tenant.streams.as_ref().map_or_else(String::new, |terms| format!(", streams on {}", terms.home));
+        out.line(&format!("  tenant {}  weight {}, in {regions}{superuser}{home}", tenant.id, tenant.weight))?;
     }
     out.lines(plan.grants.iter().map(|(tenant, grant)| format!("  grant  {}  of {tenant}: {grant}", grant.name)))?;
     out.lines(plan.rules.iter().map(|(tenant, rule)| format!("  rule   {tenant}: {rule}")))?;
@@ -242,10 +244,7 @@ fn run_apply(file: &Path, directory: &Path, above: Above, json: bool) -> anyhow:
     })
     .map_err(|error| refused(&error))?;
     printed?;
-    for tenant in &applied.overruled {
-        let text = "its administrators have changed its rules; those in the plan have no effect";
-        output::complain("note", &format!("tenant '{tenant}': {text}"));
-    }
+    applied.notes.iter().for_each(|note| output::complain("note", note));
     if json {
         out.json(&document(&plan, &applied, &events))?;
     } else if applied.is_unchanged() {
@@ -397,11 +396,12 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     if let Some(bytes) = section.memory_bytes {
         lines.push(format!("    memory  at most {bytes} bytes per node"));
     }
+    lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
-    if !section.administrators.is_empty() {
-        lines.push(format!("    changed by {}", join(section.administrators.iter())));
+    if !section.administrators.agents.is_empty() {
+        lines.push(format!("    changed by {}", join(section.administrators.agents.iter())));
     }
     lines.extend(section.grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
     lines.extend(section.rules.iter().map(|rule| format!("    rule    {rule}")));
@@ -499,7 +499,7 @@ fn section_document(section: &Section) -> Value {
         "issuers": issuers,
         "grants": grants_document(&section.grants),
         "rules": rules_document(&section.rules),
-        "administrators": texts(&section.administrators),
+        "administrators": texts(&section.administrators.agents),
         "owner_only_replies": section.owner_only_replies,
         "sessions_max": section.sessions_max,
         "limits": {
@@ -513,6 +513,10 @@ fn section_document(section: &Section) -> Value {
         },
         "class_weights": by_class(section.terms.class_weights),
         "memory_bytes": section.memory_bytes,
+        "streams": section.streams.as_ref().map(|terms| json!({
+            "home": terms.home.to_string(), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
+            "streams_max": terms.streams_max, "consumers_max": terms.consumers_max,
+        })),
         "edge_bytes_per_s": section.terms.bytes_per_s,
         "edge_class_bytes_per_s": by_class(section.terms.class_bytes_per_s),
         "revocations": section.revocations.len(),

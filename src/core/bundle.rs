@@ -18,15 +18,19 @@ mod holding;
 mod resign;
 mod revocations;
 mod rules;
+mod streams;
 mod terms;
 
-pub use administration::{TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest};
+pub use administration::{
+    Administrators, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
+};
 pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use resign::{Resign, ResignHold, SignerState, resign, resign_pause_ms, successor};
+pub use streams::StreamTerms;
 pub use terms::EdgeTerms;
 
 /// SHA-256 of one section's bytes.
@@ -201,10 +205,10 @@ pub struct Section {
     pub rules: Vec<AgentRule>,
     /// True if only the agent itself may subscribe to its reply subjects `_INBOX.<region>.<agent>.…`.
     pub owner_only_replies: bool,
-    /// Agents of the tenant, `<region>/<agent>`, that may change the section's [`TenantPart`].
-    pub administrators: Vec<NodeId>,
-    /// Number of their changes. No two versions of the section are therefore equal, so that no request can be repeated.
-    pub revision: u64,
+    /// Agents that may change the section's [`TenantPart`].
+    pub administrators: Administrators,
+    /// Home and quotas of the tenant's durable streams; `None` if it cannot have any.
+    pub streams: Option<StreamTerms>,
 }
 
 impl Section {
@@ -231,8 +235,8 @@ impl Section {
             revocations: Vec::new(),
             rules: Vec::new(),
             owner_only_replies: false,
-            administrators: Vec::new(),
-            revision: 0,
+            administrators: Administrators { agents: Vec::new(), revision: 0 },
+            streams: None,
         }
     }
 }

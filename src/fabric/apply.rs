@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use glocal_core::limits::VALIDITY_DAYS_MAX;
-use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 
 use crate::bundle::BundleFileError;
@@ -91,8 +90,8 @@ pub struct Applied {
     pub bundle_version: u64,
     /// Expiry date of the bundle.
     pub bundle_expires: UnixTime,
-    /// Tenants with rules or grants in the plan that have no effect, because their administrators have changed them.
-    pub overruled: Vec<TenantId>,
+    /// Notes for the operator: parts of the plan that have no effect or need further steps.
+    pub notes: Vec<String>,
 }
 
 impl Applied {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use glocal_core::bundle::{
     Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, NodeEntry, Revocation, Section, SectionDigest,
+    StreamTerms,
 };
 use glocal_core::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -21,6 +22,7 @@ use rcgen::{KeyPair, SigningKey};
 use rustls_pki_types::CertificateDer;
 
 use crate::files::{self, FileError};
+use crate::homes::Homes;
 use crate::pki::{DAY_SECONDS, PkiError};
 use crate::plan::{Plan, Revoked, TenantPlan};
 
@@ -56,7 +58,13 @@ pub(crate) struct Contents {
 impl Contents {
     /// Makes the contents of a plan. Their order does not depend on the order in the plan. The nonce of a section
     /// depends only on the salt and the tenant, so that the same plan gives the same bytes.
-    pub(crate) fn of(plan: &Plan, root: KeyId, keys: &RegionKeys, salt: &[u8]) -> Result<Self, BundleFileError> {
+    pub(crate) fn of(
+        plan: &Plan,
+        root: KeyId,
+        keys: &RegionKeys,
+        salt: &[u8],
+        homes: &Homes,
+    ) -> Result<Self, BundleFileError> {
         let mut head = Head::empty(plan.fabric.clone(), UnixTime(0), UnixTime(1));
         head.epoch = EPOCH;
         head.roots = vec![root];
@@ -89,7 +97,13 @@ impl Contents {
         head.edges.sort_by(|x, y| x.name.cmp(&y.name));
         head.revocations = revocations(plan, &plan.operator, keys);
         let carried = carried(plan);
-        let section = |tenant: &TenantPlan| section(plan, tenant, carried.get(&tenant.id), keys, salt);
+        let section = |tenant: &TenantPlan| Section {
+            streams: tenant
+                .streams
+                .clone()
+                .map(|terms| StreamTerms { generation: homes.generation(&tenant.id), ..terms }),
+            ..section(plan, tenant, carried.get(&tenant.id), keys, salt)
+        };
         let mut contents = Self { head, sections: Vec::new() };
         contents.list(plan.tenants.iter().map(section).collect())?;
         Ok(contents)
@@ -106,9 +120,9 @@ impl Contents {
     pub(crate) fn keep_parts(&mut self, changed: &Changed) -> Result<Vec<TenantId>, BundleFileError> {
         let mut overruled = Vec::new();
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
-        for planned in sections.iter_mut().filter(|section| !section.administrators.is_empty()) {
+        for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
             let Some(held) = changed.0.get(&planned.tenant) else { continue };
-            let kept = planned.with_part(held.part(), held.revision);
+            let kept = planned.with_part(held.part(), held.administrators.revision);
             let has_effect = planned.grants.iter().all(|grant| kept.grants.contains(grant))
                 && planned.rules.iter().all(|rule| kept.rules.contains(rule))
                 && planned.owner_only_replies <= kept.owner_only_replies;
@@ -154,9 +168,9 @@ pub(crate) struct Changed(BTreeMap<TenantId, Arc<Section>>);
 
 impl Changed {
     pub(crate) fn add(&mut self, bundle: &Bundle) {
-        for section in bundle.sections().filter(|section| section.revision > 0) {
+        for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
             let known = self.0.entry(section.tenant.clone()).or_insert_with(|| Arc::clone(section));
-            if known.revision < section.revision {
+            if known.administrators.revision < section.administrators.revision {
                 *known = Arc::clone(section);
             }
         }
@@ -165,7 +179,7 @@ impl Changed {
 
 /// Returns the tenants with administrators. Their sections may have changed since.
 pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
-    bundle.sections().filter(|section| !section.administrators.is_empty()).map(|section| &section.tenant)
+    bundle.sections().filter(|section| !section.administrators.agents.is_empty()).map(|section| &section.tenant)
 }
 
 /// Returns the reason why a version alone does not suffice for a newer bundle.
@@ -196,7 +210,7 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.terms = tenant.terms;
     section.memory_bytes = tenant.memory_bytes;
     section.owner_only_replies = tenant.owner_only_replies;
-    section.administrators.clone_from(&tenant.administrators);
+    section.administrators.agents.clone_from(&tenant.administrators);
     section.issuers = tenant
         .regions
         .iter()

@@ -60,8 +60,10 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     let memory =
         |section: &Section| section.memory_bytes.map_or("not set".to_owned(), |bytes| format!("{bytes} bytes"));
     changed(lines, &format!("{tenant}: memory"), &memory(before), &memory(after));
+    let streams = |section: &Section| section.streams.as_ref().map_or("none".to_owned(), ToString::to_string);
+    changed(lines, &format!("{tenant}: streams"), &streams(before), &streams(after));
     changed(lines, &format!("{tenant}: owner-only replies"), &before.owner_only_replies, &after.owner_only_replies);
-    set(lines, &format!("{tenant}: administrator"), &before.administrators, &after.administrators);
+    set(lines, &format!("{tenant}: administrator"), &before.administrators.agents, &after.administrators.agents);
     set(lines, &format!("{tenant}: edge"), &before.edges, &after.edges);
     let issuers = |section: &Section| -> BTreeMap<String, String> {
         section.issuers.iter().map(|i| (short(&i.key), format!("in {}", join(i.regions.iter())))).collect()

@@ -9,6 +9,7 @@ pub mod bundle;
 pub mod diff;
 pub mod explain;
 pub mod files;
+mod homes;
 pub mod inspect;
 pub mod issue;
 pub mod node_config;

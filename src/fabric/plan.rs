@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use glocal_core::bundle::{AgentRule, EdgeTerms, Grant};
+use glocal_core::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::rate::RateLimits;
 use glocal_core::time::UnixTime;
@@ -154,6 +154,8 @@ pub struct TenantPlan {
     pub terms: EdgeTerms,
     /// Maximum memory of all its sessions on one node, in bytes; `None` means only the node's limit.
     pub memory_bytes: Option<u64>,
+    /// Home and quotas of its streams. The generation is 1; an apply counts the moves.
+    pub streams: Option<StreamTerms>,
 }
 
 /// One agent with a certificate.

@@ -10,12 +10,21 @@
 use super::{AgentRule, Bundle, BundleError, Grant, Revocation, Section, SectionDigest};
 use crate::identity::{Principal, Role};
 use crate::limits::TENANT_REQUEST_SECONDS_MAX;
-use crate::name::{REPLY_TOKEN, RawFilter, RawName};
+use crate::name::{NodeId, REPLY_TOKEN, RawFilter, RawName};
 use crate::time::UnixTime;
 
 /// Raw name to which administrators send their requests. It is an inbox without an owner, because no region begins with `$`.
 /// Agents of the tenant can therefore write to it, but only the re-signer and superusers can read it.
 pub const TENANT_REQUESTS: &str = "inbox.$fabric.tenant";
+
+/// Administrators of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Administrators {
+    /// Agents of the tenant, `<region>/<agent>`.
+    pub agents: Vec<NodeId>,
+    /// Number of their changes. No two versions of the section are therefore equal, so that no request can be repeated.
+    pub revision: u64,
+}
 
 /// Part of a section that its tenant's administrators may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,7 +101,7 @@ impl TenantRequest {
     pub fn check(&self, section: &Section, sender: &Principal, now: UnixTime) -> Result<(), TenantRefusal> {
         let named = sender.named().filter(|_| section.tenant == *sender.tenant());
         let is_named =
-            |(region, agent)| section.administrators.iter().any(|a| a.region() == region && a.agent() == agent);
+            |(region, agent)| section.administrators.agents.iter().any(|a| a.region() == region && a.agent() == agent);
         if !named.is_some_and(is_named) {
             return Err(TenantRefusal::NotAdministrator);
         }
@@ -126,7 +135,8 @@ impl Section {
                 revocations.push(revocation);
             }
         }
-        Self { grants, rules, owner_only_replies, revocations, revision, ..self.clone() }
+        let administrators = Administrators { revision, ..self.administrators.clone() };
+        Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() }
     }
 }
 
@@ -153,7 +163,8 @@ impl Bundle {
                 return Err(TenantRefusal::Future(*before));
             }
         }
-        let section = entry.section.with_part(change.part.clone(), entry.section.revision.saturating_add(1));
+        let section =
+            entry.section.with_part(change.part.clone(), entry.section.administrators.revision.saturating_add(1));
         self.check_section(&section)?;
         section.check_reach(administrator)?;
         Ok(section)

@@ -301,6 +301,9 @@ fn index_section(
     if !section.limits.is_valid() {
         return Err(BundleError::Limits(tenant.clone()));
     }
+    if section.streams.as_ref().is_some_and(|streams| !streams.is_valid()) {
+        return Err(BundleError::Streams(section.tenant.clone()));
+    }
     if !section.terms.is_valid() {
         return Err(BundleError::Terms(tenant.clone()));
     }
@@ -313,7 +316,7 @@ fn index_section(
     check_count("grants", section.grants.len(), GRANTS_MAX)?;
     check_count("rules", section.rules.len(), AGENT_RULES_MAX)?;
     check_count("revocations", section.revocations.len(), REVOCATIONS_MAX)?;
-    check_count("administrators", section.administrators.len(), ADMINISTRATORS_MAX)?;
+    check_count("administrators", section.administrators.agents.len(), ADMINISTRATORS_MAX)?;
     let mut edges = BTreeSet::new();
     for edge in &section.edges {
         if !known.contains_key(edge) {

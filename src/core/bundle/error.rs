@@ -75,6 +75,9 @@ pub enum BundleError {
     /// A class weight or a bandwidth cap of the tenant is out of range.
     #[error("a class weight or a cap of tenant '{0}' on edges is out of range")]
     Terms(TenantId),
+    /// The generation or a quota of the tenant's streams is zero.
+    #[error("the generation or a quota of the streams of tenant '{0}' is zero")]
+    Streams(TenantId),
     /// The tenant's memory limit is out of range.
     #[error("{1} bytes of memory of tenant '{0}' are out of range")]
     Memory(TenantId, u64),

@@ -176,6 +176,10 @@ fn every_broken_section_names_its_tenant_and_entry() {
         (|s| s.terms.class_weights[2] = 0, BundleError::Terms(acme_id.clone())),
         (|s| s.terms.bytes_per_s = Some(1), BundleError::Terms(acme_id.clone())),
         (|s| s.memory_bytes = Some(1), BundleError::Memory(acme_id.clone(), 1)),
+        (
+            |s| s.streams = Some(StreamTerms { generation: 0, ..StreamTerms::new(node("ra/n")) }),
+            BundleError::Streams(acme_id.clone()),
+        ),
         (|s| s.weight = 0, BundleError::Weight(acme_id.clone(), 0)),
         (|s| s.weight = TENANT_WEIGHT_MAX + 1, BundleError::Weight(acme_id.clone(), TENANT_WEIGHT_MAX + 1)),
         (|s| s.edges.push(label("x")), BundleError::UnknownEdge(acme_id.clone(), label("x"))),

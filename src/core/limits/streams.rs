@@ -16,6 +16,8 @@ pub const ACK_PENDING_MAX: i64 = 16_384;
 pub const PULLS_WAITING_DEFAULT: i64 = 512;
 /// Maximum number of pulls that can wait at one consumer.
 pub const PULLS_WAITING_MAX: i64 = 4096;
+/// Default size of all stored messages of a tenant, in bytes.
+pub const STREAM_BYTES_DEFAULT: u64 = 1 << 30;
 /// Default number of streams that a tenant may have.
 pub const STREAMS_DEFAULT: u32 = 1000;
 /// Default number of consumers that a tenant may have.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::identity::leaf_name;
 use glocal_core::limits::{CONFIG_BYTES_MAX, PEM_BYTES_MAX};
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_pki::Roots;
 use glocal_wire::bundle::Envelope;
@@ -25,7 +25,7 @@ pub(super) struct Prepared {
     pub(super) items: Vec<Item>,
     version: u64,
     expires: UnixTime,
-    overruled: Vec<TenantId>,
+    notes: Vec<String>,
 }
 
 impl Prepared {
@@ -38,7 +38,7 @@ impl Prepared {
             bundle_epoch: EPOCH,
             bundle_version: self.version,
             bundle_expires: self.expires,
-            overruled: self.overruled.clone(),
+            notes: self.notes.clone(),
         }
     }
 }
@@ -48,12 +48,12 @@ impl Prepared {
 /// Without a directory, there are no existing files. The bundle's version is greater than that of `above`.
 pub(super) fn prepare(plan: &Plan, out: Option<&Path>, above: &Above, now: UnixTime) -> Result<Prepared, ApplyError> {
     let (out, found) = (out.unwrap_or(Path::new("")), out.is_some());
-    let (items, conflicts, overruled) = (Vec::new(), Vec::new(), Vec::new());
-    let mut work = Work { plan, out, found, above, now, items, conflicts, overruled };
+    let (items, conflicts, notes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut work = Work { plan, out, found, above, now, items, conflicts, notes };
     let done = work.all()?;
     match done {
         Some((version, expires)) if work.conflicts.is_empty() => {
-            Ok(Prepared { items: work.items, version, expires, overruled: work.overruled })
+            Ok(Prepared { items: work.items, version, expires, notes: work.notes })
         }
         _ => Err(ApplyError::Conflicts(work.conflicts)),
     }
@@ -69,7 +69,7 @@ struct Work<'a> {
     now: UnixTime,
     items: Vec<Item>,
     conflicts: Vec<FileError>,
-    overruled: Vec<TenantId>,
+    notes: Vec<String>,
 }
 
 /// A CA. Its private key may be stored elsewhere; then it cannot sign.

@@ -15,6 +15,7 @@ use crate::testing::{Forge, Forged, Oddity};
 use crate::{bundle, inspect, pki};
 
 mod administrators;
+mod homes;
 
 const PLAN: &str = include_str!("tests/two-region.toml");
 

@@ -7,13 +7,13 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use glocal_core::bundle::{AgentRule, EdgeTerms, Grant};
+use glocal_core::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
 use glocal_core::limits::{
     CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT, MEMORY_BYTES_MAX,
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
     TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX, VALIDITY_DAYS_MAX,
 };
-use glocal_core::name::{Class, Label, RawFilter, TenantId};
+use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
 use glocal_core::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
@@ -22,7 +22,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::read::{At, Problems, Reader};
 use super::topology::{known_node, node_name, read_edges, read_nodes};
-use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, Plan, RevocationPlan, Revoked, TenantPlan};
+use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::tenants_of;
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
@@ -60,7 +60,8 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     let names = each(root, "region", NODES_MAX, |table| label(table, "name", true));
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
-    let tenants = read_tenants(root, &regions, operator.as_ref().map(|o| &o.value));
+    let (tenants, homes): (Vec<_>, Vec<_>) =
+        read_tenants(root, &regions, &nodes, operator.as_ref().map(|o| &o.value)).into_iter().unzip();
     let known: Tenants<'_> = tenants.iter().map(|t| (&t.id, t)).collect();
     let superusers = parsed(root.strings("superusers"), |t| TenantId::parse(t));
     for id in &superusers {
@@ -69,7 +70,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     let resigner = text(root, "resigner", false).and_then(|t| t.parse(|t| node_name(t)));
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
     let days = |key, default| root.number(key, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
-    let plan = Plan {
+    let mut plan = Plan {
         superusers: distinct(&superusers, "superuser"),
         max_payload_bytes: root
             .size("max_payload", max_payload)
@@ -97,7 +98,28 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         let text = format!("has neither agents nor edges of tenant '{}', which has administrators", tenant.id);
         root.at.report_key("resigner", text);
     }
+    check_homes(&mut plan, &homes);
     Some(plan)
+}
+
+/// Reports named homes that do not carry their tenant, and removes such default homes.
+fn check_homes(plan: &mut Plan, named: &[Option<At<'_, NodeId>>]) {
+    let homes: BTreeSet<_> = plan.tenants.iter().filter_map(|tenant| Some(&tenant.streams.as_ref()?.home)).collect();
+    let carried: BTreeMap<_, _> =
+        homes.into_iter().map(|home| (home.clone(), BTreeSet::from_iter(tenants_of(plan, home)))).collect();
+    for (TenantPlan { id, streams, .. }, named) in plan.tenants.iter_mut().zip(named) {
+        let is_stray = |terms: &mut StreamTerms| {
+            id.is_shared() || !carried.get(&terms.home).is_some_and(|tenants| tenants.contains(id))
+        };
+        match streams.take_if(is_stray).and(named.as_ref()) {
+            Some(at) if id.is_shared() => at.report("shared names have no streams; remove the key"),
+            Some(at) => at.report(format!(
+                "node '{}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another node",
+                at.value
+            )),
+            None => {}
+        }
+    }
 }
 
 /// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all keys of a table before it returns.
@@ -203,7 +225,13 @@ fn known_tenant<'a>(at: &At<'_, TenantId>, known: &Tenants<'a>) -> Option<&'a Te
     found
 }
 
-fn read_tenants(root: &Reader<'_>, regions: &[Label], operator: Option<&TenantId>) -> Vec<TenantPlan> {
+/// Returns each tenant with its key `home`.
+fn read_tenants<'a>(
+    root: &Reader<'a>,
+    regions: &[Label],
+    nodes: &[NodePlan],
+    operator: Option<&TenantId>,
+) -> Vec<(TenantPlan, Option<At<'a, NodeId>>)> {
     let mut seen = BTreeSet::new();
     each(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.parse(|text| TenantId::parse_namespace(text)));
@@ -237,7 +265,9 @@ fn read_tenants(root: &Reader<'_>, regions: &[Label], operator: Option<&TenantId
                 first.report("the operator's own tenant has no administrators; change the plan instead");
             }
         }
+        let home = table.string("home").and_then(|t| t.parse(|t| node_name(t)));
         let plan = TenantPlan {
+            streams: read_streams(table, home.as_ref(), nodes),
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
@@ -248,7 +278,30 @@ fn read_tenants(root: &Reader<'_>, regions: &[Label], operator: Option<&TenantId
             memory_bytes: table.size("memory_bytes", TENANT_MEMORY_BYTES_MIN as u64..=MEMORY_BYTES_MAX as u64),
             id: id.as_ref()?.value.clone(),
         };
-        is_new(&id?, &mut seen, "tenant").then_some(plan)
+        is_new(&id?, &mut seen, "tenant").then_some((plan, home))
+    })
+}
+
+fn read_streams(table: &Reader<'_>, home: Option<&At<'_, NodeId>>, nodes: &[NodePlan]) -> Option<StreamTerms> {
+    // Clients read the quotas as signed numbers.
+    let bytes = table.size("stream_bytes", 1..=i64::MAX.unsigned_abs());
+    let [streams, consumers] =
+        ["streams_max", "consumers_max"].map(|key| table.number(key, 1..=i32::MAX.unsigned_abs()));
+    let home = match (table.value("home"), nodes) {
+        (Some(_), _) => known_node(home?, nodes)?,
+        (None, [only]) => only,
+        (None, _) => {
+            let quota = ["stream_bytes", "streams_max", "consumers_max"].into_iter().find_map(|key| table.value(key));
+            quota?.report("has no effect without a home; set home to the node that stores this tenant's streams");
+            return None;
+        }
+    };
+    let default = StreamTerms::new(home.id.clone());
+    Some(StreamTerms {
+        stream_bytes: bytes.unwrap_or(default.stream_bytes),
+        streams_max: streams.unwrap_or(default.streams_max),
+        consumers_max: consumers.unwrap_or(default.consumers_max),
+        ..default
     })
 }
 

@@ -42,7 +42,7 @@ struct Waiting {
 /// Returns true if this node signs the changes of the tenant's administrators.
 fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
     bundle.head().resigner.as_ref() == Some(&context.shared.node)
-        && bundle.section(tenant.as_str()).is_some_and(|section| !section.administrators.is_empty())
+        && bundle.section(tenant.as_str()).is_some_and(|section| !section.administrators.agents.is_empty())
 }
 
 impl Reloader {

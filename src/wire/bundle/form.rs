@@ -5,8 +5,8 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use glocal_core::bundle::{
-    AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Grant, Head, IssuerEntry, NodeEntry, Revocation, Section,
-    SectionEntry, SectionId, TenantAnswer, TenantChange, TenantIdForm, TenantPart, TenantRequest,
+    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Grant, Head, IssuerEntry, NodeEntry, Revocation,
+    Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm, TenantPart, TenantRequest,
 };
 use glocal_core::identity::KeyId;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId};
@@ -123,8 +123,10 @@ fields! {
     SectionEntry { digest, id }
     Section {
         tenant, nonce, issuers, edges, grants, weight, sessions_max, limits, terms, memory_bytes, revocations, rules,
-        owner_only_replies, administrators, revision
+        owner_only_replies, administrators, streams
     }
+    Administrators { agents, revision }
+    StreamTerms { home, generation, stream_bytes, streams_max, consumers_max }
     IssuerEntry { key, regions }
     Grant { name, tenant, read, write, filter, expires }
     RateLimits {

@@ -41,8 +41,8 @@ fn full_section() -> Section {
             filter: filter("*.secret"),
         }],
         owner_only_replies: true,
-        administrators: vec![node("ra/x")],
-        revision: 300,
+        administrators: glocal_core::bundle::Administrators { agents: vec![node("ra/x")], revision: 300 },
+        streams: Some(glocal_core::bundle::StreamTerms::new(node("ra/n1"))),
         ..Section::new(tenant("acme"), [9; 32])
     }
 }
@@ -146,9 +146,13 @@ fn golden_bytes_stay() {
     let nonce = "09".repeat(32);
     assert_eq!(
         hex(&encode_section(&section).unwrap()),
-        // form, tenant, nonce, issuers, edges, grants, weight, sessions, limits, terms, memory, revocations, rules, replies, administrators, revision
-        format!("01 04{}{nonce} 00 00 00 01 00 0000fbe80364640000 0404020100 00000000 00 00 00 00 00 00", hex(b"acme"))
-            .replace(' ', "")
+        // form, tenant, nonce, issuers, edges, grants, weight, sessions, limits, terms, memory, revocations, rules, replies,
+        // administrators, revision, streams
+        format!(
+            "01 04{}{nonce} 00 00 00 01 00 0000fbe80364640000 0404020100 00000000 00 00 00 00 00 00 00",
+            hex(b"acme")
+        )
+        .replace(' ', "")
     );
     let limits = RateLimits { messages_per_s: Some(200), session_bytes_per_s: Some(3), ..RateLimits::NONE };
     let mut terms = EdgeTerms { class_weights: [4, 4, 2, 3], bytes_per_s: Some(9), ..EdgeTerms::DEFAULT };
@@ -156,7 +160,7 @@ fn golden_bytes_stay() {
     assert_eq!(
         hex(&encode_section(&Section { limits, terms, memory_bytes: Some(4096), ..section }).unwrap()),
         format!(
-            "01 04{}{nonce} 00 00 00 01 00 01c800fbe8036464000103 040402030109 0000000108 01fb0010 00 00 00 00 00",
+            "01 04{}{nonce} 00 00 00 01 00 01c800fbe8036464000103 040402030109 0000000108 01fb0010 00 00 00 00 00 00",
             hex(b"acme")
         )
         .replace(' ', "")

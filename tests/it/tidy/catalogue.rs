@@ -14,6 +14,7 @@ const LIMITS: [&str; 5] = [
     "src/core/limits/client.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
+    "src/core/limits/streams.rs",
 ];
 
 /// Numeric constants in other files that look like limits, as `file: NAME`, with the reason.

@@ -11,7 +11,7 @@ const DIGEST: SectionDigest = [1; 32];
 /// Returns a bundle in which `r/alice` is the administrator of `acme`.
 fn bundle(change: impl FnOnce(&mut Section)) -> Bundle {
     let mut acme = section("acme", &[]);
-    acme.administrators = vec![node("r/alice")];
+    acme.administrators.agents = vec![node("r/alice")];
     change(&mut acme);
     let mut head = Head::empty(label("demo"), UnixTime(0), UnixTime(2_000));
     head.roots = vec![KeyId([1; 32])];
@@ -58,8 +58,9 @@ fn only_a_named_administrator_of_the_tenant_is_heard_and_only_in_time() {
 fn a_change_replaces_the_tenants_part_and_nothing_else() {
     let old = revoked("bob", 5);
     let bundle = bundle(|acme| {
-        (acme.weight, acme.revision, acme.revocations) = (7, 4, vec![old.clone()]);
+        (acme.weight, acme.administrators.revision, acme.revocations) = (7, 4, vec![old.clone()]);
         acme.rules = vec![rule(true, true, "old")];
+        acme.streams = Some(crate::bundle::StreamTerms::new(node("r/n")));
     });
     let part = TenantPart {
         grants: vec![grant("z", "other", "read", "z"), grant("a", "nobody", "any", "a.>")],
@@ -73,7 +74,7 @@ fn a_change_replaces_the_tenants_part_and_nothing_else() {
         rules: vec![rule(true, true, "a"), rule(true, true, "b")],
         owner_only_replies: true,
         revocations: vec![old, revoked("carl", 1_000)],
-        revision: 5,
+        administrators: Administrators { agents: vec![node("r/alice")], revision: 5 },
         ..bundle.section("acme").unwrap().clone()
     };
     assert_eq!(new, expected);

@@ -14,14 +14,37 @@ use super::super::{Above, ApplyError};
 use super::{Authority, Work};
 use crate::bundle::{self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, administered, lacks_changes};
 use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::homes::Homes;
 use crate::pki;
 
 /// Length of the salt for section nonces, in bytes.
 const SALT_BYTES: usize = 32;
 
 impl Work<'_> {
-    /// Keeps the bundle if it is up to date, otherwise signs a new version.
+    /// Keeps or signs the bundle, and records its homes.
     pub(super) fn bundle(&mut self, root: &Authority, keys: &RegionKeys) -> Result<Option<Envelope>, ApplyError> {
+        let path = PathBuf::from("bundle/homes");
+        let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
+        let mut homes = match Homes::parse(existing.as_deref().unwrap_or_default()) {
+            Ok(homes) => homes,
+            Err(text) => return self.refuse(&path, text),
+        };
+        let envelope = self.signed(root, keys, &mut homes)?;
+        // The bundle is written first, so that a move counts only if it was signed.
+        let text = homes.render();
+        if !text.is_empty() {
+            self.put(path, "last home of each tenant's streams".to_owned(), existing, text.into_bytes(), SECRET);
+        }
+        Ok(envelope)
+    }
+
+    /// Keeps the bundle if it is up to date, otherwise signs a new version.
+    fn signed(
+        &mut self,
+        root: &Authority,
+        keys: &RegionKeys,
+        homes: &mut Homes,
+    ) -> Result<Option<Envelope>, ApplyError> {
         let files = ["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from);
         let Some((certificate, key)) = self.bundle_key(root, files, "private key that signs bundles")? else {
             return Ok(None);
@@ -37,18 +60,25 @@ impl Work<'_> {
             None => None,
         };
         let mut changed = Changed::default();
-        held.iter().for_each(|(_, bundle)| changed.add(bundle));
+        if let Some((_, bundle)) = &held {
+            changed.add(bundle);
+            homes.add(bundle);
+        }
         let mut version = match self.above {
             Above::Version(version) => *version,
             Above::Bundle(file) => {
                 let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
                 let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
                 changed.add(&in_force);
+                homes.add(&in_force);
                 in_force.head().version
             }
         };
-        let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt)?;
-        self.overruled = contents.keep_parts(&changed)?;
+        self.notes.extend(homes.follow(self.plan, held.as_ref().map(|(_, bundle)| bundle)));
+        let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, homes)?;
+        self.notes.extend(contents.keep_parts(&changed)?.iter().map(|tenant| {
+            format!("tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect")
+        }));
         if let Some((envelope, bundle)) = held {
             let head = bundle.head();
             if head.version > version && contents.equals(head) && bundle.state(self.now) == BundleState::Fresh {

@@ -59,7 +59,7 @@ fn an_apply_keeps_what_administrators_have_changed() {
     fabric.plan = plan(administered, 1);
     let in_force = |fabric: &Fabric| fabric.bundle("bundle/bundle.glocal").section("tenantA").unwrap().clone();
     let apply = |fabric: &Fabric, above: Above| apply_at(&fabric.plan, &fabric.out(), above, now(), &mut |_| {});
-    assert_eq!(apply(&fabric, 0.into()).unwrap().overruled, [], "at first the plan's rules are in force");
+    assert_eq!(apply(&fabric, 0.into()).unwrap().notes, [""; 0], "at first the plan's rules are in force");
     assert_eq!(in_force(&fabric).part(), rules(&["planned"]));
     // A version alone would undo the changes.
     let text = "bundle.glocal: administrators of 'tenantA' may have changed its rules since; apply with '--above FILE'";
@@ -71,9 +71,10 @@ fn an_apply_keeps_what_administrators_have_changed() {
     fabric.plan = plan(administered, 2);
     let file = changed(&fabric, 7, 1, &rules(&["a", "b"]));
     let applied = apply(&fabric, Above::Bundle(file.clone())).unwrap();
-    assert_eq!((applied.bundle_version, applied.overruled), (8, vec![tenant("tenantA")]));
+    assert_eq!((applied.bundle_version, applied.notes.len()), (8, 1));
+    assert!(applied.notes[0].starts_with("tenant 'tenantA': its administrators have changed"));
     let section = in_force(&fabric);
-    assert_eq!((section.part(), section.revision, section.sessions_max), (rules(&["a", "b"]), 1, 2));
+    assert_eq!((section.part(), section.administrators.revision, section.sessions_max), (rules(&["a", "b"]), 1, 2));
     for above in [Above::Bundle(file), 0.into()] {
         assert!(apply(&fabric, above).unwrap().is_unchanged());
     }
@@ -83,6 +84,6 @@ fn an_apply_keeps_what_administrators_have_changed() {
     assert_eq!(in_force(&fabric).part(), rules(&["a", "b"]));
     // Without administrators, the plan decides again.
     fabric.plan = plan("", 2);
-    assert_eq!(apply(&fabric, 99.into()).unwrap().overruled, []);
+    assert_eq!(apply(&fabric, 99.into()).unwrap().notes, [""; 0]);
     assert_eq!(in_force(&fabric).part(), rules(&["planned"]));
 }

@@ -1,0 +1,62 @@
+//! Homes of streams in plans, and their generations in bundles.
+
+use glocal_core::bundle::StreamTerms;
+use glocal_core::name::TenantId;
+
+use super::*;
+
+const AT_A: &str = "home = \"region-a/broker-a\"";
+const AT_B: &str = "home = \"region-b/broker-b\"";
+
+/// Returns the plan with one more tenant, `t`.
+fn with(keys: &str) -> Result<Plan, String> {
+    let text = format!("{PLAN}[[tenant]]\nid = \"t\"\nregions = [\"region-a\", \"region-b\"]\n{keys}");
+    Plan::parse(&text, "p").map_err(|error| error.to_string())
+}
+
+#[test]
+fn the_generation_counts_moves_even_if_home_or_tenant_were_removed() {
+    let fabric = Fabric::new();
+    let signed = || fabric.bundle("bundle/bundle.glocal");
+    let step = |keys: &str, generation, note: &str| {
+        let plan = with(keys).unwrap();
+        let notes = fabric.apply(&plan).unwrap().0.notes.concat();
+        assert!(notes.contains(note) && notes.is_empty() == note.is_empty(), "{notes}");
+        assert!(fabric.apply(&plan).unwrap().0.is_unchanged());
+        assert_eq!(signed().section("t").unwrap().streams.as_ref().map(|terms| terms.generation), generation);
+    };
+    step("", None, "");
+    let before = signed();
+    step(&format!("{AT_A}\nstream_bytes = \"2 KiB\"\nstreams_max = 3\nconsumers_max = 4"), Some(1), "");
+    let terms = "on region-a/broker-a (generation 1), at most 2048 bytes, 3 streams, 4 consumers";
+    assert_eq!(crate::diff::diff(&before, &signed()), [format!("~ tenant t: streams: none -> {terms}")]);
+    step("", None, AT_A);
+    step(AT_A, Some(1), "");
+    step(AT_B, Some(2), "moves");
+    step("", None, AT_B);
+    step(AT_A, Some(3), "moves");
+    fabric.apply(&fabric.plan).unwrap();
+    step(AT_B, Some(4), "moves");
+    std::fs::write(fabric.out().join("bundle/homes"), "t 4\n").unwrap();
+    assert!(fabric.conflicts(&fabric.plan)[0].starts_with("bundle/homes: line 1 is not"));
+    std::fs::remove_file(fabric.out().join("bundle/homes")).unwrap();
+    step(AT_A, Some(5), "moves");
+}
+
+#[test]
+fn a_home_is_a_broker_that_carries_the_tenant() {
+    for (keys, text) in [
+        ("home = \"region-a/x\"", "tenant[4].home: unknown node 'region-a/x'"),
+        ("home = \"global/broker-g\"", "tenant[4].home: node 'global/broker-g' does not carry tenant 't'"),
+        ("streams_max = 1", "tenant[4].streams_max: has no effect without a home"),
+        ("[[tenant]]\nid = \"$shared\"\nhome = \"global/broker-g\"", "shared names have no streams"),
+    ] {
+        let error = with(&keys.replace("$shared", TenantId::SHARED)).unwrap_err();
+        assert!(error.contains(text), "{error}");
+    }
+    let single = "fabric = 'f'\noperator = 'o'\nregion = [{ name = 'r' }, { name = 's' }]\n\
+                  node = [{ name = 'r/n', role = 'region' }]\n\
+                  tenant = [{ id = 'here', regions = ['r'] }, { id = 'elsewhere', regions = ['s'] }]";
+    let homes: Vec<_> = Plan::parse(single, "p").unwrap().tenants.into_iter().map(|tenant| tenant.streams).collect();
+    assert_eq!(homes, [Some(StreamTerms::new(node("r/n"))), None]);
+}
