@@ -282,3 +282,33 @@ pub enum FlushError {
     #[error("the client is closed")]
     Closed,
 }
+
+/// Error of an operation on [`crate::Streams`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StreamError {
+    /// The request has no answer. Without responders, the home is down, or no stream stores the subject.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// The home refused the request or the message.
+    #[error("{description} ({err_code})")]
+    Refused {
+        /// Number of the error in the JetStream API.
+        err_code: u64,
+        /// Text of the error.
+        description: String,
+    },
+    /// The home answered with a status.
+    #[error("{text} (status {code})")]
+    Status {
+        /// Number of the status, as in HTTP.
+        code: u16,
+        /// Text of the status.
+        text: String,
+    },
+    /// The acknowledged delivery is not the latest one of its message.
+    #[error("the lease is over: the message was delivered again or deleted")]
+    Stale,
+    /// The answer does not have the form of the JetStream API.
+    #[error("the answer does not come from a stream")]
+    Malformed,
+}

@@ -1,7 +1,8 @@
 //! The client library of the Glocal mesh.
 //!
 //! A [`Client`] has one session with one broker at a time, over TLS 1.3 with TCP or QUIC. With an identity, TLS is
-//! mutual. Programs and the command line use it to publish, subscribe and send requests.
+//! mutual. Programs and the command line use it to publish, subscribe and send requests. [`Streams`] stores
+//! messages and reads them.
 //!
 //! The client guarantees:
 //! - It talks only to brokers of the fabric of the given root certificate.
@@ -52,13 +53,16 @@ mod publish;
 mod race;
 mod request;
 mod state;
+mod streams;
 mod subscription;
 mod sync;
 mod tls;
 mod transport;
 
 pub use client::Client;
-pub use error::{ConnectError, Denied, FlushError, PublishError, RequestError, ServerError, SubscribeError};
+pub use error::{
+    ConnectError, Denied, FlushError, PublishError, RequestError, ServerError, StreamError, SubscribeError,
+};
 pub use glocal_core::headers::{HeaderError, Headers};
 pub use message::{Message, Publish, Published};
 pub use options::{
@@ -67,6 +71,7 @@ pub use options::{
 };
 pub use request::Replies;
 pub use state::{Event, Session, Statistics};
+pub use streams::{Acknowledgement, Pull, Pulled, Stored, Storing, Streams};
 pub use subscription::{Subscribe, Subscription};
 
 pub use glocal_wire::control::Welcome;

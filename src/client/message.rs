@@ -143,6 +143,15 @@ impl Message {
         Headers::decode(self.delivery.part(self.delivery.headers_at..self.delivery.payload_at))
     }
 
+    /// Returns the code and text of the status in the first line of the headers, such as `404 No Messages`.
+    #[must_use]
+    pub fn status(&self) -> Option<(u16, &str)> {
+        let block = self.delivery.text(self.delivery.headers_at..self.delivery.payload_at);
+        let status = block.lines().next()?.strip_prefix("NATS/1.0 ")?;
+        let (code, text) = status.split_once(' ').unwrap_or((status, ""));
+        Some((code.parse().ok()?, text))
+    }
+
     /// Returns the payload.
     #[must_use]
     pub fn payload(&self) -> &[u8] {

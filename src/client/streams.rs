@@ -1,0 +1,236 @@
+//! Durable streams, through the JetStream API of the tenant's home. `docs/STREAMS.md` describes the guarantees.
+//!
+//! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
+//!
+//! ```no_run
+//! # async fn example(client: glocal_client::Client) -> Result<(), glocal_client::StreamError> {
+//! use glocal_client::{Acknowledgement, Publish};
+//! use serde_json::json;
+//! use std::time::Duration;
+//!
+//! let streams = client.streams(Duration::from_secs(5));
+//! streams.api("STREAM.CREATE.jobs", json!({"name": "jobs", "retention": "workqueue"})).await?;
+//! let config = json!({"durable_name": "workers", "ack_policy": "explicit"});
+//! streams.api("CONSUMER.CREATE.jobs.workers", json!({"stream_name": "jobs", "config": config})).await?;
+//! streams.publish(Publish::new("jobs", "one coffee")).await?;
+//!
+//! let mut pull = streams.pull("jobs", "workers", 10, Duration::from_secs(1)).await?;
+//! while let Some(job) = pull.next().await? {
+//!     streams.acknowledge(&job, Acknowledgement::Done).await?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+use std::time::Duration;
+
+use glocal_core::name::Class;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::error::StreamError;
+use crate::{Client, Message, Publish, Replies};
+
+/// Access to the streams of the client's tenant.
+#[derive(Clone, Debug)]
+pub struct Streams {
+    client: Client,
+    timeout: Duration,
+}
+
+/// Confirmation that a message is on stable storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    /// Name of the stream.
+    pub stream: String,
+    /// Sequence of the message in the stream.
+    pub seq: u64,
+    /// True if the stream already had a message with this `Nats-Msg-Id`. `seq` is the sequence of that message.
+    #[serde(default)]
+    pub duplicate: bool,
+}
+
+/// A publish that is sent and not yet answered.
+#[derive(Debug)]
+pub struct Storing(Replies);
+
+/// Receiver of the messages of one pull. Messages that arrive after it is dropped stay leased until `ack_wait` is over.
+#[derive(Debug)]
+pub struct Pull {
+    replies: Replies,
+    remaining: usize,
+    is_served: bool,
+}
+
+/// One delivery of a stored message.
+#[derive(Clone, Debug)]
+pub struct Pulled {
+    /// The message. Its reply subject identifies the lease.
+    pub message: Message,
+    /// Sequence of the message in the stream.
+    pub seq: u64,
+    /// Number of deliveries of the message, including this one.
+    pub deliveries: u32,
+}
+
+/// Answer of a worker to a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acknowledgement<'a> {
+    /// `+ACK`: the message is processed.
+    Done,
+    /// `-NAK`: the message is delivered again after this delay.
+    Retry(Duration),
+    /// `+WPI`: the lease starts again.
+    InProgress,
+    /// `+TERM`: the message becomes a dead letter, for this reason.
+    Terminate(&'a str),
+}
+
+impl Client {
+    /// Returns access to the tenant's streams. `timeout` limits the wait for each answer.
+    #[must_use]
+    pub fn streams(&self, timeout: Duration) -> Streams {
+        Streams { client: self.clone(), timeout }
+    }
+}
+
+impl Streams {
+    /// Sends a request and returns its answer. `request` is the subject after `$JS.API.`, such as `STREAM.INFO.jobs`.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn api(&self, request: &str, body: Value) -> Result<Value, StreamError> {
+        let publish = control(format!("$JS.API.{request}"), body.to_string());
+        parse(&self.client.request_with(publish, self.timeout).await?)
+    }
+
+    /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn list(&self, request: &str, key: &str) -> Result<Vec<Value>, StreamError> {
+        let mut items = Vec::new();
+        loop {
+            let mut answer = self.api(request, json!({ "offset": items.len() })).await?;
+            let total = answer.get("total").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
+            let page = answer.get_mut(key).and_then(Value::as_array_mut).ok_or(StreamError::Malformed)?;
+            let is_empty = page.is_empty();
+            items.append(page);
+            if is_empty || items.len() as u64 >= total {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// Publishes a message, by default in `bulk`, and waits until it is stored.
+    ///
+    /// # Errors
+    /// As [`Storing::stored`].
+    pub async fn publish(&self, publish: Publish) -> Result<Stored, StreamError> {
+        self.send(publish).await?.stored().await
+    }
+
+    /// Publishes a message without waiting for the answer, so that many messages can share one commit.
+    ///
+    /// # Errors
+    /// [`StreamError::Request`].
+    pub async fn send(&self, mut publish: Publish) -> Result<Storing, StreamError> {
+        publish.class.get_or_insert(Class::Bulk);
+        Ok(Storing(self.client.request_many(publish, 1, self.timeout).await?))
+    }
+
+    /// Asks a consumer for up to `batch` messages. The pull waits up to `wait` for the first message, and then ends as
+    /// soon as no further message is ready.
+    ///
+    /// # Errors
+    /// [`StreamError::Request`].
+    pub async fn pull(&self, stream: &str, consumer: &str, batch: usize, wait: Duration) -> Result<Pull, StreamError> {
+        let batch = batch.max(1);
+        // The reply buffer drops messages above its limit. Half of it leaves room for their reply subjects.
+        let bytes = self.client.inner().options.buffering.bytes_max / 2;
+        let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
+        let publish = control(format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}"), body.to_string());
+        let replies = self.client.request_many(publish, batch, wait.saturating_add(self.timeout)).await?;
+        Ok(Pull { replies, remaining: batch, is_served: false })
+    }
+
+    /// Answers a delivery, and waits until the answer is stored.
+    ///
+    /// # Errors
+    /// [`StreamError::Stale`] if the message was delivered again meanwhile.
+    pub async fn acknowledge(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> Result<(), StreamError> {
+        let body = match how {
+            Acknowledgement::Done => "+ACK".to_owned(),
+            Acknowledgement::Retry(delay) => format!("-NAK {}", json!({ "delay": nanos(delay) })),
+            Acknowledgement::InProgress => "+WPI".to_owned(),
+            Acknowledgement::Terminate(reason) => format!("+TERM {reason}"),
+        };
+        let mut publish = control(pulled.message.reply().ok_or(StreamError::Malformed)?.to_owned(), body);
+        // The header is constant and valid.
+        let _ = publish.headers.add("Glocal-Tell", "stale");
+        match self.client.request_with(publish, self.timeout).await?.status() {
+            None => Ok(()),
+            Some((409, _)) => Err(StreamError::Stale),
+            Some((code, text)) => Err(StreamError::Status { code, text: text.to_owned() }),
+        }
+    }
+}
+
+impl Storing {
+    /// Waits until the message is stored.
+    ///
+    /// # Errors
+    /// After [`StreamError::Refused`], the message is not stored. After a timeout or a lost connection, the outcome is
+    /// unknown: publish the message again with the same `Nats-Msg-Id`.
+    pub async fn stored(mut self) -> Result<Stored, StreamError> {
+        Stored::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
+    }
+}
+
+impl Pull {
+    /// Waits for the next message. Returns `None` at the end of the pull.
+    ///
+    /// # Errors
+    /// [`StreamError::Status`] if the home refuses or cancels the pull.
+    pub async fn next(&mut self) -> Result<Option<Pulled>, StreamError> {
+        if self.remaining == 0 {
+            return Ok(None);
+        }
+        let message = self.replies.next().await?;
+        // A publisher can put a status line into its message, so the reply subject decides.
+        if let Some((deliveries, seq)) = message.reply().and_then(lease) {
+            self.remaining -= 1;
+            self.is_served = true;
+            return Ok(Some(Pulled { message, seq, deliveries }));
+        }
+        self.remaining = 0;
+        match message.status().ok_or(StreamError::Malformed)? {
+            (404 | 408, _) => Ok(None),
+            (409, "Message Size Exceeds MaxBytes" | "Batch Completed") if self.is_served => Ok(None),
+            (code, text) => Err(StreamError::Status { code, text: text.to_owned() }),
+        }
+    }
+}
+
+fn control(subject: String, body: String) -> Publish {
+    Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) }
+}
+
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Returns the JSON of an answer, or the error in it.
+fn parse(message: &Message) -> Result<Value, StreamError> {
+    let answer: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
+    let Some(error) = answer.get("error") else { return Ok(answer) };
+    let err_code = error.get("err_code").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
+    let description = error.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
+    Err(StreamError::Refused { err_code, description })
+}
+
+/// Returns both numbers of `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.…`.
+fn lease(reply: &str) -> Option<(u32, u64)> {
+    let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.').skip(2);
+    Some((tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?))
+}
