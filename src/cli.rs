@@ -29,6 +29,7 @@ mod request;
 mod routes;
 mod run;
 mod status;
+mod stream;
 mod subscribe;
 mod tenant;
 mod whoami;
@@ -84,6 +85,8 @@ enum Command {
     Request(request::Args),
     /// Answers requests.
     Reply(reply::Args),
+    /// Stores messages and runs work queues.
+    Stream(stream::Args),
     /// Shows and changes the rules of your tenant, if you are its administrator.
     Tenant(tenant::Args),
     /// Shows the identity that the broker derives from this certificate.
@@ -144,6 +147,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Sub(args) => subscribe::run(args),
         Command::Request(args) => request::run(args),
         Command::Reply(args) => reply::run(args),
+        Command::Stream(args) => stream::run(args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
@@ -204,8 +208,8 @@ mod tests {
             let help = command.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             assert!(help.contains("Examples:"), "{name}: {help}");
         }
-        let bench = command.find_subcommand_mut("bench").unwrap();
-        for mode in bench.get_subcommands_mut().filter(|mode| mode.get_name() != "help") {
+        let groups = command.get_subcommands_mut().filter(|group| ["bench", "stream"].contains(&group.get_name()));
+        for mode in groups.flat_map(|group| group.get_subcommands_mut()).filter(|mode| mode.get_name() != "help") {
             let help = mode.render_long_help().to_string();
             assert!(help.contains("Examples:"), "{help}");
         }
@@ -261,6 +265,14 @@ mod tests {
             "glocal reply a",
             "glocal reply a x --echo",
             "glocal whoami --cert c",
+            "glocal stream info a.b",
+            "glocal stream put a b --in 1s --every 1s",
+            "glocal stream put a b --at tomorrow",
+            "glocal stream put a b --schedule c",
+            "glocal stream pull a --ack --nak",
+            "glocal stream pull a --ack --delay 1s",
+            "glocal stream purge a --before 0",
+            "glocal stream purge a --subject=",
             "glocal bench",
             "glocal bench pub --size 15",
             "glocal bench flood-and-victim --flood a:../b",

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use glocal_node::config::{self, ClientAuth, Config, Loaded, Place, Problem};
 use serde_json::{Value, json};
 
-use super::output::{Out, escape};
+use super::output::{Out, counted, escape};
 
 /// Arguments of `glocal check`.
 #[derive(Debug, clap::Args)]
@@ -137,10 +137,6 @@ fn problem_json(problem: &Problem) -> Value {
         "message": problem.message,
         "text": problem.to_string(),
     })
-}
-
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

@@ -43,7 +43,8 @@ pub(crate) fn class(text: &str) -> Result<Class, String> {
     Class::from_name(text).ok_or_else(|| "live, ctrl, tele or bulk is needed".to_owned())
 }
 
-fn header(text: &str) -> Result<(String, String), String> {
+/// Parses `NAME=VALUE`.
+pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("NAME=VALUE is needed")?;
     Headers::new().add(name, value).map_err(|error| error.to_string())?;
     Ok((name.to_owned(), value.to_owned()))
@@ -79,22 +80,33 @@ pub(crate) fn print(out: &mut Out, message: &Message, form: Form) -> anyhow::Res
     }
 }
 
-/// Returns the message as an object, without the members that it does not have.
 fn members(message: &Message) -> Value {
-    let (payload, headers) = (std::str::from_utf8(message.payload()), message.headers());
-    let pairs = || headers.iter().map(|(name, value)| [name, value]).collect::<Vec<_>>();
-    let all = [
-        ("subject", message.subject().into()),
+    let facts = [
         ("class", message.class().as_str().into()),
-        ("payload", payload.ok().into()),
-        ("payload_base64", payload.is_err().then(|| base64(message.payload())).into()),
         ("sender", message.sender().into()),
         ("reply", message.reply().into()),
         ("seq", message.seq().into()),
         ("redelivered", message.is_redelivered().then_some(true).into()),
+    ];
+    object(message.subject(), &message.headers(), message.payload(), facts)
+}
+
+/// Returns a message and further facts as an object, without the members that it does not have.
+pub(crate) fn object(
+    subject: &str,
+    headers: &Headers,
+    payload: &[u8],
+    facts: impl IntoIterator<Item = (&'static str, Value)>,
+) -> Value {
+    let text = std::str::from_utf8(payload);
+    let pairs = || headers.iter().map(|(name, value)| [name, value]).collect::<Vec<_>>();
+    let content = [
+        ("subject", subject.into()),
+        ("payload", text.ok().into()),
+        ("payload_base64", text.is_err().then(|| base64(payload)).into()),
         ("headers", (!headers.is_empty()).then(|| json!(pairs())).into()),
     ];
-    all.into_iter().filter(|(_, value): &(_, Value)| !value.is_null()).collect()
+    facts.into_iter().chain(content).filter(|(_, value)| !value.is_null()).collect()
 }
 
 /// Reports that the subscriptions are active: with a line on standard error, and with a file if one is given.

@@ -138,6 +138,12 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// Returns a number and a noun in the matching form, such as `2 messages`.
+pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 fn aligned(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = header.iter().map(|h| h.chars().count()).collect();
     for row in rows {

@@ -1,6 +1,6 @@
 //! `glocal pub`: publishes an argument, a file, standard input or its lines.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -204,22 +204,8 @@ impl Source {
             return Ok(Self::Lines { stdin: BufReader::new(tokio::io::stdin()), payload_max });
         }
         let numbered = args.count.is_some();
-        let payload = match (&args.payload, &args.file) {
-            (Some(text), _) => Template::new(text.as_bytes(), numbered),
-            (None, Some(path)) => {
-                let shown = path.display();
-                let file = tokio::fs::File::open(path).await.with_context(|| format!("cannot read '{shown}'"))?;
-                let bytes = read_all(file, payload_max).await.with_context(|| format!("file '{shown}'"))?;
-                Template::new(&bytes, false)
-            }
-            (None, None) => {
-                if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-                    note("type the payload and end it with Ctrl-D");
-                }
-                let bytes = read_all(tokio::io::stdin(), payload_max).await.context("standard input")?;
-                Template::new(&bytes, numbered)
-            }
-        };
+        let payload = read_payload(args.payload.as_deref(), args.file.as_deref(), payload_max).await?;
+        let payload = Template::new(&payload, numbered && args.file.is_none());
         let subject = Template::new(args.subject.as_bytes(), numbered);
         Ok(Self::Repeated { subject, payload, done: 0, count: args.count.unwrap_or(1) })
     }
@@ -243,6 +229,28 @@ impl Source {
     }
 }
 
+/// Returns the argument, the contents of the file, or else all of standard input.
+pub(crate) async fn read_payload(
+    text: Option<&str>,
+    file: Option<&Path>,
+    payload_max: usize,
+) -> anyhow::Result<Vec<u8>> {
+    match (text, file) {
+        (Some(text), _) => Ok(text.into()),
+        (None, Some(path)) => {
+            let shown = path.display();
+            let file = tokio::fs::File::open(path).await.with_context(|| format!("cannot read '{shown}'"))?;
+            read_all(file, payload_max).await.with_context(|| format!("file '{shown}'"))
+        }
+        (None, None) => {
+            if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+                note("type the payload and end it with Ctrl-D");
+            }
+            read_all(tokio::io::stdin(), payload_max).await.context("standard input")
+        }
+    }
+}
+
 /// Reads all bytes, up to the maximum payload size.
 async fn read_all(reader: impl tokio::io::AsyncRead + Unpin, payload_max: usize) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
@@ -251,7 +259,8 @@ async fn read_all(reader: impl tokio::io::AsyncRead + Unpin, payload_max: usize)
     Ok(bytes)
 }
 
-async fn next_line(stdin: &mut BufReader<Stdin>, payload_max: usize) -> anyhow::Result<Option<Vec<u8>>> {
+/// Reads one line without its end. Returns `None` at the end of the input.
+pub(crate) async fn next_line(stdin: &mut BufReader<Stdin>, payload_max: usize) -> anyhow::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let read = stdin.take(payload_max as u64 + 2).read_until(b'\n', &mut line).await.context("standard input")?;
     if read == 0 {

@@ -25,6 +25,8 @@ pub const CLIENT_PINGS_MAX: usize = 4_096;
 pub const CLIENT_EVENTS_MAX: usize = 256;
 /// Messages between the subscriptions of one command and its printer: enough to batch writes.
 pub const COMMAND_MERGE_MAX: usize = 1_024;
+/// Maximum number of messages that `glocal stream put` and `pull` have in flight. These messages share one commit.
+pub const COMMAND_BATCH_MAX: usize = 128;
 /// Maximum number of messages in one flow of a measurement: each is a bit in memory, so 12.5 MB.
 pub const BENCH_FLOW_MESSAGES_MAX: u32 = 100_000_000;
 /// Messages that a subscription of a measurement buffers: dropped ones would be mistaken for losses in the mesh.

@@ -1,0 +1,88 @@
+//! `glocal stream`: stored messages and work queues.
+//!
+//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's home.
+
+use std::process::ExitCode;
+
+mod consumer;
+mod create;
+mod dead;
+mod delete;
+mod get;
+mod home;
+mod pull;
+mod put;
+mod report;
+mod units;
+
+use home::Remote;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal stream create orders --queue         a work queue on 'orders' and 'orders.>'
+  glocal stream put orders.new 'one coffee'   returns when the message is on disk
+  glocal stream pull orders --ack             takes one message and acknowledges it
+  glocal stream dead orders                   lists the messages that the workers gave up
+  glocal stream redrive orders                puts them back into the queue
+
+A tenant's streams are stored on one broker, its home. The commands work from any broker.";
+
+/// Arguments of `glocal stream`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Box<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Creates or changes a stream, a work queue or a consumer.
+    Create(Remote<create::Args>),
+    /// Stores messages, now or at a later time.
+    Put(Remote<put::Args>),
+    /// Prints stored messages without changing them.
+    Get(Remote<get::Args>),
+    /// Takes messages from a consumer, as a worker does.
+    Pull(Remote<pull::Args>),
+    /// Lists the streams of your tenant.
+    List(Remote<report::List>),
+    /// Shows a stream and its consumers.
+    Info(Remote<report::Info>),
+    /// Lists the dead letters of a consumer.
+    Dead(Remote<dead::Dead>),
+    /// Delivers dead letters again.
+    Redrive(Remote<dead::Redrive>),
+    /// Moves a consumer to another message.
+    Seek(Remote<consumer::Seek>),
+    /// Pauses or resumes the deliveries of a consumer.
+    Pause(Remote<consumer::Pause>),
+    /// Deletes many messages of a stream.
+    Purge(Remote<delete::Purge>),
+    /// Deletes a stream, a consumer or one message.
+    Delete(Remote<delete::Delete>),
+    /// Shows the usage and the quotas of your tenant.
+    Usage(Remote<report::Usage>),
+    /// Shows the backlog of every stream and consumer of your tenant.
+    Metrics(Remote<report::Metrics>),
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    match *args.command {
+        Command::Create(remote) => remote.run(create::run),
+        Command::Put(remote) => remote.run(put::run),
+        Command::Get(remote) => remote.run(get::run),
+        Command::Pull(remote) => remote.run(pull::run),
+        Command::List(remote) => remote.run(report::list),
+        Command::Info(remote) => remote.run(report::info),
+        Command::Dead(remote) => remote.run(dead::list),
+        Command::Redrive(remote) => remote.run(dead::redrive),
+        Command::Seek(remote) => remote.run(consumer::seek),
+        Command::Pause(remote) => remote.run(consumer::pause),
+        Command::Purge(remote) => remote.run(delete::purge),
+        Command::Delete(remote) => remote.run(delete::delete),
+        Command::Usage(remote) => remote.run(report::usage),
+        Command::Metrics(remote) => remote.run(report::metrics),
+    }
+}

@@ -1,0 +1,103 @@
+//! `glocal stream dead` and `redrive`.
+//!
+//! A consumer with a dead-letter subject moves dead messages to another stream. Any other consumer leaves them in place.
+//! Both commands look in both places.
+
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use super::consumer::{Choice, Consumer};
+use super::get::Entry;
+use super::home::{Home, at, number};
+use super::report::print_list;
+use crate::cli::output::{complain, counted};
+use crate::cli::status::{cells, text};
+
+/// Arguments of `glocal stream dead`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream dead orders
+  glocal stream dead orders --json | jq -r .reason
+  glocal stream purge orders-dead                     deletes the dead letters of a work queue")]
+pub(super) struct Dead {
+    #[command(flatten)]
+    choice: Choice,
+    /// Maximum number of messages.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    count: usize,
+}
+
+/// Runs `glocal stream dead`.
+pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
+    let consumer = args.choice.find(home).await?;
+    let Consumer { stream, name, title, .. } = &consumer;
+    let mut found = Vec::new();
+    let in_place = home.list(title, &format!("CONSUMER.DEAD.{stream}.{name}"), "messages").await?;
+    for dead in in_place.iter().take(args.count.saturating_add(1)) {
+        let mut entry = Entry::read(home, stream, json!({ "seq": at(dead, "/seq") })).await?;
+        entry.facts.push(("deliveries", at(dead, "/deliveries").clone()));
+        found.push(entry.json());
+    }
+    if let Some((letters, subject)) = letters_of(home, &consumer).await? {
+        let mut from = 1;
+        while found.len() <= args.count
+            && let Some(letter) = Entry::next(home, &letters, subject, &mut from).await?
+        {
+            found.extend(original(letter, &consumer));
+        }
+    }
+    if found.len() > args.count {
+        found.pop();
+        complain("note", "there are more dead letters; a higher --count shows them");
+    }
+    let row = |dead: &Value| {
+        let payload = dead.get("payload").map_or_else(|| "(binary)".to_owned(), |_| text(dead, "payload"));
+        [cells(dead, &["seq", "subject", "deliveries", "reason"]), vec![payload]].concat()
+    };
+    let header = ["SEQUENCE", "SUBJECT", "DELIVERIES", "REASON", "PAYLOAD"];
+    print_list(home, &found, &header, row, &format!("{title} has no dead letters"))
+}
+
+/// Returns the stream and the subject of a consumer's dead letters.
+async fn letters_of<'c>(home: &Home, consumer: &'c Consumer) -> anyhow::Result<Option<(String, &'c str)>> {
+    let Some(subject) = at(&consumer.info, "/config/metadata/glocal.dead_letter").as_str() else { return Ok(None) };
+    Ok(home.stream_of(subject).await?.map(|stream| (stream, subject)))
+}
+
+/// Returns a dead letter with its former sequence and subject, if it comes from this consumer.
+fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
+    let fact = |name| letter.headers.value(&format!("Glocal-Dead-{name}"));
+    if fact("Stream")? != consumer.stream || fact("Consumer")? != consumer.name {
+        return None;
+    }
+    (letter.seq, letter.subject) = (fact("Sequence")?.parse().ok()?, fact("Subject")?.to_owned());
+    letter
+        .facts
+        .extend([("deliveries", fact("Deliveries")?.parse::<u64>().ok().into()), ("reason", fact("Reason").into())]);
+    Some(letter.json())
+}
+
+/// Arguments of `glocal stream redrive`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream redrive orders
+
+Each message gets all its deliveries again. If several consumers share one stream for dead letters,
+the letters of all of them go back.")]
+pub(super) struct Redrive {
+    #[command(flatten)]
+    choice: Choice,
+}
+
+/// Runs `glocal stream redrive`.
+pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCode> {
+    let consumer = args.choice.find(home).await?;
+    let mut count = number(&consumer.ask(home, "REDRIVE", Value::Null).await?, "/redriven");
+    if let Some((letters, _)) = letters_of(home, &consumer).await? {
+        count += number(&home.ask(&letters, &format!("STREAM.REDRIVE.{letters}"), Value::Null).await?, "/redriven");
+    }
+    home.say(&json!({ "redriven": count }), &format!("{} will be delivered again", counted(count, "message")))
+}

@@ -1,0 +1,92 @@
+//! `glocal stream purge` and `delete`. On a terminal, both ask first.
+
+use std::io::{IsTerminal as _, stdin};
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use super::home::{Home, name, number};
+use crate::cli::output::{counted, note, stderr_is_terminal};
+
+/// Arguments of `glocal stream purge`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream purge orders                          deletes all messages; consumers stay
+  glocal stream purge events --subject 'events.test.>'
+  glocal stream purge events --keep 1000 --yes")]
+pub(super) struct Purge {
+    /// Name of the stream.
+    #[arg(value_parser = name)]
+    stream: String,
+    /// Deletes only messages that match this filter.
+    #[arg(long, value_name = "FILTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    subject: Option<String>,
+    /// Deletes only messages before this sequence.
+    #[arg(long, value_name = "SEQUENCE", value_parser = clap::value_parser!(u64).range(1..))]
+    before: Option<u64>,
+    /// Keeps this number of newest messages.
+    #[arg(long, value_name = "N", conflicts_with = "before")]
+    keep: Option<u64>,
+    /// Does not ask for confirmation on a terminal.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Runs `glocal stream purge`.
+pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> {
+    let Purge { stream, subject, before, keep, yes } = args;
+    let which = if subject.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
+    confirm(home, &format!("{which} messages of {stream}"), yes)?;
+    let body = json!({ "filter": subject, "seq": before, "keep": keep });
+    let answer = home.ask(&stream, &format!("STREAM.PURGE.{stream}"), body).await?;
+    home.say(&answer, &format!("deleted {} of {stream}", counted(number(&answer, "/purged"), "message")))
+}
+
+/// Arguments of `glocal stream delete`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream delete events                     with all its messages and consumers
+  glocal stream delete events --consumer audit
+  glocal stream delete events --message 7
+
+The dead letters of a work queue are a stream of their own, '<STREAM>-dead', which stays.")]
+pub(super) struct Delete {
+    /// Name of the stream.
+    #[arg(value_parser = name)]
+    stream: String,
+    /// Deletes only this consumer.
+    #[arg(short, long, value_name = "NAME", value_parser = name)]
+    consumer: Option<String>,
+    /// Deletes only this message.
+    #[arg(long, value_name = "SEQUENCE", conflicts_with = "consumer")]
+    message: Option<u64>,
+    /// Does not ask for confirmation on a terminal.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Runs `glocal stream delete`.
+pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode> {
+    let stream = &args.stream;
+    let (about, request) = match (&args.consumer, args.message) {
+        (Some(name), _) => (format!("consumer {name} of {stream}"), format!("CONSUMER.DELETE.{stream}.{name}")),
+        (_, Some(seq)) => (format!("message {seq} of {stream}"), format!("STREAM.MSG.DELETE.{stream}")),
+        _ => (format!("stream {stream}"), format!("STREAM.DELETE.{stream}")),
+    };
+    confirm(home, &about, args.yes)?;
+    let answer = home.ask(&about, &request, args.message.map_or(Value::Null, |seq| json!({ "seq": seq }))).await?;
+    home.say(&answer, &format!("deleted {about}"))
+}
+
+fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
+    if is_confirmed || !stdin().is_terminal() || !stderr_is_terminal() {
+        return Ok(());
+    }
+    note(&format!("Delete {object} in tenant {}? [y/N]", home.client.whoami().tenant.escape_debug()));
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    anyhow::ensure!(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()), "nothing was deleted");
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! `glocal stream get`: reads stored messages without a consumer.
+
+use std::process::ExitCode;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use glocal_client::Headers;
+use serde_json::{Value, json};
+
+use super::home::{Home, NO_MESSAGE, at, name, number};
+use crate::cli::message::object;
+use crate::cli::output::{Out, escape};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal stream get events                                prints 'sequence subject payload' lines
+  glocal stream get events --from 100 --count 10
+  glocal stream get events --last --subject events.door   the newest message of a subject
+  glocal stream get images 7 --raw > cat.png";
+
+/// Arguments of `glocal stream get`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Name of the stream.
+    #[arg(value_parser = name)]
+    stream: String,
+    /// Sequence of the only message to print; all messages by default.
+    #[arg(conflicts_with_all = ["subject", "last", "from", "count"])]
+    sequence: Option<u64>,
+    /// Prints only messages that match this filter.
+    #[arg(long, value_name = "FILTER", default_value = ">")]
+    subject: String,
+    /// Prints only the newest message.
+    #[arg(long, conflicts_with_all = ["from", "count"])]
+    last: bool,
+    /// First sequence to print.
+    #[arg(long, value_name = "SEQUENCE", default_value_t = 1)]
+    from: u64,
+    /// Maximum number of messages.
+    #[arg(short = 'n', long, value_name = "N")]
+    count: Option<u64>,
+    /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
+}
+
+/// Runs the command.
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let mut out = Out::new();
+    let only = args.sequence.map(|seq| json!({ "seq": seq }));
+    if let Some(which) = only.or(args.last.then(|| json!({ "last_by_subj": args.subject }))) {
+        Entry::read(home, &args.stream, which).await?.print(&mut out, home.json, args.raw.then_some(""))?;
+        return out.finish();
+    }
+    let mut from = args.from;
+    for _ in 0..args.count.unwrap_or(u64::MAX) {
+        let Some(entry) = Entry::next(home, &args.stream, &args.subject, &mut from).await? else { break };
+        entry.print(&mut out, home.json, args.raw.then_some(if args.count == Some(1) { "" } else { "\n" }))?;
+    }
+    out.finish()
+}
+
+/// A stored message, ready to print.
+pub(super) struct Entry {
+    pub(super) seq: u64,
+    pub(super) subject: String,
+    pub(super) headers: Headers,
+    pub(super) payload: Vec<u8>,
+    /// Further members for JSON output.
+    pub(super) facts: Vec<(&'static str, Value)>,
+}
+
+impl Entry {
+    /// Reads the message that `which` selects.
+    pub(super) async fn read(home: &Home, stream: &str, which: Value) -> anyhow::Result<Self> {
+        Self::parse(&home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), which).await?)
+    }
+
+    /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
+    pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
+        let which = json!({ "seq": from, "next_by_subj": filter });
+        let answer = home.find(stream, &format!("STREAM.MSG.GET.{stream}"), which, NO_MESSAGE).await?;
+        Ok(answer.as_ref().map(Self::parse).transpose()?.inspect(|entry| *from = entry.seq.saturating_add(1)))
+    }
+
+    fn parse(answer: &Value) -> anyhow::Result<Self> {
+        let text = |pointer| at(answer, pointer).as_str().unwrap_or_default();
+        Ok(Self {
+            seq: number(answer, "/message/seq"),
+            subject: text("/message/subject").to_owned(),
+            headers: Headers::decode(&STANDARD.decode(text("/message/hdrs"))?),
+            payload: STANDARD.decode(text("/message/data"))?,
+            facts: vec![("time", text("/message/time").into())],
+        })
+    }
+
+    /// Returns the message as a JSON object.
+    pub(super) fn json(&self) -> Value {
+        let facts = self.facts.iter().cloned().chain([("seq", self.seq.into())]);
+        object(&self.subject, &self.headers, &self.payload, facts)
+    }
+
+    /// Prints the message and flushes the output. With `raw_end`, it prints only the payload and this text.
+    pub(super) fn print(&self, out: &mut Out, is_json: bool, raw_end: Option<&str>) -> anyhow::Result<()> {
+        match raw_end {
+            Some(end) => out.bytes(&self.payload).and_then(|()| out.bytes(end.as_bytes())),
+            None if is_json => out.json(&self.json()),
+            None => out.line(&format!("{} {} {}", self.seq, escape(self.subject.as_bytes()), escape(&self.payload))),
+        }?;
+        out.flush()
+    }
+}

@@ -1,0 +1,160 @@
+//! Requests to the tenant's home, and advice about their errors.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use glocal_client::{Client, RequestError, StreamError, Streams};
+use serde_json::{Value, json};
+
+use crate::cli::connect::{ConnectArgs, block_on, seconds};
+use crate::cli::failure::with_hint;
+use crate::cli::output::{self, escape};
+
+/// Error numbers of the JetStream API for things that do not exist.
+pub(super) const NO_CONSUMER: u64 = 10014;
+pub(super) const NO_MESSAGE: u64 = 10037;
+pub(super) const NO_STREAM: u64 = 10059;
+
+/// Arguments of one command, and the flags of all commands that talk to the home.
+#[derive(Debug, clap::Args)]
+pub(super) struct Remote<A: clap::Args> {
+    /// Prints JSON: one object per line.
+    #[arg(long, display_order = 900)]
+    json: bool,
+    /// Maximum number of seconds for each answer.
+    #[arg(short, long, value_name = "SECONDS", default_value = "15", value_parser = seconds, display_order = 901)]
+    timeout: Duration,
+    #[command(flatten)]
+    args: Box<A>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl<A: clap::Args> Remote<A> {
+    /// Connects, runs the command and closes the connection.
+    pub(super) fn run(
+        self,
+        command: impl AsyncFnOnce(&Home, A) -> anyhow::Result<ExitCode>,
+    ) -> anyhow::Result<ExitCode> {
+        block_on(async move {
+            let client = self.connect.connect(false).await?;
+            let home = Home { streams: client.streams(self.timeout), client, json: self.json };
+            let result = command(&home, *self.args).await;
+            home.client.close().await;
+            result
+        })
+    }
+}
+
+/// Connection of a command. In its methods, `about` names the object of a request for error messages.
+pub(super) struct Home {
+    pub(super) client: Client,
+    pub(super) streams: Streams,
+    pub(super) json: bool,
+}
+
+impl Home {
+    /// Sends a request of the JetStream API.
+    pub(super) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
+        self.streams.api(request, body).await.map_err(|error| self.advised(about, error))
+    }
+
+    /// Sends a request. Returns `None` for the error with the number `missing`.
+    pub(super) async fn find(
+        &self,
+        about: &str,
+        request: &str,
+        body: Value,
+        missing: u64,
+    ) -> anyhow::Result<Option<Value>> {
+        match self.streams.api(request, body).await {
+            Err(StreamError::Refused { err_code, .. }) if err_code == missing => Ok(None),
+            answer => answer.map(Some).map_err(|error| self.advised(about, error)),
+        }
+    }
+
+    /// Returns all items of a paged list.
+    pub(super) async fn list(&self, about: &str, request: &str, key: &str) -> anyhow::Result<Vec<Value>> {
+        self.streams.list(request, key).await.map_err(|error| self.advised(about, error))
+    }
+
+    /// Returns the name of the stream that stores a subject.
+    pub(super) async fn stream_of(&self, subject: &str) -> anyhow::Result<Option<String>> {
+        let names = self.ask(subject, "STREAM.NAMES", json!({ "subject": subject })).await?;
+        Ok(at(&names, "/streams/0").as_str().map(str::to_owned))
+    }
+
+    /// Prints the home's answer as JSON, or one line about it.
+    pub(super) fn say(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
+        output::print(self.json, answer, |out| out.line(&escape(line.as_bytes())))
+    }
+
+    /// Adds the object of the request and the next step to an error.
+    pub(super) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
+        if matches!(
+            error,
+            StreamError::Request(RequestError::NoResponders(_)) | StreamError::Refused { err_code: 10039, .. }
+        ) {
+            let error = anyhow!("no broker serves the streams of tenant '{}'", self.client.whoami().tenant);
+            let hint = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and the \
+                        edges to it must allow the tenant";
+            return with_hint(error, hint);
+        }
+        let named = anyhow!("{about}: {error}");
+        match advice(&error) {
+            Some(hint) => with_hint(named, hint),
+            None => named,
+        }
+    }
+}
+
+fn advice(error: &StreamError) -> Option<&'static str> {
+    const RULES: &str = "the tenant's rules must allow this to your agent; 'glocal whoami' shows its identity";
+    Some(match error {
+        StreamError::Refused { err_code, description } => match *err_code {
+            NO_STREAM => "'glocal stream list' shows the streams, and 'glocal stream create' makes one",
+            NO_CONSUMER => "'glocal stream info' shows the consumers, and 'glocal stream create --consumer' makes one",
+            NO_MESSAGE | 10043 | 10204 => "'glocal stream info' shows the first and the last sequence",
+            10002 | 10026 | 10027 => {
+                "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
+            }
+            10003 if description.contains("permission") => RULES,
+            10008 => "try again later; the log and /readyz of the home tell the operator the cause",
+            10047 => "the disk of the home is full; delete messages, or tell the operator",
+            10065 => "'glocal stream list' shows the subjects in use; choose other ones with --subject",
+            10077 => {
+                "the stream is full; process its messages, or raise its limit with 'glocal stream create --update'"
+            }
+            10099 | 10100 => {
+                "workers share one consumer; several consumers of a work queue each need their own --filter"
+            }
+            _ => return None,
+        },
+        StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => RULES,
+        StreamError::Request(RequestError::Timeout | RequestError::Disconnected) => {
+            "the outcome is unknown; check that the home is up, or set a longer --timeout"
+        }
+        StreamError::Stale => "set a longer lease with 'glocal stream create --update --lease'",
+        StreamError::Malformed => "another service answers on this subject; give the stream subjects of its own",
+        _ => return None,
+    })
+}
+
+/// Returns the part of an answer at a JSON pointer, or null.
+pub(super) fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
+    value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+/// Returns the number at a JSON pointer. A missing or negative number, which means no limit, gives 0.
+pub(super) fn number(value: &Value, pointer: &str) -> u64 {
+    at(value, pointer).as_u64().unwrap_or(0)
+}
+
+/// Parses the name of a stream or consumer. It becomes one token of a request's subject.
+pub(super) fn name(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.contains(|c: char| c.is_whitespace() || c.is_control() || ".*>/\\".contains(c)) {
+        return Err("a name is needed, not a subject: one word without '.', '*', '>' and slashes".to_owned());
+    }
+    Ok(text.to_owned())
+}

@@ -1,0 +1,169 @@
+//! `glocal stream put`: stores an argument, a file, standard input or its lines.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow};
+use glocal_client::{Publish, RequestError, Storing, StreamError};
+use glocal_core::limits::COMMAND_BATCH_MAX;
+use serde_json::json;
+use tokio::io::BufReader;
+use tokio::sync::{Notify, mpsc};
+
+use super::home::Home;
+use super::units::{duration, from_now, time};
+use crate::cli::failure::with_hint;
+use crate::cli::message::header;
+use crate::cli::publish::{next_line, read_payload};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal stream put orders.new 'one coffee'
+  glocal stream put orders.new 'one coffee' --id 4711     a repetition is not stored again
+  glocal stream put orders.new --lines < orders.txt       one message per line
+  glocal stream put orders.remind 'table 4' --in 10m      is delivered in ten minutes
+  glocal stream put orders.count now --every 1h --schedule orders-scheduled.count
+  glocal stream purge orders --subject orders-scheduled.count     cancels this schedule
+
+Each printed line confirms that one message is on the disk of the home.";
+
+/// Arguments of `glocal stream put`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Subject of the message. It selects the stream.
+    subject: String,
+    /// Payload; standard input by default.
+    payload: Option<String>,
+    /// Stores the contents of a file.
+    #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
+    file: Option<PathBuf>,
+    /// Stores each line of standard input.
+    #[arg(short, long, conflicts_with_all = ["payload", "schedule"])]
+    lines: bool,
+    /// Id by which the stream recognises a repeated message. With --lines, the line number is appended.
+    #[arg(long)]
+    id: Option<String>,
+    /// Header of the message; repeat for more.
+    #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = header)]
+    header: Vec<(String, String)>,
+    /// Schedules the message after a delay, such as 10m.
+    #[arg(long = "in", value_name = "DURATION", value_parser = duration, group = "when")]
+    delay: Option<u64>,
+    /// Schedules the message at a time, such as 2030-01-31T08:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = time, group = "when")]
+    at: Option<String>,
+    /// Schedules the message again and again, at this interval.
+    #[arg(long, value_name = "DURATION", value_parser = duration, group = "when")]
+    every: Option<u64>,
+    /// Subject under which the schedule waits, and replaces an earlier one. The default is a new subject.
+    #[arg(long, value_name = "SUBJECT", requires = "when")]
+    schedule: Option<String>,
+}
+
+/// Returns the first token of the subjects under which the scheduled messages of a stream wait.
+pub(super) fn schedules_of(stream: &str) -> String {
+    format!("{stream}-scheduled")
+}
+
+/// Runs the command. After the first error it reads no more input, but still reports all messages that are stored.
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let (sender, mut sent) = mpsc::channel(COMMAND_BATCH_MAX);
+    let failed = Notify::new();
+    let sending = async {
+        tokio::select! {
+            result = send_all(home, &args, sender) => result,
+            () = failed.notified() => Ok(()),
+        }
+    };
+    let confirming = async {
+        let mut first_error = None;
+        while let Some((line, subject, storing)) = sent.recv().await {
+            let about = if args.lines { format!("line {line}") } else { subject.clone() };
+            match storing.stored().await {
+                Ok(stored) => {
+                    let (stream, seq, duplicate) = (stored.stream, stored.seq, stored.duplicate);
+                    let text = match (duplicate, subject == args.subject) {
+                        (true, _) => format!("{about} was already stored in {stream} as message {seq}"),
+                        (_, true) => format!("{about} is stored in {stream} as message {seq}"),
+                        (_, false) => format!("{} is scheduled under {subject}", args.subject),
+                    };
+                    let value = json!({ "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate });
+                    // A closed pipe must not end the command with success while input is left.
+                    let _ = home.say(&value, &text);
+                }
+                Err(error) if first_error.is_none() => {
+                    failed.notify_one();
+                    first_error = Some(advised(home, &args, (&about, &subject), error).await);
+                }
+                Err(_) => {}
+            }
+        }
+        first_error.map_or(Ok(ExitCode::SUCCESS), Err)
+    };
+    let (read, confirmed) = tokio::join!(sending, confirming);
+    confirmed.and_then(|code| read.map(|()| code))
+}
+
+/// Sends the messages in order. `sent` receives the line number, the subject and the pending answer of each.
+async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<(u64, String, Storing)>) -> anyhow::Result<()> {
+    let at = args.delay.map(from_now).transpose()?.or_else(|| args.at.clone());
+    let when = at.map(|at| format!("@at {at}")).or(args.every.map(|ns| format!("@every {}ms", ns / 1_000_000)));
+    let schedules = match (&when, &args.schedule) {
+        (Some(_), None) => Some(schedules_of(&stream_of(home, &args.subject).await?)),
+        _ => None,
+    };
+    let send = async |line: u64, payload: Vec<u8>| {
+        let invented = schedules.as_ref().map(|token| format!("{token}.{:016x}", RandomState::new().hash_one(line)));
+        let subject = args.schedule.clone().or(invented).unwrap_or_else(|| args.subject.clone());
+        let id = args.id.as_ref().map(|id| if args.lines { format!("{id}-{line}") } else { id.clone() });
+        let target = when.as_ref().map(|_| &args.subject);
+        let own = [("Nats-Msg-Id", id.as_ref()), ("Nats-Schedule", when.as_ref()), ("Nats-Schedule-Target", target)];
+        let own = own.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let mut publish = Publish::new(&subject, payload);
+        for (name, value) in own.chain(args.header.iter().map(|(name, value)| (name.as_str(), value))) {
+            publish.headers.add(name, value).with_context(|| format!("header '{name}'"))?;
+        }
+        let place = sent.reserve().await?;
+        let storing = home.streams.send(publish).await.map_err(|error| home.advised(&subject, error))?;
+        place.send((line, subject, storing));
+        anyhow::Ok(())
+    };
+    let payload_max = home.client.whoami().max_payload as usize;
+    if !args.lines {
+        return send(1, read_payload(args.payload.as_deref(), args.file.as_deref(), payload_max).await?).await;
+    }
+    let (mut stdin, mut line) = (BufReader::new(tokio::io::stdin()), 0);
+    while let Some(payload) = next_line(&mut stdin, payload_max).await? {
+        line += 1;
+        send(line, payload).await?;
+    }
+    Ok(())
+}
+
+async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
+    home.stream_of(subject).await?.ok_or_else(|| {
+        let first = subject.split('.').next().unwrap_or(subject);
+        let hint = format!("'glocal stream create {first}' makes one; 'glocal stream list' shows the stored subjects");
+        with_hint(anyhow!("no stream stores the subject '{subject}'"), hint)
+    })
+}
+
+async fn advised(home: &Home, args: &Args, (about, subject): (&str, &str), error: StreamError) -> anyhow::Error {
+    match error {
+        StreamError::Request(RequestError::NoResponders(_)) => match stream_of(home, &args.subject).await {
+            Err(missing) => missing,
+            Ok(stream) if subject != args.subject => {
+                let error = anyhow!("stream {stream} does not store the subject '{subject}' of the schedule");
+                with_hint(error, "name a subject of this stream with --schedule")
+            }
+            Ok(_) => home.advised(about, error),
+        },
+        StreamError::Request(RequestError::Timeout | RequestError::Disconnected) => {
+            let hint = "the message may be stored, if a stream has this subject; with --id, a repetition is safe";
+            with_hint(anyhow!("{about}: {error}"), hint)
+        }
+        _ => home.advised(about, error),
+    }
+}
