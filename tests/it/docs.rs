@@ -9,7 +9,9 @@
 //!
 //! The blocks of one document run in one shell, in order, in a temporary directory with copies of `mesh-configs/`, `run/` and the
 //! documents. The home directory is empty, and the built `glocal` comes first in the path. Background processes end with the
-//! shell. The time limit for a document is [`DEADLINE_SECONDS`].
+//! shell. The time limit for a document is [`DEADLINE_SECONDS`]. `python3` has the package `nats-py`.
+//!
+//! `DOCUMENT=STREAMS cargo test --test it docs` runs only the documents with this text in their names.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,7 +33,10 @@ struct Step {
 #[test]
 fn documents_show_the_real_output() {
     let mut failures = Vec::new();
-    for document in documents() {
+    let install = Command::new(root().join("tests/clients/install.sh")).arg("python").output().unwrap();
+    assert!(install.status.success(), "{}", String::from_utf8_lossy(&install.stderr));
+    let only = std::env::var("DOCUMENT").unwrap_or_default();
+    for document in documents().into_iter().filter(|name| name.contains(&only)) {
         let text = std::fs::read_to_string(root().join(&document)).unwrap();
         let steps = steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));
         println!("{document}: {} commands", steps.len());
@@ -99,7 +104,8 @@ fn run(steps: &[Step]) -> Result<(), String> {
     let script = directory.path().join("script.sh");
     std::fs::write(&script, script_of(steps, &results)).unwrap();
     let binary = Path::new(env!("CARGO_BIN_EXE_glocal")).parent().unwrap();
-    let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap_or_default());
+    let python = root().join("tests/clients/python/.venv/bin");
+    let path = format!("{}:{}:{}", binary.display(), python.display(), std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", &DEADLINE_SECONDS.to_string(), "bash"]).arg(&script);
     command.current_dir(&place).env("PATH", path).env("HOME", directory.path().join("home"));
