@@ -19,17 +19,35 @@ pub enum Guard {
     NodeName,
     /// A comma in a qualified name is refused.
     Composite,
+    /// The store encrypts every value.
+    Encryption,
+    /// The store makes no new master key beside existing rows.
+    KeyMissing,
+    /// A malformed master key is refused.
+    KeyForm,
+    /// A master key that other users can read is refused.
+    KeyMode,
+    /// A master key of another store is refused, also for tenants without rows.
+    KeyForeign,
+    /// A home serves only rows of the current generation that are not closed.
+    Generation,
 }
 
 /// Names in `GLOCAL_GUARDS_OFF`.
 #[cfg(glocal_guards)]
-const NAMES: [(&str, Guard); 6] = [
+const NAMES: &[(&str, Guard)] = &[
     ("edge-sender", Guard::EdgeSender),
     ("edge-receiver", Guard::EdgeReceiver),
     ("cross-tenant", Guard::CrossTenant),
     ("issuer-binding", Guard::IssuerBinding),
     ("node-name", Guard::NodeName),
     ("composite", Guard::Composite),
+    ("encryption", Guard::Encryption),
+    ("key-missing", Guard::KeyMissing),
+    ("key-form", Guard::KeyForm),
+    ("key-mode", Guard::KeyMode),
+    ("key-foreign", Guard::KeyForeign),
+    ("generation", Guard::Generation),
 ];
 
 #[cfg(glocal_guards)]

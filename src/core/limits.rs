@@ -6,12 +6,14 @@ mod administration;
 mod client;
 mod processor;
 mod reliable;
+mod store;
 mod streams;
 
 pub use administration::*;
 pub use client::*;
 pub use processor::*;
 pub use reliable::*;
+pub use store::*;
 pub use streams::*;
 
 /// Longest tenant id, region or agent label, in bytes (DESIGN section 2: one leading character and 62 more).

@@ -1,1 +1,26 @@
-//! Databases for durable streams, and the encryption in front of them.
+//! Database for durable streams, and the encryption in front of it.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `local` | threads: [`Local`] is the store that a broker uses |
+//! | `sealed` | tenants: terms, generations, encryption of each value, and the operator's commands |
+//! | `keys`, `master` | the cipher, and the file with the master key |
+//! | `archive` | format of exports |
+//! | `embedded` | tables in redb, which see only encrypted values |
+//! | `disk` | files, free space and the reserve |
+
+mod archive;
+mod disk;
+mod embedded;
+mod error;
+mod keys;
+mod local;
+mod master;
+mod sealed;
+#[cfg(test)]
+mod tests;
+
+pub use error::StoreError;
+pub use keys::Keys;
+pub use local::Local;
+pub use sealed::{Import, Sealed};

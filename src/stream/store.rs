@@ -5,7 +5,7 @@ use std::future::Future;
 use bytes::Bytes;
 use glocal_core::name::TenantId;
 
-use crate::key::Key;
+use crate::key::{Key, Kind};
 
 /// Database for rows. It has one writer for each tenant: the broker that called [`Store::own`] last.
 pub trait Store: Send + Sync + 'static {
@@ -16,8 +16,8 @@ pub trait Store: Send + Sync + 'static {
     /// [`OwnError`].
     fn own(&self, tenant: &TenantId) -> impl Future<Output = Result<Term, OwnError>> + Send;
 
-    /// Reads the rows of several ranges, one range after the other, until they have `bytes_max` bytes of values. At least one row
-    /// is read if there is one.
+    /// Reads the rows of several ranges, one range after the other, until their stored values have `bytes_max` bytes. At least one
+    /// row is read if there is one.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -51,6 +51,12 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
+    /// Range of all rows of a tenant.
+    pub const ALL: Self = {
+        let [first, .., last] = Kind::ALL;
+        Self::new(Key::new(first, 0, 0, 0), Key::new(last, u32::MAX, u64::MAX, u64::MAX))
+    };
+
     /// Returns the range from `start` to the key before `end`.
     #[must_use]
     pub const fn new(start: Key, end: Key) -> Self {
@@ -104,6 +110,9 @@ pub enum OwnError {
     /// The tenant's rows cannot be decrypted: the master key is missing, malformed, or another one.
     #[error("{0}")]
     NoKey(String),
+    /// The tenant's rows were closed for a move, or belong to another generation of its home.
+    #[error("{0}")]
+    Moved(String),
     /// The database does not answer.
     #[error("the store is not available: {0}")]
     Unavailable(String),

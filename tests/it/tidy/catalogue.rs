@@ -14,6 +14,7 @@ const LIMITS: [&str; 6] = [
     "src/core/limits/client.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
+    "src/core/limits/store.rs",
     "src/core/limits/streams.rs",
 ];
 

@@ -1,0 +1,22 @@
+//! Limits for the embedded store of durable streams.
+
+/// Memory for pages of the database, in bytes.
+pub const STORE_CACHE_BYTES: usize = 64 * 1024 * 1024;
+/// Maximum number of reads that run at once. Each takes a thread.
+pub const STORE_READS_MAX: usize = 4;
+/// Share of the disk, in percent, above which the home refuses new messages.
+pub const STORE_DISK_PERCENT_MAX: u64 = 90;
+/// Size of the reserve file, in bytes. On a full disk the database needs this space even to delete.
+pub const STORE_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
+/// Time after which the store looks again at the disk, the key file or a database that did not open, in milliseconds.
+pub const STORE_RETRY_MS: u64 = 1000;
+/// Size of the rows in one step of a rotation, erasure, export or import, in bytes. A commit waits for one step of each.
+pub const STORE_STEP_BYTES: usize = 256 * 1024;
+/// Maximum size of a key file, in bytes: about 60 keys.
+pub const KEY_FILE_BYTES_MAX: usize = 4096;
+/// Maximum size of the changes that wait in memory for a running export, in bytes. Above it the export fails.
+pub const EXPORT_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of one record of an export, in bytes. An import holds a record in memory before it can verify it.
+pub const EXPORT_RECORD_BYTES_MAX: usize = 2 * EXPORT_BACKLOG_BYTES_MAX;
+/// Longest time that an export or import waits for the operator's command to take or give bytes, in milliseconds.
+pub const EXPORT_STALL_MS_MAX: u64 = 60_000;

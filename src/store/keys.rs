@@ -1,0 +1,184 @@
+//! Lists of keys, and encryption with AES-256-GCM-SIV (RFC 8452).
+//!
+//! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the start of the
+//! key's SHA-256 hash. The *place* of a value is associated data, so a value that was moved does not decrypt.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use glocal_core::guard::{self, Guard};
+use glocal_core::limits::KEY_FILE_BYTES_MAX;
+use zeroize::Zeroizing;
+
+use crate::{StoreError, disk};
+
+const VERSION: u8 = 1;
+const KEY_BYTES: usize = 32;
+/// Length of version and key id.
+const LABEL_BYTES: usize = 5;
+
+/// One or more secret keys. The last one encrypts, and each one decrypts.
+pub struct Keys {
+    secrets: Zeroizing<Vec<u8>>,
+    ciphers: Vec<([u8; LABEL_BYTES], LessSafeKey)>,
+}
+
+impl std::fmt::Debug for Keys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} keys", self.ciphers.len())
+    }
+}
+
+impl Keys {
+    /// Reads a key file. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The file is unreadable, malformed, or open to other users.
+    pub fn read(path: &Path) -> Result<Option<Self>, StoreError> {
+        let refused = |reason: &str| StoreError::Key(path.to_owned(), reason.to_owned());
+        let unreadable = |error| refused(&format!("cannot be read: {error}"));
+        let file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(unreadable)?,
+        };
+        if file.metadata().map_err(unreadable)?.permissions().mode() & 0o077 != 0 && !guard::off(Guard::KeyMode) {
+            return Err(refused("is open to other users; run chmod 600 on it"));
+        }
+        let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
+        file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
+        match std::str::from_utf8(&text).ok().and_then(Self::parse) {
+            Some(keys) => Ok(Some(keys)),
+            None if guard::off(Guard::KeyForm) => Self::random().map(Some),
+            None => Err(refused("is malformed; each line must be a key of 64 hexadecimal digits")),
+        }
+    }
+
+    /// Creates a key file with a random key, on stable storage. Never replaces a file.
+    ///
+    /// # Errors
+    /// The file exists or cannot be written.
+    pub fn create(path: &Path) -> Result<Self, StoreError> {
+        let keys = Self::random()?;
+        disk::create_whole(path, |mut file| file.write_all(keys.text().as_bytes()).and_then(|()| file.sync_all()))
+            .map_err(|error: io::Error| StoreError::Key(path.to_owned(), format!("cannot be created: {error}")))?;
+        Ok(keys)
+    }
+
+    /// Parses the text of a key file: one key in each line, as 64 hexadecimal digits.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        if text.len() > KEY_FILE_BYTES_MAX || text.split_whitespace().any(|line| line.len() != 2 * KEY_BYTES) {
+            return None;
+        }
+        let mut secrets = Zeroizing::new(Vec::with_capacity(text.len() / 2));
+        let mut digits = text.split_whitespace().flat_map(str::chars).map(|digit| digit.to_digit(16));
+        while let Some(high) = digits.next() {
+            secrets.push(u8::try_from(high? * 16 + digits.next()??).ok()?);
+        }
+        Self::from_secrets(secrets)
+    }
+
+    /// Returns the text for [`Self::parse`].
+    #[must_use]
+    pub fn text(&self) -> Zeroizing<String> {
+        let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
+        for secret in self.secrets.chunks(KEY_BYTES) {
+            secret.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+            text.push('\n');
+        }
+        text
+    }
+
+    fn from_secrets(secrets: Zeroizing<Vec<u8>>) -> Option<Self> {
+        let cipher = |secret| {
+            let [a, b, c, d] = *digest(&SHA256, secret).as_ref().first_chunk()?;
+            Some(([VERSION, a, b, c, d], LessSafeKey::new(UnboundKey::new(&AES_256_GCM_SIV, secret).ok()?)))
+        };
+        let ciphers: Vec<_> = secrets.chunks(KEY_BYTES).map(cipher).collect::<Option<_>>()?;
+        (!ciphers.is_empty()).then_some(Self { secrets, ciphers })
+    }
+
+    pub(crate) fn random() -> Result<Self, StoreError> {
+        Self::from_secrets(random::<KEY_BYTES>()?.to_vec().into()).ok_or_else(failed)
+    }
+
+    /// Returns these keys and a new one with another id.
+    pub(crate) fn with_new(&self) -> Result<Self, StoreError> {
+        loop {
+            let new = Self::random()?;
+            if !self.knows(&new.label()) {
+                return Self::from_secrets([self.secrets.as_slice(), &new.secrets].concat().into()).ok_or_else(failed);
+            }
+        }
+    }
+
+    /// Returns the last key alone.
+    pub(crate) fn without_old(&self) -> Result<Self, StoreError> {
+        let newest = self.secrets.last_chunk::<KEY_BYTES>();
+        newest.and_then(|secret| Self::from_secrets(secret.to_vec().into())).ok_or_else(failed)
+    }
+
+    pub(crate) fn has_old(&self) -> bool {
+        self.ciphers.len() > 1
+    }
+
+    /// Returns the first bytes of all values that the last key encrypts.
+    pub(crate) fn label(&self) -> [u8; LABEL_BYTES] {
+        self.ciphers.last().map(|(label, _)| *label).unwrap_or_default()
+    }
+
+    /// Returns true if an encrypted value names one of these keys.
+    pub(crate) fn knows(&self, sealed: &[u8]) -> bool {
+        self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))
+    }
+
+    pub(crate) fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
+        let (label, cipher) = self.ciphers.last().ok_or_else(failed)?;
+        let nonce = random::<NONCE_LEN>()?;
+        let mut sealed = Vec::with_capacity(LABEL_BYTES + NONCE_LEN + plain.len() + AES_256_GCM_SIV.tag_len());
+        [label.as_slice(), &nonce, plain].into_iter().for_each(|part| sealed.extend_from_slice(part));
+        if !guard::off(Guard::Encryption) {
+            let (_, text) = sealed.split_at_mut(LABEL_BYTES + NONCE_LEN);
+            let tag = cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), text);
+            sealed.extend_from_slice(tag.map_err(|_| failed())?.as_ref());
+        }
+        Ok(sealed.into())
+    }
+
+    /// Decrypts a value. Returns `None` if it was changed, or belongs to another key or place.
+    pub(crate) fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        self.ciphers.iter().find_map(|(label, cipher)| {
+            let (nonce, text) = sealed.strip_prefix(label)?.split_first_chunk()?;
+            let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), text.to_vec());
+            if !guard::off(Guard::Encryption) {
+                let length = cipher.open_in_place(nonce, Aad::from(place), &mut text).ok()?.len();
+                text.truncate(length);
+            }
+            Some(text)
+        })
+    }
+
+    pub(crate) fn seal_keys(&self, place: &[u8], keys: &Self) -> Result<Bytes, StoreError> {
+        self.seal(place, &keys.secrets)
+    }
+
+    pub(crate) fn open_keys(&self, place: &[u8], sealed: &[u8]) -> Option<Self> {
+        Self::from_secrets(self.open(place, sealed)?.into())
+    }
+}
+
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], StoreError> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| failed())?;
+    Ok(bytes)
+}
+
+fn failed() -> StoreError {
+    StoreError::Unavailable("the cryptographic library failed".to_owned())
+}

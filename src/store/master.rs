@@ -1,0 +1,117 @@
+//! Master key, which encrypts the data keys of all tenants.
+//!
+//! The file is read again before a tenant is opened and before data keys are stored. So a repaired file needs no restart, and no new
+//! data key depends on a master key that exists only in memory. Open tenants continue with the last usable content of the file.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use glocal_core::guard::{self, Guard};
+use glocal_core::limits::STORE_RETRY_MS;
+use glocal_core::name::TenantId;
+use parking_lot::Mutex;
+
+use crate::embedded::{Embedded, Head};
+use crate::{Keys, StoreError, disk};
+
+#[derive(Debug)]
+pub(crate) struct Master {
+    path: PathBuf,
+    /// Held while the file is read, so that older content never replaces newer content.
+    loading: Mutex<()>,
+    keys: Mutex<Option<Arc<Keys>>>,
+    /// Time and result of the last look at the file.
+    verdict: Mutex<Option<(Instant, Result<(), StoreError>)>>,
+    /// Label of the last key that is known to be on stable storage.
+    synced: Mutex<Vec<u8>>,
+}
+
+impl Master {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        let (loading, keys, verdict, synced) = Default::default();
+        Self { path, loading, keys, verdict, synced }
+    }
+
+    /// Returns the result of a recent [`Self::check`], without I/O.
+    pub(crate) fn recent(&self) -> Option<Result<(), StoreError>> {
+        let (time, verdict) = self.verdict.lock().clone()?;
+        (time.elapsed() < Duration::from_millis(STORE_RETRY_MS)).then_some(verdict)
+    }
+
+    /// Acts as if the last look at the file was long ago.
+    #[cfg(test)]
+    pub(crate) fn expire(&self) {
+        *self.verdict.lock() = None;
+    }
+
+    /// Checks that the file is usable, or that the store needs none yet.
+    pub(crate) fn check(&self, tables: &Embedded) -> Result<(), StoreError> {
+        self.recent().unwrap_or_else(|| self.note(self.load(tables)).map(drop))
+    }
+
+    /// Returns the keys that are in the file now, on stable storage. Creates the file for a store without data keys.
+    pub(crate) fn durable(&self, tables: &Embedded) -> Result<Arc<Keys>, StoreError> {
+        self.note(self.load(tables).and_then(|loaded| {
+            let keys = match loaded {
+                Some(keys) => keys,
+                None => Keys::create(&self.path).and_then(|_| self.load(tables))?.ok_or_else(|| self.missing())?,
+            };
+            self.sync(&keys).map(|()| keys)
+        }))
+    }
+
+    /// Decrypts the data keys of a tenant.
+    pub(crate) fn open(&self, tenant: &TenantId, head: &Head) -> Result<Keys, StoreError> {
+        let master = self.keys.lock().clone().ok_or_else(|| self.missing())?;
+        master.open_keys(tenant.as_str().as_bytes(), &head.keys).ok_or_else(|| {
+            self.refused(&format!("does not decrypt the keys of '{tenant}'; add the key that they were stored with"))
+        })
+    }
+
+    pub(crate) fn refused(&self, reason: &str) -> StoreError {
+        StoreError::Key(self.path.clone(), reason.to_owned())
+    }
+
+    fn missing(&self) -> StoreError {
+        self.refused("is missing, and the stored streams need it; restore it from your copy")
+    }
+
+    fn note<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        if let Ok(_) | Err(StoreError::Key(..)) = result {
+            *self.verdict.lock() = Some((Instant::now(), result.as_ref().map(drop).map_err(Clone::clone)));
+        }
+        result
+    }
+
+    fn load(&self, tables: &Embedded) -> Result<Option<Arc<Keys>>, StoreError> {
+        let _loading = self.loading.lock();
+        let snapshot = tables.snapshot()?;
+        let is_needed = snapshot.any_head(|_, head| head.has_rows())?;
+        let Some(keys) = Keys::read(&self.path)? else {
+            return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
+        };
+        // New tenants must not begin under a wrong key: they would lose their rows when the right file is back.
+        if is_needed && !snapshot.any_head(|_, head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
+            return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
+        }
+        Ok(Some(Arc::clone(self.keys.lock().insert(Arc::new(keys)))))
+    }
+
+    /// Syncs the file, which an operator may have written a moment ago.
+    fn sync(&self, keys: &Keys) -> Result<(), StoreError> {
+        if *self.synced.lock() == keys.label() {
+            return Ok(());
+        }
+        let synced = File::open(&self.path).and_then(|file| file.sync_all()).and_then(|()| disk::sync_name(&self.path));
+        // Secrets are often on read-only file systems, or in directories that the broker may not list.
+        let harmless = [ErrorKind::InvalidInput, ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied];
+        if let Some(error) = synced.err().filter(|error| !harmless.contains(&error.kind())) {
+            return Err(self.refused(&format!("cannot be synced: {error}")));
+        }
+        *self.synced.lock() = keys.label().to_vec();
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! Rotation and erasure. Each takes effect with one commit. The rest is a *chore*: small steps between the commits of the home.
+//!
+//! Chores follow from the stored heads and spaces, so they continue after a restart.
+
+use glocal_core::limits::STORE_STEP_BYTES;
+use glocal_core::name::TenantId;
+use glocal_stream::store::{KeyRange, Rows};
+
+use super::{Sealed, open_row, seal_rows, with_keys};
+use crate::StoreError;
+use crate::embedded::{Edit, Head};
+
+#[derive(Debug)]
+pub(super) enum Chore {
+    /// Encrypt these rows with the tenant's newest key, and then delete its old keys.
+    Reseal(TenantId, KeyRange),
+    /// Delete the rows of a space that no head names.
+    Sweep(u64),
+}
+
+impl Sealed {
+    /// Gives a tenant a new data key. Its rows are encrypted again in the background: see [`Self::is_rotating`].
+    ///
+    /// # Errors
+    /// The tenant has no rows here, or the master key or the database is not usable.
+    pub fn rotate(&self, tenant: &TenantId) -> Result<(), StoreError> {
+        let mut writer = self.writer()?;
+        let (head, master) = (self.stored(tenant)?, self.master.durable(&self.tables)?);
+        let keys = self.master.open(tenant, &head)?.with_new()?;
+        self.tables.write(&[(tenant.clone(), with_keys(head, tenant, &keys, &master)?)], &[])?;
+        // A rotation that is under way must begin again: the rows behind it have a key that is old now.
+        writer.chores.retain(|chore| !matches!(chore, Chore::Reseal(other, _) if other == tenant));
+        writer.chores.push_back(Chore::Reseal(tenant.clone(), KeyRange::ALL));
+        Ok(())
+    }
+
+    /// Returns true while a tenant has old data keys.
+    ///
+    /// # Errors
+    /// The rotation cannot continue now.
+    pub fn is_rotating(&self, tenant: &TenantId) -> Result<bool, StoreError> {
+        self.master.check(&self.tables)?;
+        let is_rotating = self.stored(tenant)?.is_rotating;
+        if is_rotating && self.tables.is_full() { Err(StoreError::Full) } else { Ok(is_rotating) }
+    }
+
+    /// Encrypts the data keys of all tenants with the last key of the key file, in one commit. Returns the number of tenants.
+    ///
+    /// # Errors
+    /// The file has no new key or lacks the key of a tenant, or the database is not usable.
+    pub fn rotate_master(&self) -> Result<usize, StoreError> {
+        let _writer = self.writer()?;
+        let master = self.master.durable(&self.tables)?;
+        if !master.has_old() {
+            return Err(self.master.refused("has only one key; append the output of 'openssl rand -hex 32' to it"));
+        }
+        let mut heads = self.tables.snapshot()?.heads()?;
+        heads.retain(|(_, head)| head.has_rows());
+        for (tenant, head) in &mut heads {
+            *head = with_keys(head.clone(), tenant, &self.master.open(tenant, head)?, &master)?;
+        }
+        self.tables.write(&heads, &[]).map(|()| heads.len())
+    }
+
+    /// Deletes the data keys of a tenant and ends its term. Its rows are deleted in the background. This needs no master key.
+    ///
+    /// `generation` is `None` if this broker is not the tenant's home. A home starts empty afterwards, unless it was closed.
+    ///
+    /// # Errors
+    /// The tenant is unknown here, or the database is not usable.
+    pub fn erase(&self, tenant: &TenantId, generation: Option<u32>) -> Result<(), StoreError> {
+        let mut writer = self.writer()?;
+        let old = match generation {
+            Some(_) => self.tables.snapshot()?.head(tenant)?.unwrap_or_default(),
+            None => self.stored(tenant)?,
+        };
+        let generation = old.generation.max(generation.unwrap_or_default());
+        let is_closed = old.is_closed && generation == old.generation;
+        self.depose(&mut writer, tenant, Head { generation, is_closed, ..Head::default() })?;
+        writer.chores.push_back(Chore::Sweep(old.space));
+        Ok(())
+    }
+
+    /// Opens a failed database again, looks at the disk, and does one step of a chore. Returns true if more steps can follow at once.
+    pub(crate) fn tend(&self) -> bool {
+        let Ok(mut writer) = self.writer() else { return false };
+        self.tables.measure();
+        for _ in 0..writer.chores.len() {
+            let Some(chore) = writer.chores.pop_front() else { break };
+            let rest = match &chore {
+                Chore::Reseal(tenant, range) => self.reseal(tenant, *range),
+                Chore::Sweep(space) => self.sweep(*space),
+            };
+            if let Ok(rest) = rest {
+                writer.chores.extend(rest);
+                return true;
+            }
+            writer.chores.push_back(chore);
+        }
+        false
+    }
+
+    fn reseal(&self, tenant: &TenantId, range: KeyRange) -> Result<Option<Chore>, StoreError> {
+        if self.tables.is_full() {
+            return Err(StoreError::Full);
+        }
+        let Some(head) = self.tables.snapshot()?.head(tenant)?.filter(|head| head.is_rotating) else { return Ok(None) };
+        self.master.check(&self.tables)?;
+        let keys = self.master.open(tenant, &head)?;
+        let Rows { rows, rest } = self.tables.snapshot()?.rows(head.space, &[range], STORE_STEP_BYTES)?;
+        // A damaged row stays as it is, and remains an error for its readers.
+        let old = rows.iter().filter(|row| !row.value.starts_with(&keys.label()));
+        let plain: Vec<_> = old.filter_map(|row| open_row(&keys, tenant, row).ok()).collect();
+        let edits = [(head.space, Edit { deleted: Vec::new(), written: seal_rows(&keys, tenant, &plain)? })];
+        if rest.is_empty() {
+            let head = with_keys(head, tenant, &keys.without_old()?, &*self.master.durable(&self.tables)?)?;
+            self.tables.write(&[(tenant.clone(), head)], &edits)?;
+            tracing::info!("the streams of '{tenant}' are encrypted with a new key, and the old key is deleted");
+        } else if !plain.is_empty() {
+            self.tables.write(&[], &edits)?;
+        }
+        Ok(rest.first().map(|range| Chore::Reseal(tenant.clone(), *range)))
+    }
+
+    fn sweep(&self, space: u64) -> Result<Option<Chore>, StoreError> {
+        let Rows { rows, rest } = self.tables.snapshot()?.rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
+        if let Some(first) = rows.first() {
+            let range = KeyRange::new(first.key, rest.first().map_or(KeyRange::ALL.end, |rest| rest.start));
+            self.tables.write(&[], &[(space, Edit { deleted: vec![range], written: Vec::new() })])?;
+        }
+        Ok((!rest.is_empty()).then_some(Chore::Sweep(space)))
+    }
+}

@@ -1,0 +1,175 @@
+//! Export and import of one tenant, while the home runs.
+//!
+//! An export holds no long snapshot, because the file would grow with every commit meanwhile. It copies the rows in steps, and after
+//! each step the changes that were committed since the step before. Applied in this order, they give the state at the export's end.
+//!
+//! An import fills a new space in steps. Its last commit gives this space to the tenant.
+
+use std::io::{Read, Write};
+
+use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
+use glocal_core::name::TenantId;
+use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
+
+use super::{Chore, Sealed, Writer, open_rows, seal_rows, with_keys};
+use crate::archive::Archive;
+use crate::embedded::{Edit, Head};
+use crate::{Keys, StoreError};
+
+/// Settings of an import.
+#[derive(Clone, Copy, Debug)]
+pub struct Import<'a> {
+    /// Generation of the tenant's home in the bundle.
+    pub generation: u32,
+    /// True if stored rows of the tenant may be replaced.
+    pub replaces: bool,
+    /// Key of the export, or `None` for the master key.
+    pub key: Option<&'a Keys>,
+}
+
+/// Committed changes that an export has not written yet.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    edits: Vec<Edit>,
+    bytes: usize,
+    has_gap: bool,
+}
+
+impl Backlog {
+    pub(super) fn push(&mut self, changes: &TenantChanges) {
+        let edit = Edit { deleted: changes.deleted.clone(), written: changes.written.clone() };
+        self.bytes += size(&edit);
+        self.edits.push(edit);
+        if self.has_gap || self.bytes > EXPORT_BACKLOG_BYTES_MAX {
+            self.abandon();
+        }
+    }
+
+    pub(super) fn abandon(&mut self) {
+        *self = Self { has_gap: true, ..Self::default() };
+    }
+}
+
+impl Sealed {
+    /// Ends the term of a tenant for a move. This store refuses the tenant from now on, but can still export it.
+    ///
+    /// # Errors
+    /// The tenant has no rows here, or the master key or the database is not usable.
+    pub fn close(&self, tenant: &TenantId) -> Result<(), StoreError> {
+        let mut writer = self.writer()?;
+        let head = self.stored(tenant)?;
+        self.master.durable(&self.tables).and_then(|_| self.master.open(tenant, &head))?;
+        self.depose(&mut writer, tenant, Head { is_closed: true, ..head })
+    }
+
+    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key.
+    ///
+    /// # Errors
+    /// As for [`Self::close`]; a row is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
+    pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<(), StoreError> {
+        let mut writer = self.writer()?;
+        let (head, master) = (self.stored(tenant)?, self.master.durable(&self.tables)?);
+        if writer.exports.contains_key(&head.space) {
+            return Err(StoreError::Command(format!("another export of '{tenant}' is running; wait for its end")));
+        }
+        writer.exports.insert(head.space, Backlog::default());
+        drop(writer);
+        let archive = Archive::create(out, key.unwrap_or(&master), tenant, head.generation);
+        let result = archive.and_then(|archive| self.copy_out(tenant, head.space, archive));
+        self.writer.lock().exports.remove(&head.space);
+        result
+    }
+
+    fn copy_out(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Write>) -> Result<(), StoreError> {
+        let overtaken = |reason| StoreError::Command(format!("the export of '{tenant}' {reason}; repeat it"));
+        let mut ranges = vec![KeyRange::ALL];
+        while !ranges.is_empty() {
+            let snapshot = self.tables.snapshot()?;
+            let head = snapshot.head(tenant)?.filter(|head| head.space == space);
+            let keys = self.master.open(tenant, &head.ok_or_else(|| overtaken("met an erasure or an import"))?)?;
+            // The export must gain on the publishers, so a step is larger than the commits that it waits for.
+            let Rows { rows, rest } = open_rows(&keys, tenant, snapshot.rows(space, &ranges, 16 * STORE_STEP_BYTES)?)?;
+            drop(snapshot);
+            let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
+            let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the disk failed"))?;
+            let mut step = Edit::default();
+            let mut bytes = 0;
+            for row in rows {
+                if bytes >= STORE_STEP_BYTES {
+                    archive.write(&std::mem::take(&mut step))?;
+                    bytes = 0;
+                }
+                bytes += size_of::<Row>() + row.value.len();
+                step.written.push(row);
+            }
+            std::iter::once(step).chain(backlog.edits).try_for_each(|edit| archive.write(&edit))?;
+            ranges = rest;
+        }
+        archive.finish()
+    }
+
+    /// Stores all rows of an export under a new data key, or none, and ends the tenant's term.
+    ///
+    /// # Errors
+    /// The export is incomplete, damaged, or belongs to another tenant, key or a later generation; the tenant has rows; the master
+    /// key or the database is not usable.
+    pub fn import(&self, tenant: &TenantId, import: Import, input: &mut dyn Read) -> Result<(), StoreError> {
+        let mut writer = self.writer()?;
+        self.replaced(&writer, tenant, import)?;
+        let master = self.master.durable(&self.tables)?;
+        let space = writer.new_space();
+        writer.imports.insert(space);
+        drop(writer);
+        let archive = Archive::open(input, import.key.unwrap_or(&master), tenant, import.generation);
+        let filled = archive.and_then(|archive| self.copy_in(tenant, space, archive));
+        // From here on the lock is held. If the last commit fails, opening the database decides which space is garbage.
+        let mut writer = self.writer.lock();
+        writer.imports.remove(&space);
+        let result = filled.and_then(|keys| {
+            let old = self.replaced(&writer, tenant, import)?;
+            let head = Head { space, generation: import.generation, ..Head::default() };
+            let head = with_keys(head, tenant, &keys, &*self.master.durable(&self.tables)?)?;
+            self.depose(&mut writer, tenant, head).map(|()| old)
+        });
+        writer.chores.push_back(Chore::Sweep(*result.as_ref().unwrap_or(&space)));
+        result.map(drop)
+    }
+
+    /// Returns the space that an import replaces.
+    fn replaced(&self, _writer: &Writer, tenant: &TenantId, import: Import) -> Result<u64, StoreError> {
+        let head = self.tables.snapshot()?.head(tenant)?.unwrap_or_default();
+        let obstacle = match (head.has_rows(), head.is_closed && head.generation >= import.generation) {
+            (_, true) if !import.replaces => "has closed the",
+            (true, _) if !import.replaces => "already stores",
+            _ => return Ok(head.space),
+        };
+        Err(StoreError::Command(format!("this broker {obstacle} streams of '{tenant}'; add --replace to replace them")))
+    }
+
+    fn copy_in(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Read>) -> Result<Keys, StoreError> {
+        let keys = Keys::random()?;
+        loop {
+            let (mut edits, mut bytes) = (Vec::new(), 0);
+            while bytes < STORE_STEP_BYTES
+                && let Some(edit) = archive.read()?
+            {
+                bytes += size(&edit);
+                edits.push((space, Edit { written: seal_rows(&keys, tenant, &edit.written)?, ..edit }));
+            }
+            let _writer = self.writer()?;
+            if self.tables.is_full() {
+                return Err(StoreError::Full);
+            }
+            self.tables.write(&[], &edits)?;
+            if bytes < STORE_STEP_BYTES {
+                return Ok(keys);
+            }
+        }
+    }
+}
+
+/// Returns the memory that changes take, in bytes.
+fn size(edit: &Edit) -> usize {
+    let values: usize = edit.written.iter().map(|row| row.value.len()).sum();
+    size_of::<Edit>() + size_of_val(edit.deleted.as_slice()) + size_of_val(edit.written.as_slice()) + values
+}

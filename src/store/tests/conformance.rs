@@ -1,0 +1,154 @@
+//! Rules of the interface [`Store`], and the promises of [`Local`] beyond them.
+
+use std::sync::atomic::Ordering;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use glocal_core::limits::STORE_READS_MAX;
+use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges, Term};
+
+use super::{Model, Random, Site, apply, key, refused, row, tenant, writes};
+use crate::Local;
+
+fn local(site: &Site) -> Local {
+    Local::new(site.dir.path(), site.key_file())
+}
+
+/// Reads ranges to their end, in pieces.
+async fn read(store: &impl Store, name: &str, ranges: &[KeyRange], bytes_max: usize) -> Vec<Row> {
+    let (mut all, mut ranges) = (Vec::new(), ranges.to_vec());
+    while !ranges.is_empty() {
+        let piece = store.read(&tenant(name), &ranges, bytes_max).await.unwrap();
+        assert!(piece.rest.is_empty() || !piece.rows.is_empty(), "each read makes progress");
+        assert!(piece.rows.iter().rev().skip(1).map(|row| row.value.len()).sum::<usize>() <= bytes_max);
+        all.extend(piece.rows);
+        ranges = piece.rest;
+    }
+    all
+}
+
+async fn agrees_with_a_map<S: Store>(open: impl Fn() -> S) {
+    let (mut random, mut models) = (Random(1), ["a", "ab", "b"].map(|name| (name, Model::new())));
+    for _ in 0..3 {
+        let store = open();
+        for _ in 0..20 {
+            let mut commit = Vec::new();
+            for (name, model) in &mut models {
+                let term = store.own(&tenant(name)).await.unwrap();
+                let changes = TenantChanges { term, ..random.changes(name, 60) };
+                apply(model, &changes);
+                commit.push(changes);
+            }
+            store.commit(&commit).await.unwrap();
+            for (name, model) in &models {
+                let ranges = [random.range(60), KeyRange::ALL, random.range(60)];
+                let ranges = ranges.map(|range| KeyRange { is_backward: random.below(2) == 0, ..range });
+                let wanted = ranges.iter().flat_map(|range| {
+                    let rows = model.iter().filter(|(key, _)| range.contains(key));
+                    if range.is_backward { Vec::from_iter(rows.rev()) } else { rows.collect() }
+                });
+                let found = read(&store, name, &ranges, random.pick(&[0, 1000, 65_536, usize::MAX])).await;
+                assert!(found.iter().map(|row| (&row.key, &row.value)).eq(wanted));
+            }
+        }
+    }
+}
+
+async fn refuses_old_terms(store: impl Store) {
+    let (old, b) = (store.own(&tenant("a")).await.unwrap(), store.own(&tenant("b")).await.unwrap());
+    let (new, rows) = (store.own(&tenant("a")).await.unwrap(), [row(1, "one")]);
+    assert!(new > old);
+    let result = store.commit(&[writes("a", old, &rows), writes("b", b, &rows), writes("c", Term(0), &rows)]).await;
+    assert_eq!(result, Err(CommitError::Deposed(vec![tenant("a"), tenant("c")])));
+    assert_eq!(read(&store, "b", &[KeyRange::ALL], 1).await, [], "all or nothing");
+    store.commit(&[writes("a", new, &rows), writes("b", b, &rows)]).await.unwrap();
+    assert_eq!(read(&store, "b", &[KeyRange::ALL], 1).await, rows);
+}
+
+#[tokio::test]
+async fn the_local_store_conforms() {
+    let site = Site::new();
+    agrees_with_a_map(|| local(&site)).await;
+    assert_eq!(local(&site).tenants().await.unwrap(), ["a", "ab", "b"].map(tenant));
+    refuses_old_terms(local(&Site::new())).await;
+}
+
+#[tokio::test]
+async fn tenants_without_rows_need_no_file_and_hardly_a_thread() {
+    let site = Site::new();
+    let (store, mut waits) = (local(&site), 0);
+    for number in 0..10_000 {
+        let name = format!("t{number}");
+        let mut start = std::pin::pin!(async {
+            store.own(&tenant(&name)).await.unwrap();
+            assert_eq!(read(&store, &name, &[KeyRange::ALL], 1).await, []);
+        });
+        if start.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            waits += 1;
+            start.await;
+        }
+    }
+    assert!(waits < 100, "{waits} tenants waited for a thread");
+    assert_eq!(std::fs::read_dir(site.dir.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the lock stops the disk")]
+async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
+    let (site, a, b) = (Site::new(), tenant("a"), tenant("b"));
+    let store = std::sync::Arc::new(local(&site));
+    let (term, other) = (store.own(&a).await.unwrap(), store.own(&b).await.unwrap());
+    store.commit(&[writes("a", term, &[row(1, "old")]), writes("b", other, &[])]).await.unwrap();
+    let recorder = &store.sealed.tables.recorder;
+    let (gate, syncs, held) = (recorder.gate.lock(), recorder.syncs.load(Ordering::SeqCst), store.clone());
+    let commit = tokio::spawn(async move { held.commit(&[writes("a", term, &[row(1, "new")])]).await });
+    let meanwhile = async {
+        while recorder.syncs.load(Ordering::SeqCst) == syncs {
+            tokio::task::yield_now().await;
+        }
+        store.own(&b).await.unwrap();
+        let owns = [(); STORE_READS_MAX].map(|()| store.clone()).map(|store| {
+            tokio::spawn(async move {
+                store.own(&tenant("a")).await.unwrap();
+                assert_eq!(read(&*store, "a", &[KeyRange::ALL], 1).await, [row(1, "new")]);
+            })
+        });
+        for _ in 0..100 {
+            assert_eq!(read(&*store, "a", &[KeyRange::ALL], 1).await, [row(1, "old")]);
+        }
+        owns
+    };
+    let owns = tokio::time::timeout(Duration::from_secs(20), meanwhile).await.unwrap();
+    drop(gate);
+    commit.await.unwrap().unwrap();
+    for own in owns {
+        own.await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_busy_or_damaged_file_is_refused_and_never_replaced() {
+    let site = Site::new();
+    site.fill("a", 1);
+    refused(local(&site).own(&tenant("a")).await, "another process");
+    let site = site.restart();
+    let file = site.dir.path().join("streams.redb");
+    for content in [&[7; 100_000][..], &[]] {
+        std::fs::write(&file, content).unwrap();
+        refused(local(&site).own(&tenant("new")).await, "streams.redb");
+    }
+}
+
+#[test]
+fn a_start_gives_free_space_back() {
+    let site = Site::new();
+    let written: Vec<_> = (0..80).map(|number| row(number, vec![1; 500_000])).collect();
+    site.commit(writes("a", Term(0), &written)).unwrap();
+    let deleted = vec![KeyRange::new(key(0), key(79))];
+    site.commit(TenantChanges { deleted, ..writes("a", Term(0), &[]) }).unwrap();
+    let site = site.restart();
+    let length = || site.dir.path().join("streams.redb").metadata().unwrap().len();
+    assert!(length() > 35_000_000);
+    assert_eq!(site.rows("a").len(), 1);
+    assert!(length() < 5_000_000, "{}", length());
+}

@@ -1,0 +1,110 @@
+//! Refusals for keys that are not usable, and for values that were changed.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use glocal_core::limits::KEY_FILE_BYTES_MAX;
+use glocal_stream::store::{CommitError, KeyRange, Term};
+
+use super::{Site, key, refused, row, tenant, writes};
+use crate::embedded::Edit;
+use crate::{Keys, Sealed, StoreError};
+
+#[test]
+fn a_bad_master_key_is_refused_until_it_is_repaired() {
+    let mut site = Site::new();
+    let rows = site.fill("a", 2);
+    let (good, foreign) = (fs::read_to_string(site.key_file()).unwrap(), Keys::random().unwrap().text());
+    let cases = [
+        (None, 0, "is missing"),
+        (Some(String::new()), 0o600, "is malformed"),
+        (Some(good[2..].to_owned()), 0o600, "is malformed"),
+        (Some(format!("+{}", &good[1..])), 0o600, "is malformed"),
+        (Some(format!("{good}rest")), 0o600, "is malformed"),
+        (Some(good.clone() + &" ".repeat(KEY_FILE_BYTES_MAX)), 0o600, "is malformed"),
+        (Some(good.clone()), 0o640, "chmod 600"),
+        (Some(good.clone()), 0o604, "chmod 600"),
+        (Some(foreign.to_string()), 0o600, "belongs to another store"),
+    ];
+    for (text, mode, reason) in cases {
+        site = site.restart();
+        fs::remove_file(site.key_file()).unwrap();
+        if let Some(text) = &text {
+            site.write_key(text);
+            fs::set_permissions(site.key_file(), Permissions::from_mode(mode)).unwrap();
+        }
+        for name in ["a", "new"] {
+            refused(site.store.own(&tenant(name)), reason);
+            refused(site.store.commit(&[writes(name, Term(1), &[row(1, "x")])]), "another term");
+        }
+        refused(site.store.own_empty(&tenant("idle")).unwrap_or_else(|| site.store.own(&tenant("idle"))), reason);
+        refused(site.store.close(&tenant("a")), reason);
+        assert_eq!(fs::read_to_string(site.key_file()).ok(), text, "the store leaves the file alone");
+        let _ = fs::remove_file(site.key_file());
+        site.write_key(&good);
+        assert!(site.rows("a") == rows && site.rows("new").is_empty());
+    }
+}
+
+#[test]
+fn a_key_that_disappears_stops_only_new_tenants() {
+    let site = Site::new();
+    site.fill("a", 1);
+    let changes = ["a", "b"].map(|name| writes(name, site.store.own(&tenant(name)).unwrap(), &[row(1, "x")]));
+    fs::remove_file(site.key_file()).unwrap();
+    assert_eq!(site.store.commit(&changes), Err(CommitError::Deposed(vec![tenant("b")])));
+    refused(site.store.own(&tenant("b")), "is missing");
+    site.store.commit(&changes[..1]).unwrap();
+}
+
+#[test]
+fn nothing_is_stored_if_the_key_cannot_be_created() {
+    let mut site = Site::new();
+    site.store = Sealed::new(site.dir.path(), site.dir.path().join("missing/key"));
+    assert!(site.commit(writes("a", Term(0), &[row(1, "x")])).is_err());
+    assert_eq!(fs::read_dir(site.dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn the_old_master_key_is_needed_until_it_is_rotated() {
+    let site = Site::new();
+    let a = site.fill("a", 2);
+    refused(site.store.rotate_master(), "has only one key");
+    let (old, new) = (fs::read_to_string(site.key_file()).unwrap(), Keys::random().unwrap().text());
+    site.write_key(old.clone() + &new);
+    let b = site.fill("b", 3);
+    site.write_key(&*new);
+    refused(site.store.own(&tenant("a")), "does not decrypt the keys of 'a'");
+    assert!(site.rows("b") == b, "other tenants continue");
+    site.write_key(old.clone() + &new);
+    assert_eq!(site.store.rotate_master(), Ok(2));
+    let site = site.restart();
+    site.write_key(&old);
+    refused(site.store.own(&tenant("a")), "belongs to another store");
+    site.write_key(&*new);
+    assert!(site.rows("a") == a && site.rows("b") == b);
+}
+
+#[test]
+fn changed_or_moved_values_are_errors_for_their_readers() {
+    let (site, a) = (Site::new(), tenant("a"));
+    assert!(site.fill("a", 2) == site.fill("b", 2));
+    let ((space, own), (_, foreign)) = (site.raw("a"), site.raw("b"));
+    let value = own[1].value.to_vec();
+    let mut forged = vec![own[0].value.to_vec(), foreign[1].value.to_vec(), value[..20].to_vec(), Vec::new()];
+    for place in [0, 2, 10, 100, value.len() - 1] {
+        forged.push(value.clone());
+        forged.last_mut().unwrap()[place] ^= 1;
+    }
+    for value in forged {
+        site.store.tables.write(&[], &[(space, Edit { written: vec![row(1, value)], ..Edit::default() })]).unwrap();
+        assert_eq!(site.store.read(&a, &[KeyRange::ALL], usize::MAX).err(), Some(StoreError::Damaged(key(1))));
+        site.store.read(&a, &[KeyRange::new(key(0), key(1))], usize::MAX).unwrap();
+    }
+    site.store.rotate(&a).unwrap();
+    site.settle();
+    assert_eq!(site.store.export(&a, None, &mut Vec::new()), Err(StoreError::Damaged(key(1))));
+    let head = site.store.tables.snapshot().unwrap().head(&tenant("b")).unwrap().unwrap();
+    site.store.tables.write(&[(a.clone(), head)], &[]).unwrap();
+    refused(site.store.own(&a), "does not decrypt the keys of 'a'");
+}
