@@ -8,7 +8,7 @@ use glocal_core::deny::Deny;
 use super::{report, root, scan};
 
 const DOCUMENT: &str = "docs/DENY-REASONS.md";
-const LIMITS: [&str; 6] = [
+const LIMITS: [&str; 7] = [
     "src/core/limits.rs",
     "src/core/limits/administration.rs",
     "src/core/limits/client.rs",
