@@ -392,6 +392,13 @@ impl Control {
         self.interest.is_ready(&self.mesh, tenant)
     }
 
+    /// Returns true if all reachable brokers with publishers of `tenant` know the subjects of the streams that are stored here, or
+    /// if the time `until` has come.
+    #[must_use]
+    pub fn is_home_known(&self, tenant: TenantKey, until: Time) -> bool {
+        self.mesh.now >= until || self.interest.is_home_known(&self.mesh, tenant)
+    }
+
     /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not known yet; the
     /// broker will ask again.
     ///

@@ -70,7 +70,7 @@ drops! {
     Repeat = "repeat";
     /// A control message between brokers found a full lane or no route. It is sent again.
     Unsaid = "unsaid";
-    /// An advisory of the broker, or an observer's copy for another broker, found a full lane.
+    /// An advisory, an observer's copy for another broker, or a message for or from a home found a full lane.
     Congested = "congested";
 }
 

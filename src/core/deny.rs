@@ -72,6 +72,9 @@ catalogue! {
     ReplyOwner = "reply-owner", "reply subject of another agent";
     /// Only the node itself writes advisories.
     AdvisoryWrite = "advisory-write", "advisories are written by the node only";
+    /// Only the tenant's home reads `$JS.API.>`, `$JS.ACK.>` and `$JS.FC.>`, and joins the queue groups `$JS` and `$JS.UNKNOWN`.
+    /// Choose another name.
+    HomeOnly = "home-only", "reserved for the home of the tenant's streams";
     /// The tenant's own deny list names this.
     DenyList = "deny-list", "denied by the tenant's own rules";
     /// The tenant's own allow list does not name this.

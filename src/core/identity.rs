@@ -116,6 +116,12 @@ impl Principal {
         Self::without_leaf(tenant, Role::Tenant)
     }
 
+    /// Returns the principal of a sender that its own broker has identified. It is a TENANT, the role with the fewest rights.
+    #[must_use]
+    pub fn announced(tenant: TenantId, region: Option<Label>, agent: Option<Label>) -> Self {
+        Self { region, agent, ..Self::anonymous(tenant) }
+    }
+
     /// Changes the role, as the local configuration demands.
     #[must_use]
     pub fn in_role(self, role: Role) -> Self {

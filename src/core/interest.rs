@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::home::HomeGroup;
 use crate::limits::INTEREST_RESERVED_BYTES;
 use crate::memory::{Account, Reserved};
 use crate::name::{ClassSet, QueueGroup, RawFilter};
@@ -99,6 +100,11 @@ pub struct Change {
 }
 
 impl Change {
+    /// Returns true if the change concerns the subjects of streams. Their home waits until other brokers have it.
+    fn is_of_home(&self) -> bool {
+        self.interest.queue.as_ref().and_then(HomeGroup::of).is_some()
+    }
+
     /// Returns the largest size of the change in a frame, in bytes. A frame repeats an entry for each step of members.
     #[must_use]
     pub(crate) fn weight_bytes(&self) -> usize {

@@ -15,6 +15,7 @@ pub mod edge;
 pub mod guard;
 pub mod handshakes;
 pub mod headers;
+pub mod home;
 pub mod identity;
 pub mod inbox;
 pub mod interest;

@@ -4,6 +4,7 @@
 
 mod administration;
 mod client;
+mod home;
 mod processor;
 mod reliable;
 mod store;
@@ -11,6 +12,7 @@ mod streams;
 
 pub use administration::*;
 pub use client::*;
+pub use home::*;
 pub use processor::*;
 pub use reliable::*;
 pub use store::*;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::bundle::TENANT_REQUESTS;
 use crate::deny::{Access, Deny};
+use crate::home::STREAMS_PREFIX;
 use crate::identity::Principal;
 use crate::limits::LABEL_BYTES_MAX;
 use crate::name::{ADVISORY_TOKEN, Class, Filter, INBOX_TOKEN, Label, NameForm, REPLY_TOKEN, TenantId, qualified_rest};
@@ -173,11 +174,11 @@ impl Naming {
         }
         let mut tokens = raw.split('.');
         let first = tokens.next().unwrap_or(raw);
-        // Requests to the fabric, too.
-        if raw == TENANT_REQUESTS && access == Access::Write {
+        // Requests to the fabric and the names of JetStream belong to the protocol.
+        if (raw == TENANT_REQUESTS && access == Access::Write) || raw.starts_with(STREAMS_PREFIX) {
             return Ok(());
         }
-        // Reply subjects and advisories belong to the protocol.
+        // So do reply subjects and advisories.
         if first == principal.tenant().as_str() || first == REPLY_TOKEN || first == ADVISORY_TOKEN {
             return Ok(());
         }

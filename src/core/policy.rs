@@ -13,6 +13,7 @@ use hashbrown::HashMap;
 use crate::deny::{Access, Deny, Escaped};
 use crate::edge::Edge;
 use crate::guard::{Guard, off};
+use crate::home::is_for_home;
 use crate::identity::{Principal, Role};
 use crate::limits::SINK_BYTES_PER_WORK;
 use crate::name::{
@@ -452,6 +453,9 @@ impl Operation for Write<'_> {
         if destination.raw().is_advisory(class) && principal.role() != Role::Internal {
             return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
         }
+        if !own && is_for_home(destination.raw().as_str()) {
+            return Err(Deny::CrossTenant);
+        }
         let decision = policy.decide(
             principal,
             (destination.tenant(), destination.is_qualified()),
@@ -475,6 +479,9 @@ impl Operation for Read {
             };
         };
         policy.naming.check_form(filter)?;
+        if is_for_home(filter.raw().as_str()) {
+            return Err(Deny::HomeOnly);
+        }
         policy.decide(principal, (id.as_str(), filter.form().has_tenant()), Names::Read(filter.classes(), filter.raw()))
     }
 }

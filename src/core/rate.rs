@@ -17,7 +17,7 @@ mod rest;
 
 pub use commands::{SessionCommands, TenantCommands};
 pub use ingress::Ingress;
-pub use limiter::{Over, RateLimiter};
+pub use limiter::{Excess, Over, RateLimiter};
 pub use limits::{RateBounds, RateLimits};
 pub use lines::{LineLimit, TenantLines};
 pub use rest::Rest;
@@ -142,7 +142,7 @@ impl Dual {
     fn wait_micros(&mut self, request: [u64; 2], leaves: bool, now: Time) -> u64 {
         let wait =
             |(bucket, n): (&mut TokenBucket, u64)| bucket.wait_micros(n.saturating_add(bucket.floor(leaves)), now);
-        self.with(request).map(wait).max().unwrap_or(0)
+        self.with(request).filter(|(_, n)| *n > 0).map(wait).max().unwrap_or(0)
     }
 
     /// Takes from both even if a balance becomes negative.

@@ -30,8 +30,7 @@ pub struct ReplyRoutes {
 #[derive(Debug, Default)]
 struct Held {
     routes: HashMap<Box<str>, (ReplyRoute, Time)>,
-    /// Time of the last search for expired routes, which visits all routes.
-    swept: Time,
+
     /// Memory of the routes in bytes, and its reservation in the tenant's account.
     bytes: usize,
     memory: Option<Reserved>,
@@ -39,10 +38,19 @@ struct Held {
 
 impl Held {
     fn sweep(&mut self, now: Time) {
-        self.swept = now;
         self.routes.retain(|_, (_, expires)| *expires > now);
         self.bytes = self.routes.keys().map(|subject| held_bytes(subject)).sum();
         let _ = self.reserve(0);
+    }
+
+    /// Removes the quarter of the routes that was not used for the longest time. So one walk makes room for many new routes.
+    fn forget_oldest(&mut self, now: Time) {
+        let mut ends: Vec<Time> = self.routes.values().map(|(_, expires)| *expires).collect();
+        if !ends.is_empty() {
+            let last = *ends.select_nth_unstable(self.routes.len() / 4).1;
+            self.sweep(last.max(now));
+            self.routes.shrink_to(2 * self.routes.len());
+        }
     }
 
     /// Reserves memory for the routes and `more` bytes. Returns false if there is no room.
@@ -69,18 +77,14 @@ impl ReplyRoutes {
         Self { len: AtomicUsize::new(0), held: Mutex::new(held) }
     }
 
-    /// Stores the route of replies to `subject`. A full map first removes expired routes, at most once a second. Returns false if
-    /// there is still no room.
+    /// Stores the route of replies to `subject`. A full map first forgets its oldest routes. Returns false if the tenant
+    /// still has no memory for it.
     pub fn remember(&self, subject: &str, route: ReplyRoute, now: Time) -> bool {
-        /// Minimum time between two searches for expired routes in a full map, in milliseconds.
-        const SWEEP_MS: u64 = 1_000;
         let mut held = self.held.lock();
         let expires = now.plus_millis(REPLY_ROUTE_MS);
         if !held.routes.contains_key(subject) {
             if !held.has_room(subject) {
-                if now >= held.swept.plus_millis(SWEEP_MS) {
-                    held.sweep(now);
-                }
+                held.forget_oldest(now);
                 if !held.has_room(subject) {
                     return false;
                 }
@@ -157,24 +161,21 @@ mod tests {
         let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
         let routes = ReplyRoutes::charged_to(pool.open(TenantKey(0)));
         let subject = |number: usize| format!("{number:0>1000}");
-        let remembered = (0..REPLY_ROUTES_MAX).take_while(|n| routes.remember(&subject(*n), ROUTE, Time(0))).count();
+        assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, Time(n as u64))));
+        let remembered = routes.len.load(Ordering::Acquire);
         assert!((1_000..4_000).contains(&remembered), "{remembered}");
         assert!(pool.reserved() <= 4 << 20);
-        assert_eq!(routes.find(&subject(0), Time(1)), Some(ROUTE));
+        assert_eq!(routes.find(&subject(4_999), Time(5_000)), Some(ROUTE));
         routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS));
         assert_eq!(pool.reserved(), 0);
     }
 
     #[test]
-    fn reply_routes_are_bounded_and_recover() {
+    fn a_full_table_forgets_the_oldest_routes() {
         let routes = ReplyRoutes::default();
-        for i in 0..REPLY_ROUTES_MAX {
-            assert!(routes.remember(&format!("r{i}"), ROUTE, Time(0)));
-        }
-        assert!(!routes.remember("one more", ROUTE, Time(1)), "full");
-        assert!(!routes.remember("one more", ROUTE, Time::from_millis(REPLY_ROUTE_MS - 1)), "still, after a walk");
-        let soon = Time::from_millis(REPLY_ROUTE_MS);
-        assert!(!routes.remember("one more", ROUTE, soon), "one walk a second, however many ask");
-        assert!(routes.remember("later", ROUTE, soon.plus_millis(1_000)), "expired ones made room");
+        let last = REPLY_ROUTES_MAX as u64;
+        assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, Time(n))));
+        let found = [0, last / 4, last / 4 + 1, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
+        assert_eq!(found, [false, false, true, true]);
     }
 }

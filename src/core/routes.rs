@@ -159,7 +159,7 @@ impl Routes {
 
     /// Returns true if `broker` became unreachable a short time ago. Acknowledged messages are kept for it, since it may return.
     #[must_use]
-    pub(crate) fn is_missed(&self, broker: BrokerIndex) -> bool {
+    pub fn is_missed(&self, broker: BrokerIndex) -> bool {
         self.missed.contains_key(&broker)
     }
 

@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::bundle::Section;
-use crate::limits::{OWN_SEARCH_NODES_MAX, SEARCH_WORK_MIN};
+use crate::home::is_for_home;
+use crate::limits::{HOME_COPIES_MAX, OWN_SEARCH_NODES_MAX, SEARCH_WORK_MIN};
 use crate::name::{Class, RawFilter, RawName};
 use crate::port::Subscription;
 use crate::routes::{BrokerIndex, Routes};
@@ -122,10 +125,41 @@ impl Table {
     /// nodes, at most [`OWN_SEARCH_NODES_MAX`].
     #[must_use]
     pub fn own_subscription(&self, name: RawName<'_>, session: u64) -> (Option<&Arc<Subscription>>, u32) {
-        let mut search = OwnSearch { session, found: None, left: OWN_SEARCH_NODES_MAX };
+        let mut found = None;
+        let nodes = self.search_own(name, session, |sub| {
+            found = Some(sub).filter(|sub| !sub.form().has_tenant());
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        (found, nodes)
+    }
+
+    /// Returns the subscriptions of `session` that match a name, at most [`HOME_COPIES_MAX`]. Also returns the number of visited
+    /// nodes, at most [`OWN_SEARCH_NODES_MAX`].
+    #[must_use]
+    pub fn subscriptions_of(
+        &self,
+        session: u64,
+        class: Class,
+        name: RawName<'_>,
+    ) -> (SmallVec<[&Arc<Subscription>; 2]>, u32) {
+        let mut found = SmallVec::new();
+        let nodes = self.search_own(name, session, |sub| {
+            found.extend(Some(sub).filter(|sub| sub.classes().contains(class)));
+            if found.len() < HOME_COPIES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        (found, nodes)
+    }
+
+    fn search_own<'t>(
+        &'t self,
+        name: RawName<'_>,
+        session: u64,
+        found: impl FnMut(&'t Arc<Subscription>) -> ControlFlow<()>,
+    ) -> u32 {
+        let mut search = OwnSearch { session, found, left: OWN_SEARCH_NODES_MAX };
         // The place is not needed, because this search is never continued.
         let _ = self.trie.search(name, false, Place::default(), &mut search);
-        (search.found, OWN_SEARCH_NODES_MAX - search.left)
+        OWN_SEARCH_NODES_MAX - search.left
     }
 
     /// Returns all subscribers to `raw` in `class`, as sessions, queue groups and next hops. Advisories match only filters that
@@ -153,6 +187,9 @@ impl Table {
         found: Found,
         work: &mut Work,
     ) -> Result<Match, Box<Found>> {
+        if is_for_home(raw.as_str()) {
+            return Ok(found.without_subscribers(self));
+        }
         let may_do = work.left().max(SEARCH_WORK_MIN);
         let (found, left) = Search::new(self, (class, raw), section, found, may_do).run(raw.is_advisory(class));
         work.add(may_do - left);
@@ -160,15 +197,16 @@ impl Table {
     }
 }
 
-/// Search for one subscription of one session.
-struct OwnSearch<'t> {
+/// Search for subscriptions of one session.
+struct OwnSearch<F> {
     session: u64,
-    found: Option<&'t Arc<Subscription>>,
+    /// Callback for each subscription that has not ended.
+    found: F,
     /// Number of nodes and subscriptions that it may still visit.
     left: u32,
 }
 
-impl OwnSearch<'_> {
+impl<F> OwnSearch<F> {
     fn look(&mut self) -> ControlFlow<()> {
         let Some(left) = self.left.checked_sub(1) else { return ControlFlow::Break(()) };
         self.left = left;
@@ -176,7 +214,7 @@ impl OwnSearch<'_> {
     }
 }
 
-impl<'t> Visitor<'t> for OwnSearch<'t> {
+impl<'t, F: FnMut(&'t Arc<Subscription>) -> ControlFlow<()>> Visitor<'t> for OwnSearch<F> {
     fn node(&mut self) -> ControlFlow<()> {
         self.look()
     }
@@ -184,9 +222,8 @@ impl<'t> Visitor<'t> for OwnSearch<'t> {
     fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
         for sub in leaf.of_session(self.session) {
             self.look()?;
-            if !sub.form().has_tenant() && !sub.is_over() {
-                self.found = Some(sub);
-                return ControlFlow::Break(());
+            if !sub.is_over() {
+                (self.found)(sub)?;
             }
         }
         ControlFlow::Continue(())

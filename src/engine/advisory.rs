@@ -102,21 +102,35 @@ impl Advisor {
         let name = name(principal, event);
         let payload = payload(&self.shared, principal, session, event, voice.limiter.take_left_out()).to_string();
         let outgoing = Outgoing { name: name.as_bytes(), payload: payload.as_bytes(), ..Outgoing::default() };
+        self.say(voice, &tenant, &outgoing, now)
+    }
+
+    /// Publishes an advisory of a tenant's home. Returns commands for the control half.
+    #[must_use]
+    pub fn publish(&self, tenant: &Arc<Tenant>, name: &str, payload: &[u8], now: Time) -> Vec<Command> {
+        let outgoing = Outgoing { name: name.as_bytes(), payload, ..Outgoing::default() };
+        self.say(&mut self.voice(tenant, now).lock(), tenant, &outgoing, now)
+    }
+
+    fn say(&self, voice: &mut Voice, tenant: &Tenant, outgoing: &Outgoing<'_>, now: Time) -> Vec<Command> {
         let mut effects = Effects::default();
         let published = loop {
             // Advisories are short and rare, so each is published completely in this call.
             effects.batch.work.begin();
-            let published = voice.client.publish(&voice.identity, &outgoing, false, now, &mut effects);
+            let published = voice.client.publish(&voice.identity, outgoing, false, now, &mut effects);
             if published.as_ref().err() != Some(&Unpublished::Later) {
                 break published;
             }
         };
         voice.client.abandon();
-        if matches!(published, Err(Unpublished::Wait(_) | Unpublished::Denied(_, Deny::Congested))) {
-            // The node never waits for room. The advisory is lost and counted.
-            tenant.counters().class(Class::Ctrl).dropped(DropReason::Congested, 1);
-        } else {
-            debug_assert!(published.is_ok(), "the node may always advise its tenants: {published:?}");
+        if let Err(unpublished) = published {
+            let reason = match unpublished {
+                // The node never waits for room.
+                Unpublished::Wait(_) | Unpublished::Denied(_, Deny::Congested) => DropReason::Congested,
+                Unpublished::Denied(_, Deny::PayloadTooLarge) => DropReason::TooLarge,
+                _ => DropReason::Malformed,
+            };
+            tenant.counters().class(Class::Ctrl).dropped(reason, 1);
         }
         effects.flush(&self.shared, now);
         effects.commands

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::home::HomeGroup;
 use glocal_core::identity::Principal;
 use glocal_core::inbox::Inbox;
 use glocal_core::keys::TenantKey;
@@ -325,6 +326,9 @@ impl Client {
         effects.batch.work.add(policy.sink_work(text.len()));
         let filter = policy.translate(principal, None, text)?.filter(principal.tenant())?;
         let queue = queue.map(QueueGroup::parse).transpose()?;
+        if queue.as_ref().and_then(HomeGroup::of).is_some() {
+            return Err(Deny::HomeOnly);
+        }
         let permit = policy.authorize(principal, Read(filter))?;
         identity.log_allowance(Access::Read, text, permit.rule(), effects);
         if let Some(tenant) = permit.tenant().filter(|_| permit.rule().is_observer()) {
@@ -495,7 +499,7 @@ impl Client {
                         return Err(Unpublished::Later);
                     }
                 }
-                check_reply(identity, route, outgoing.reply).map_err(|reason| (outgoing.reply, reason))?;
+                check(identity, route, outgoing)?;
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
                 Begun::new(seq, self.turn)
@@ -564,14 +568,18 @@ fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Publis
     }
 }
 
-/// Checks a reply subject, which may be empty.
-fn check_reply(identity: &Identity, route: &Route, reply: &[u8]) -> Result<(), Deny> {
-    match reply {
-        [] => Ok(()),
-        _ => {
-            identity.shared.policy().check_reply(&identity.principal, &route.tenant, (&route.rule, route.class), reply)
-        }
+/// Checks the size of a message and its reply subject, which may be empty.
+fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), (&'m [u8], Deny)> {
+    let (Identity { shared, principal, .. }, reply) = (identity, outgoing.reply);
+    // Messages of the broker itself pass no parser, and the next broker would close the bridge.
+    if outgoing.payload.len() > shared.max_payload_bytes as usize {
+        return Err((outgoing.name, Deny::PayloadTooLarge));
     }
+    if reply.is_empty() {
+        return Ok(());
+    }
+    let checked = shared.policy().check_reply(principal, &route.tenant, (&route.rule, route.class), reply);
+    checked.map_err(|reason| (reply, reason))
 }
 
 #[cfg(test)]

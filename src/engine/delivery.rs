@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::home::is_for_home;
 use glocal_core::limits::WORK_GROUP_NAMED;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::port::{SessionHandle, Subscription};
@@ -136,6 +137,7 @@ impl LocalDelivery {
         }
         if self.sessions > 0
             && let Ok(reply) = RawName::parse(message.reply)
+            && !is_for_home(reply.as_str())
         {
             let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
             message.tenant.replies().remember(reply.as_str(), route, now);

@@ -129,6 +129,13 @@ pub enum Command {
         /// Tenant.
         tenant: TenantKey,
     },
+    /// The home here waits until [`Control::is_home_known`] returns true.
+    AwaitInterest {
+        /// Tenant.
+        tenant: TenantKey,
+        /// End of the wait.
+        until: Time,
+    },
     /// A control message for this broker has arrived from another broker of the tenant's mesh.
     RoutedControl(RoutedControl),
     /// The bundle, the configuration or the tenants of an edge have changed.
@@ -165,6 +172,8 @@ pub enum Outcome {
     Lists(u32),
     /// After [`Command::PublishFrom`]: the session must wait until [`Control::is_ready`] returns true.
     Awaits(TenantKey),
+    /// After [`Command::AwaitInterest`]: the arguments for [`Control::is_home_known`].
+    AwaitsInterest(TenantKey, Time),
     /// A record was refused. The peer is out of date or faulty.
     RecordRefused(RecordError),
     /// A link-state message was refused.
@@ -276,6 +285,7 @@ impl Driver {
                 self.control.publish_from(session, tenant);
                 return Outcome::Awaits(tenant);
             }
+            Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
             Command::RoutedControl(routed) => self.on_routed_control(&routed),
             Command::EndStartup => self.control.end_startup(),
         }

@@ -182,7 +182,7 @@ fn relay_ext(ext: &mut ExtBuilder, targets: &[TargetGroups<'_>], message: &Messa
     ext.redelivered(message.redelivered).groups_only(message.groups_only);
     if message.destination.class().is_reliable() {
         ext.steps(targets.iter().map(|target| target.step.back));
-        ext.incarnations(targets.iter().map(|target| target.step.incarnation));
+        ext.incarnations(targets.iter().map(|target| target.step.incarnation)).shown(message.shown);
     }
     if let Some(token) = message.reply_token {
         ext.reply_token(token);

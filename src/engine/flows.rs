@@ -2,7 +2,7 @@
 //!
 //! [`crate::reliable`] connects this state to the lanes and to other brokers.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -28,6 +28,7 @@ use smallvec::SmallVec;
 
 use crate::delivery::LocalDelivery;
 use crate::encoder::Scratch;
+use crate::home::Queues;
 use crate::matches::MatchCache;
 use crate::message::Message;
 use crate::sender::Sender;
@@ -46,6 +47,7 @@ pub(crate) struct StoredMessage {
     pub(crate) hops: u8,
     pub(crate) redelivered: bool,
     pub(crate) groups_only: bool,
+    pub(crate) shown: Option<Box<str>>,
     /// Queue groups that this broker serves, for a message of another broker.
     pub(crate) groups: Groups,
     /// Brokers that were chosen for a group and had no member.
@@ -90,6 +92,7 @@ impl StoredMessage {
             hops: message.hops,
             redelivered: message.redelivered,
             groups_only: message.groups_only,
+            shown: message.shown.map(Box::from),
             groups: Groups::new(),
             tried: SmallVec::new(),
             requester: None,
@@ -127,6 +130,7 @@ impl StoredMessage {
             hops: self.hops,
             redelivered: self.redelivered,
             groups_only: self.groups_only,
+            shown: self.shown.as_deref(),
         })
     }
 }
@@ -191,6 +195,11 @@ impl Flow {
         })
     }
 
+    /// Returns true if no message is stored.
+    fn is_empty(&self) -> bool {
+        self.outgoing.lock().is_idle() && self.incoming.lock().is_idle() && self.orphans.lock().is_empty()
+    }
+
     /// Wakes all sessions that wait for room.
     pub(crate) fn wake(&self) {
         for port in std::mem::take(&mut *self.waiters.lock()) {
@@ -225,6 +234,13 @@ impl Flows {
         }
     }
 
+    /// Returns true if there is no periodic work.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_idle =
+            |flow: &Arc<Flow>| flow.is_empty() && flow.deliveries.lock().is_empty() && flow.waiters.lock().is_empty();
+        self.both().into_iter().all(is_idle) && self.requests.lock().order.is_empty()
+    }
+
     pub(crate) const fn both(&self) -> [&Arc<Flow>; 2] {
         [&self.ctrl, &self.bulk]
     }
@@ -234,6 +250,10 @@ impl Flows {
 #[derive(Debug)]
 pub struct Reliable {
     pub(crate) tenants: RwLock<HashMap<TenantKey, Arc<Flows>>>,
+    /// Flows that may have periodic work. It is locked after `tenants`.
+    pub(crate) active: RwLock<BTreeMap<TenantKey, Arc<Flows>>>,
+    /// Messages for the home on this broker.
+    pub home: Queues,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
     pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
     /// The node's memory, in which each tenant has its account.
@@ -254,6 +274,8 @@ impl Reliable {
         let (node_bytes, tenant_bytes) = (RELIABLE_NODE_BYTES_MAX, RELIABLE_NODE_BYTES_MAX);
         Self {
             tenants: RwLock::default(),
+            active: RwLock::default(),
+            home: Queues::default(),
             incarnations: RwLock::default(),
             memory,
             kept: Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes })),
@@ -270,9 +292,7 @@ impl Reliable {
     /// Returns true if no message is stored.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.tenants.read().values().flat_map(|flows| flows.both()).all(|flow| {
-            flow.outgoing.lock().is_idle() && flow.incoming.lock().is_idle() && flow.orphans.lock().is_empty()
-        })
+        self.tenants.read().values().flat_map(|flows| flows.both()).all(|flow| flow.is_empty())
     }
 
     /// Returns the size in bytes of all stored messages.
@@ -296,16 +316,30 @@ impl Reliable {
         self.incarnations.read().get(&broker).copied().unwrap_or(0)
     }
 
-    /// Returns the flows for one key of a tenant. The first call makes them. Both keys use the same memory accounts.
+    /// Returns the flows for one key of a tenant, to add work. The first call makes them. Both keys use the same memory accounts.
     pub(crate) fn flows(&self, tenant: TenantKey) -> Arc<Flows> {
-        if let Some(flows) = self.known(tenant) {
-            return flows;
+        if let Some(flows) = self.active.read().get(&tenant) {
+            return Arc::clone(flows);
         }
         let accounts = || -> Vec<_> {
             let kept = self.kept.account(tenant).unwrap_or_else(|| self.kept.open(tenant));
             self.memory.account(tenant).into_iter().chain([kept]).collect()
         };
-        Arc::clone(self.tenants.write().entry(tenant).or_insert_with(|| Flows::new(&accounts())))
+        let flows = Arc::clone(self.tenants.write().entry(tenant).or_insert_with(|| Flows::new(&accounts())));
+        self.active.write().insert(tenant, Arc::clone(&flows));
+        flows
+    }
+
+    /// Ends the periodic visits of a tenant's flows if they have no work. [`Self::flows`] begins them again.
+    pub(crate) fn rest(&self, tenant: TenantKey) {
+        let (_tenants, mut active) = (self.tenants.write(), self.active.write());
+        // A task that holds a reference, besides those of the two maps, may be about to add work.
+        let is_unused = |flows: &Arc<Flows>| {
+            Arc::strong_count(flows) == 2 && flows.both().iter().all(|flow| Arc::strong_count(flow) == 1)
+        };
+        if active.get(&tenant).is_some_and(|flows| is_unused(flows) && flows.is_idle()) {
+            active.remove(&tenant);
+        }
     }
 
     /// Returns a tenant's flows, if there are any.

@@ -18,6 +18,7 @@ pub mod flows;
 mod forward;
 pub mod gossip;
 pub mod handshake;
+pub mod home;
 mod interest;
 pub mod lane_reader;
 pub mod lane_writer;

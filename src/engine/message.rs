@@ -39,6 +39,8 @@ pub(crate) struct Message<'m> {
     pub(crate) redelivered: bool,
     /// True if this copy is only for members of queue groups. Plain subscribers get their own copy.
     pub(crate) groups_only: bool,
+    /// Present in the answers of a home: the subject that the client sees, or empty if that is the destination.
+    pub(crate) shown: Option<&'m str>,
 }
 
 impl<'m> Message<'m> {
@@ -63,6 +65,7 @@ impl<'m> Message<'m> {
             hops: 1,
             redelivered: false,
             groups_only: false,
+            shown: None,
         }
     }
 }

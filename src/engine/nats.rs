@@ -67,7 +67,7 @@ pub fn info(shared: &Shared, listening: &Listening, client_id: u64, client_ip: &
         tls_verify: true,
         client_id,
         client_ip: client_ip.to_owned(),
-        jetstream: false,
+        jetstream: true,
         connect_urls: Vec::new(),
         ldm: false,
     }

@@ -1,12 +1,13 @@
 //! Senders: the publishers of messages, as identified by the broker at which the messages entered.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use glocal_core::deny::Deny;
 use glocal_core::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::DELIVERED_SENDERS_MAX;
-use glocal_core::name::Class;
+use glocal_core::name::{Class, Label, TenantId};
 use glocal_core::routes::BrokerIndex;
 use glocal_wire::control::AnnounceSender;
 use hashbrown::HashMap;
@@ -67,6 +68,8 @@ pub(crate) struct Sender {
     /// Announcement of this sender with its handle on this node.
     pub(crate) info: AnnounceSender,
     text: String,
+    /// Created for the first check by a home.
+    principal: OnceLock<Option<Arc<Principal>>>,
 }
 
 impl Sender {
@@ -80,13 +83,25 @@ impl Sender {
             agent: principal.agent().map(ToString::to_string),
             uid: principal.uid(),
         };
-        Arc::new(Self { origin: own, text: text(&info), info })
+        Arc::new(Self { origin: own, text: text(&info), info, principal: OnceLock::new() })
     }
 
     /// Creates the sender of a remote session from its announcement, with a handle of this node.
     pub(crate) fn remote(handle: u32, origin: BrokerIndex, info: AnnounceSender) -> Arc<Self> {
         let info = AnnounceSender { handle, ..info };
-        Arc::new(Self { origin, text: text(&info), info })
+        Arc::new(Self { origin, text: text(&info), info, principal: OnceLock::new() })
+    }
+
+    /// Returns the principal for checks by a home.
+    ///
+    /// # Errors
+    /// [`Deny::Unidentified`] if the announced names are malformed.
+    pub(crate) fn principal(&self) -> Result<&Arc<Principal>, Deny> {
+        let label = |text: &Option<String>| text.as_deref().map(Label::parse).transpose().ok();
+        let AnnounceSender { tenant, region, agent, .. } = &self.info;
+        let make =
+            || Some(Arc::new(Principal::announced(TenantId::parse(tenant).ok()?, label(region)?, label(agent)?)));
+        self.principal.get_or_init(make).as_ref().ok_or(Deny::Unidentified)
     }
 
     /// Returns the sender's handle on this node. It is the same in every outgoing lane.

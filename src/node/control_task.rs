@@ -156,6 +156,7 @@ impl ControlTask {
 fn is_ready(driver: &Driver, outcomes: &[Outcome]) -> bool {
     outcomes.iter().all(|outcome| match outcome {
         Outcome::Awaits(tenant) => driver.control().is_ready(*tenant),
+        Outcome::AwaitsInterest(tenant, until) => driver.control().is_home_known(*tenant, *until),
         _ => true,
     })
 }

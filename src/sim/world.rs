@@ -324,7 +324,11 @@ impl World {
                         Outcome::LinkRefused(error) => {
                             return Err(Violation(format!("node {node} refused honest link state: {error}: {text}")));
                         }
-                        Outcome::Done | Outcome::Lists(_) | Outcome::Awaits(_) | Outcome::Closing(_) => {}
+                        Outcome::Done
+                        | Outcome::Lists(_)
+                        | Outcome::Awaits(_)
+                        | Outcome::AwaitsInterest(..)
+                        | Outcome::Closing(_) => {}
                     }
                 }
                 Todo::Up(edge, side, bridge, command) => {

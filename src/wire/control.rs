@@ -22,7 +22,7 @@ pub use body::{
     Hello, NoResponders, Ping, Pong, Ready, Routed, Subscribe, Subscribed, TenantAttach, TenantAttached, Unsubscribe,
     Welcome, clip,
 };
-pub use delivery::{Delivered, LossQuery, LossReport, Memberless, Overflowed, Unsendable, Unserved};
+pub use delivery::{Delivered, LossQuery, LossReport, Memberless, Overflowed, Undelivered, Unsendable, Unserved};
 pub use interest::{
     EdgeExclusion, InterestChange, InterestPull, InterestSum, InterestUpdate, Presence, PresenceEnd, PresenceRoot,
     PresenceSum,
@@ -128,6 +128,7 @@ control! {
     LossReport = 0x2c;
     Unserved = 0x2d;
     Unsendable = 0x2e;
+    Undelivered = 0x2f;
     AllowedUpdate = 0x30;
     AllowedApplied = 0x31;
     BundleNotice = 0x32;

@@ -5,6 +5,7 @@
 //! or a sender. Unknown types from [`SKIPPABLE_MIN`] on are skipped, lower ones are refused.
 
 use glocal_core::limits::{EXT_BYTES_MAX, NODE_ID_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
+use glocal_core::name::RawName;
 use smallvec::SmallVec;
 
 mod list;
@@ -42,6 +43,9 @@ pub const SKIPPABLE_MIN: u8 = 64;
 /// For each target (u64 each, in the order of the targets): the incarnation for which the message is meant, 0 if the
 /// origin does not know it. RELAY only.
 pub const INCARNATIONS: u8 = 65;
+/// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In RELAY it
+/// marks every answer of a home, and is empty if the answer has no subject of its own.
+pub const SHOWN: u8 = 66;
 
 const ENTRY_BYTES: usize = 3;
 
@@ -101,6 +105,9 @@ impl<'a> ExtBlock<'a> {
                 fields.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?);
             }
             if ext >= SKIPPABLE_MIN {
+                if ext == SHOWN {
+                    fields.shown = Some(shown(kind, value)?);
+                }
                 continue;
             }
             if ext == 0 || ext > GROUPS_ONLY {
@@ -168,6 +175,8 @@ pub struct ExtFields<'a> {
     pub sender_text: Option<&'a str>,
     /// See [`GROUPS_ONLY`].
     pub groups_only: bool,
+    /// See [`SHOWN`].
+    pub shown: Option<&'a str>,
 }
 
 impl<'a> ExtFields<'a> {
@@ -188,6 +197,14 @@ impl<'a> ExtFields<'a> {
             _ => return Err(bad),
         }
         Ok(())
+    }
+}
+
+fn shown(kind: DataKind, value: &[u8]) -> Result<&str, FrameError> {
+    match (kind, value) {
+        (DataKind::Publish, _) => Err(FrameError::MisplacedExt(SHOWN)),
+        (DataKind::Relay, []) => Ok(""),
+        _ => RawName::parse(value).map(RawName::as_str).map_err(|_| FrameError::BadExt(SHOWN)),
     }
 }
 
@@ -380,6 +397,15 @@ impl ExtBuilder {
     /// Adds [`GROUPS_ONLY`] if `groups_only` is true.
     pub fn groups_only(&mut self, groups_only: bool) -> &mut Self {
         if groups_only { self.raw(GROUPS_ONLY, &[1]) } else { self }
+    }
+
+    /// Adds [`SHOWN`] if there is a subject.
+    #[inline]
+    pub fn shown(&mut self, subject: Option<&str>) -> &mut Self {
+        match subject {
+            Some(subject) => self.raw(SHOWN, subject.as_bytes()),
+            None => self,
+        }
     }
 
     /// Adds [`SEAL`].

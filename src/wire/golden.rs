@@ -12,7 +12,7 @@ use crate::control::{
     ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LinkAgree, LinkDigest,
     LinkDown, LinkKey, LinkObserver, LinkPropose, LinkUp, LossQuery, LossReport, Memberless, NoResponders, Overflowed,
     PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready, Routed, SectionOffer, Subscribe,
-    Subscribed, TenantAttach, TenantAttached, Unsendable, Unserved, Unsubscribe, Welcome,
+    Subscribed, TenantAttach, TenantAttached, Undelivered, Unsendable, Unserved, Unsubscribe, Welcome,
 };
 use crate::data::{DataFrame, DataHead, DataKind};
 use crate::ext::ExtBuilder;
@@ -160,6 +160,7 @@ fn bridge_controls() -> Vec<(&'static str, Control)> {
                 .into(),
         ),
         ("unsendable", Unsendable { class: 1, incarnation: 8, seq: 12, target: text("region-a/broker-a") }.into()),
+        ("undelivered", Undelivered { token: 9, inbox: text("_INBOX.a"), reply: text("$JS.ACK.s") }.into()),
     ]
 }
 
@@ -265,6 +266,10 @@ pub(crate) fn data_frames() -> Vec<(&'static str, Vec<u8>)> {
             data_bytes(&numbered, &sealed, [b"T.tenantA.ctrl.a", b"_INBOX.x1.t.1", b"NATS/1.0\r\n\r\n", b"hi"]),
         ),
         ("deliver", data_bytes(&deliver, &delivered, [b"a.b", b"_INBOX.x1.t.1", b"", b"hi"])),
+        (
+            "deliver-shown",
+            data_bytes(&deliver, ExtBuilder::new().subs([1]).shown(Some("a.b")), [b"_INBOX.a", b"", b"", b"hi"]),
+        ),
         ("relay-paired", data_bytes(&relay, &paired, [b"a.b", b"", b"", b"payload"])),
         ("relay", data_bytes(&relay, &routed, [b"a.b", b"r", b"NATS/1.0\r\n\r\n", b"payload"])),
     ]

@@ -79,6 +79,22 @@ impl Section {
         if has_allow && !allowed { Err(Deny::NotInAllowList) } else { Ok(()) }
     }
 
+    /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip messages for
+    /// one of its clients, so unlike for a subscription, a deny rule that only overlaps the filter refuses it.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_stored(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
+        if self
+            .rules
+            .iter()
+            .any(|rule| rule.deny && !rule.write && applies(rule, principal) && rule.filter.overlaps(filter))
+        {
+            return Err(Deny::DenyList);
+        }
+        self.check_rules(principal, false, |rule| rule.covers(filter))
+    }
+
     /// Returns the first grant that gives `caller` this access.
     pub(crate) fn grant(&self, caller: &TenantId, write: bool, fits: impl Fn(&RawFilter) -> bool) -> Option<&Grant> {
         let covers = |g: &&Grant| if write { g.write } else { g.read };
@@ -113,7 +129,8 @@ impl Section {
 
     /// Returns true if a session of `principal` may receive `raw`. A wide filter can match names that the principal may not read,
     /// so this is checked at delivery as well as at subscription.
-    pub(crate) fn may_deliver(&self, principal: &Principal, raw: RawName<'_>) -> bool {
+    #[must_use]
+    pub fn may_deliver(&self, principal: &Principal, raw: RawName<'_>) -> bool {
         let is_own = self.tenant == *principal.tenant();
         let is_checked = match principal.role() {
             Role::Tenant => true,

@@ -111,6 +111,8 @@ pub struct Interests {
     busy: BTreeSet<TenantKey>,
     /// Tenants that may need new requests to other brokers.
     curious: BTreeSet<TenantKey>,
+    /// Tenants that follow other brokers or are followed. Only they have periodic work.
+    active: BTreeSet<TenantKey>,
     routed: Vec<RoutedControl>,
     next_stream: u64,
 }
@@ -167,6 +169,7 @@ impl Interests {
     /// Forgets the interest in a tenant that has left the bundle.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
         self.tenants.remove(&tenant);
+        self.active.remove(&tenant);
         for tenants in self.publishing.values_mut() {
             tenants.remove(&tenant);
         }
@@ -202,6 +205,7 @@ impl Interests {
         let is_new = state.following.is_none();
         state.following.get_or_insert_with(make).publishers.insert(session);
         self.publishing.entry(session).or_default().insert(tenant);
+        self.active.insert(tenant);
         if is_new {
             self.refresh(mesh, presences, tenant);
         }
@@ -213,6 +217,14 @@ impl Interests {
         self.following(tenant).is_none_or(|f| {
             mesh.now >= f.since.plus_millis(PUBLISH_WAIT_MS) || (self.is_view_complete(mesh, tenant) && has_lists(f))
         })
+    }
+
+    /// Returns true if all reachable brokers with publishers know the subjects of the streams that are stored here.
+    pub(super) fn is_home_known(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
+        let routes = mesh.tables.routes(tenant);
+        self.tenants
+            .get(&tenant)
+            .is_none_or(|state| state.streams.unaware_of_home().all(|broker| routes.hop(broker).is_none()))
     }
 
     /// Removes a session that has ended from the publishers.
@@ -237,6 +249,7 @@ impl Interests {
         pull: Pull,
     ) -> Result<(), RecordError> {
         let state = self.tenants.entry(tenant).or_default();
+        self.active.insert(tenant);
         if !std::mem::replace(&mut state.joined, true) {
             // No broker follows the list yet.
             self.observers.after(None).for_each(|(interest, _)| drop(state.local.add(interest.clone())));
@@ -279,6 +292,12 @@ impl Interests {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
+            // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
+            if let Some(home) = remote_home(mesh, tenant)
+                && let Err(at) = unsynced.binary_search(&home)
+            {
+                unsynced.insert(at, home);
+            }
             let present: BTreeSet<BrokerIndex> = unsynced.iter().copied().chain(mesh.topology.observing()).collect();
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);
@@ -349,7 +368,7 @@ impl Interests {
     /// Does all work that is due.
     pub(super) fn tick(&mut self, mesh: &mut Mesh, presences: &Presences) {
         let now = mesh.now;
-        let tenants: Vec<TenantKey> = self.tenants.keys().copied().collect();
+        let tenants: Vec<TenantKey> = self.active.iter().copied().collect();
         for tenant in tenants {
             self.ask(mesh, presences, tenant);
             let Some(state) = self.tenants.get_mut(&tenant) else { continue };
@@ -358,6 +377,9 @@ impl Interests {
                 self.busy.insert(tenant);
             } else if std::mem::take(&mut state.joined) {
                 self.observers.after(None).for_each(|(interest, _)| drop(state.local.remove(interest.clone())));
+            }
+            if state.streams.is_empty() && !state.joined && state.following.is_none() {
+                self.active.remove(&tenant);
             }
             let is_idle = |f: &mut Following| f.publishers.is_empty() && now >= f.idle.plus_millis(PUBLISHER_IDLE_MS);
             if let Some(following) = state.following.take_if(is_idle) {
@@ -408,4 +430,10 @@ impl Interests {
         let is_known = |f: &Following| f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
         mesh.is_presence_complete(tenant) && self.following(tenant).is_some_and(is_known)
     }
+}
+
+/// Returns the home of a tenant, if that is another broker.
+fn remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<BrokerIndex> {
+    let section = mesh.tables.tenants.by_key(tenant)?.section();
+    mesh.topology.brokers().index(&section.streams.as_ref()?.home).filter(|home| *home != mesh.topology.own())
 }

@@ -120,6 +120,7 @@ impl Pulled {
         }
         self.next = update.number + 1;
         (self.since, self.renewing) = (now, false);
+        let is_awaited = update.changes.iter().any(Change::is_of_home);
         let more = update.changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
         taken.list = list.number;
@@ -150,7 +151,7 @@ impl Pulled {
                 taken.broken = true;
             }
         }
-        if self.next - self.acked >= INTEREST_ACK_EVERY && !taken.broken {
+        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !taken.broken {
             taken.answer = Some(self.answer());
         }
         taken

@@ -66,6 +66,8 @@ struct Stream {
     id: u64,
     sent: u64,
     acked: u64,
+    /// Number of messages up to the last one with subjects of stored streams.
+    home_sent: u64,
     /// Number of the next change to send, in the log.
     change: u64,
     cursor: Cursor,
@@ -82,6 +84,7 @@ impl Stream {
             id,
             sent: taken,
             acked: taken,
+            home_sent: 0,
             change,
             cursor: Cursor::Done,
             start: Some(Start::Kept),
@@ -139,6 +142,8 @@ pub(crate) struct Streams {
     log_bytes: usize,
     /// Number of the first change in the log.
     first: u64,
+    /// Number of changes up to the last one of the subjects of stored streams.
+    home_changes: u64,
 }
 
 impl Streams {
@@ -178,6 +183,9 @@ impl Streams {
     pub(crate) fn changed(&mut self, change: Change) {
         if self.streams.is_empty() {
             return;
+        }
+        if change.is_of_home() {
+            self.home_changes = self.head() + 1;
         }
         self.log_bytes += change.weight_bytes();
         self.log.push_back(change);
@@ -248,6 +256,12 @@ impl Streams {
         self.streams.values().all(|s| !s.is_outstanding() && s.is_complete_sent && s.change == self.head())
     }
 
+    /// Returns the brokers that have not acknowledged the current subjects of stored streams.
+    pub(crate) fn unaware_of_home(&self) -> impl Iterator<Item = BrokerIndex> {
+        let lags = |s: &Stream| s.is_listing() || s.change < self.home_changes || s.acked < s.home_sent;
+        self.streams.iter().filter(move |(_, stream)| lags(stream)).map(|(puller, _)| *puller)
+    }
+
     fn head(&self) -> u64 {
         self.first + self.log.len() as u64
     }
@@ -289,6 +303,9 @@ fn next(
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
     stream.sent += 1;
+    if changes.iter().any(Change::is_of_home) {
+        stream.home_sent = stream.sent;
+    }
     stream.sent_at = now;
     Some(Update { stream: stream.id, number, start: stream.start.take(), changes, complete })
 }

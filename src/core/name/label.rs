@@ -150,6 +150,11 @@ impl PartialOrd for NodeId {
 pub struct QueueGroup(Arc<Box<str>>);
 
 impl QueueGroup {
+    /// Returns a group of the broker itself.
+    pub(crate) fn reserved(name: &'static str) -> Self {
+        Self(Arc::new(Box::from(name)))
+    }
+
     /// Parses a queue group name.
     ///
     /// # Errors

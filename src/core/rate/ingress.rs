@@ -44,12 +44,12 @@ struct Buckets {
 pub(super) struct Lease(pub(super) [Option<u64>; 2]);
 
 impl Lease {
-    /// Uses the tokens for one message of `bytes`. Returns false if there are too few.
-    pub(super) fn spend(&mut self, bytes: u64) -> bool {
+    /// Uses the tokens for messages and bytes. Returns false if there are too few.
+    pub(super) fn spend(&mut self, [count, bytes]: [u64; 2]) -> bool {
         let [messages, left] = self.0;
-        let is_enough = messages.is_none_or(|n| n >= 1) && left.is_none_or(|n| n >= bytes);
+        let is_enough = messages.is_none_or(|n| n >= count) && left.is_none_or(|n| n >= bytes);
         if is_enough {
-            self.0 = [messages.map(|n| n - 1), left.map(|n| n - bytes)];
+            self.0 = [messages.map(|n| n - count), left.map(|n| n - bytes)];
         }
         is_enough
     }
@@ -63,7 +63,10 @@ impl Lease {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     pub(super) class: Class,
-    pub(super) bytes: u64,
+    /// Messages and bytes.
+    pub(super) tokens: [u64; 2],
+    /// True if the message can wait. It then leaves a part of the burst to those that cannot.
+    pub(super) waits: bool,
     /// Wait that the session's own limits require, in microseconds.
     pub(super) own_micros: u64,
     /// Longest wait that the session accepts, in microseconds.
@@ -122,7 +125,7 @@ impl Ingress {
         let mut buckets = self.buckets.lock();
         buckets.renew(now);
         buckets.refund(demand.class, held.unused());
-        let (leaves, request) = (demand.class.is_reliable(), [1, demand.bytes]);
+        let (leaves, request) = (demand.waits, demand.tokens);
         let by_all = buckets.all.wait_micros(request, leaves, now);
         let by_class = demand.class.of_mut(&mut buckets.classes).wait_micros(request, false, now);
         let wait = by_all.max(by_class).max(demand.own_micros);

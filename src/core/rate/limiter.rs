@@ -23,6 +23,17 @@ pub enum Over {
     Refused(u32),
 }
 
+/// Treatment of a message above the rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excess {
+    /// The message waits in a reliable class, and is refused in the others.
+    ByClass,
+    /// The message waits in every class, because a stream may store it.
+    Waits,
+    /// The message acknowledges a stored one. It costs only its bytes, and is never refused.
+    Acknowledges,
+}
+
 /// Rate limiter of one session.
 #[derive(Debug)]
 pub struct RateLimiter {
@@ -50,7 +61,7 @@ struct Dry {
 #[derive(Clone, Copy, Debug)]
 struct Reserved {
     class: Class,
-    bytes: u64,
+    tokens: [u64; 2],
     until: Time,
 }
 
@@ -79,11 +90,30 @@ impl RateLimiter {
     /// [`Over`].
     #[inline]
     pub fn pay(&mut self, class: Class, bytes: u64, now: Time) -> Result<(), Over> {
-        let state = self.ingress.state();
-        if state == self.seen && !Ingress::is_limited(state) { Ok(()) } else { self.pay_some(state, class, bytes, now) }
+        self.pay_with(class, bytes, now, || Excess::ByClass)
     }
 
-    fn pay_some(&mut self, state: u32, class: Class, bytes: u64, now: Time) -> Result<(), Over> {
+    /// Same as [`Self::pay`]. `excess` is called only if there are limits.
+    ///
+    /// # Errors
+    /// [`Over`].
+    #[inline]
+    pub fn pay_with(
+        &mut self,
+        class: Class,
+        bytes: u64,
+        now: Time,
+        excess: impl FnOnce() -> Excess,
+    ) -> Result<(), Over> {
+        let state = self.ingress.state();
+        if state == self.seen && !Ingress::is_limited(state) {
+            Ok(())
+        } else {
+            self.pay_some(state, class, bytes, excess(), now)
+        }
+    }
+
+    fn pay_some(&mut self, state: u32, class: Class, bytes: u64, excess: Excess, now: Time) -> Result<(), Over> {
         if state != self.seen {
             self.adapt(state, now);
         }
@@ -97,14 +127,16 @@ impl RateLimiter {
             self.reserved = None;
             return self.granted();
         }
-        let is_reliable = class.is_reliable();
-        let own_micros = self.own.wait_micros([1, bytes], is_reliable, now);
+        let waits = class.is_reliable() || excess != Excess::ByClass;
+        let tokens = [u64::from(excess != Excess::Acknowledges), bytes];
+        let own_micros = self.own.wait_micros(tokens, waits, now);
         let stock = class.of_mut(&mut self.stock).as_mut();
-        if own_micros == 0 && stock.is_some_and(|lease| lease.spend(bytes)) {
-            self.own.charge([1, bytes], now);
+        if own_micros == 0 && stock.is_some_and(|lease| lease.spend(tokens)) {
+            self.own.charge(tokens, now);
             return self.granted();
         }
-        if is_reliable { self.wait(class, bytes, own_micros, now) } else { self.try_now(class, bytes, own_micros, now) }
+        let demand = Demand { class, tokens, waits, own_micros, patience_micros: 0 };
+        if waits { self.wait(demand, excess, now) } else { self.try_now(demand, now) }
     }
 
     /// Ends the current message. The next call of [`Self::pay`] is for another one.
@@ -129,14 +161,15 @@ impl RateLimiter {
         Ok(())
     }
 
-    fn try_now(&mut self, class: Class, bytes: u64, own_micros: u64, now: Time) -> Result<(), Over> {
+    fn try_now(&mut self, demand: Demand, now: Time) -> Result<(), Over> {
+        let Demand { class, tokens: [_, bytes], own_micros, .. } = demand;
         if let Some(dry) = class.of(&self.dry).filter(|dry| now < dry.until && bytes >= dry.bytes) {
             return Err(refused(dry.until.micros_since(now).max(own_micros)));
         }
         if own_micros > 0 {
             return Err(refused(own_micros));
         }
-        match self.ask(class, bytes, 0, 0, now) {
+        match self.ask(demand, now) {
             Answer::Granted(_) | Answer::Reserved(_) => self.granted(),
             Answer::Over(micros) => {
                 *class.of_mut(&mut self.dry) = Some(Dry { bytes, until: now.plus_micros(micros) });
@@ -145,15 +178,15 @@ impl RateLimiter {
         }
     }
 
-    fn wait(&mut self, class: Class, bytes: u64, own_micros: u64, now: Time) -> Result<(), Over> {
+    fn wait(&mut self, demand: Demand, excess: Excess, now: Time) -> Result<(), Over> {
         let until = self.since.unwrap_or(now).plus_millis(RELIABLE_WAIT_MS_MAX);
-        let patience_micros = until.micros_since(now);
-        match self.ask(class, bytes, own_micros, patience_micros, now) {
+        let patience_micros = if excess == Excess::Acknowledges { u64::MAX } else { until.micros_since(now) };
+        match self.ask(Demand { patience_micros, ..demand }, now) {
             Answer::Granted(_) => self.granted(),
             Answer::Reserved(micros) => {
                 let until = now.plus_micros(micros);
                 self.since.get_or_insert(now);
-                self.reserved = Some(Reserved { class, bytes, until });
+                self.reserved = Some(Reserved { class: demand.class, tokens: demand.tokens, until });
                 Err(Over::Wait(until))
             }
             Answer::Over(_) if patience_micros > 0 && !self.in_vain => {
@@ -169,8 +202,8 @@ impl RateLimiter {
     }
 
     /// Asks the tenant's buckets, and charges the session's own if the request was granted.
-    fn ask(&mut self, class: Class, bytes: u64, own_micros: u64, patience_micros: u64, now: Time) -> Answer {
-        let demand = Demand { class, bytes, own_micros, patience_micros };
+    fn ask(&mut self, demand: Demand, now: Time) -> Answer {
+        let Demand { class, tokens, .. } = demand;
         let stock = class.of_mut(&mut self.stock).take();
         let mut answer = self.ingress.ask(&demand, stock.unwrap_or_default(), now);
         if matches!(answer, Answer::Over(_)) && self.stock.iter().any(Option::is_some) {
@@ -182,7 +215,7 @@ impl RateLimiter {
             *class.of_mut(&mut self.stock) = Some(lease);
         }
         if !matches!(answer, Answer::Over(_)) {
-            self.own.charge([1, bytes], now);
+            self.own.charge(tokens, now);
         }
         answer
     }
@@ -198,9 +231,9 @@ impl RateLimiter {
 
     /// Gives back the tokens of a waiting message.
     fn cancel(&mut self) {
-        if let Some(Reserved { class, bytes, .. }) = self.reserved.take() {
-            self.ingress.refund(class, [1, bytes]);
-            self.own.refund([1, bytes]);
+        if let Some(Reserved { class, tokens, .. }) = self.reserved.take() {
+            self.ingress.refund(class, tokens);
+            self.own.refund(tokens);
         }
     }
 }

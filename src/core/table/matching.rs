@@ -12,6 +12,7 @@ use super::Table;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Place, Visitor};
 use crate::bundle::Section;
+use crate::home::HomeGroup;
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::name::{Class, NameForm, QueueGroup, RawName};
 use crate::port::{SessionHandle, Subscription};
@@ -86,6 +87,8 @@ pub struct Match {
     pub unreached: usize,
     /// Target brokers that have only observers.
     pub observers: Vec<BrokerIndex>,
+    /// Brokers that want the name if they are the tenant's home. `None` is this broker.
+    pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// True if a responder matched. Observers are not responders.
     pub responders: bool,
     /// True if there is a plain subscriber at another broker among the responders.
@@ -108,7 +111,7 @@ impl Match {
     /// Returns the approximate number of entries in all lists.
     #[must_use]
     pub const fn weight(&self) -> usize {
-        1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len()
+        1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len() + self.homes.len()
     }
 
     /// Frees a part of the memory, until the budget of `work` is spent. Returns true if more is left.
@@ -292,6 +295,9 @@ impl<'t> Search<'t> {
     }
 
     fn add_local(&mut self, sub: &Arc<Subscription>) {
+        if let Some(group) = sub.queue().and_then(HomeGroup::of) {
+            return self.found.matched.homes.push((None, group));
+        }
         if !sub.classes().contains(self.class) || !self.section.may_deliver(sub.port().principal(), self.raw) {
             return;
         }
@@ -307,6 +313,9 @@ impl<'t> Search<'t> {
         let is_current = self.table.list(interest.broker) == interest.list;
         if !is_current || !interest.classes.contains(self.class) {
             return;
+        }
+        if let Some(group) = interest.queue.as_ref().and_then(HomeGroup::of) {
+            return self.found.matched.homes.push((Some(interest.broker), group));
         }
         if !self.is_wanted(interest.broker) {
             return self.note_unreached(interest);
@@ -347,11 +356,14 @@ impl<'t> Search<'t> {
     }
 
     fn finish(self) -> Match {
-        let Self { table, found, .. } = self;
-        let Found { matched, mut brokers, mut responding, unreached, .. } = found;
+        let Self { table, found, section, .. } = self;
+        let Found { mut matched, mut brokers, mut responding, unreached, .. } = found;
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
         let unsynced: Vec<BrokerIndex> = unsynced.copied().collect();
+        if section.streams.is_some() {
+            matched.homes.extend(unsynced.iter().map(|broker| (Some(*broker), HomeGroup::Serves)));
+        }
         brokers.extend(&unsynced);
         responding.extend(unsynced);
         let routes = &table.routes;
@@ -384,6 +396,7 @@ impl Match {
             missed: Vec::new(),
             unreached: 0,
             observers: Vec::new(),
+            homes: Vec::new(),
             responders: false,
             far_responders: false,
             in_sync: false,
@@ -409,6 +422,11 @@ impl Match {
 }
 
 impl Found {
+    /// Returns the result for a name that no subscription can match.
+    pub(super) fn without_subscribers(self, table: &Table) -> Match {
+        Match { generation: table.generation, in_sync: true, ..self.matched }
+    }
+
     fn add_plain(&mut self, sub: &Arc<Subscription>) {
         let ports = &mut self.matched.ports;
         let key = |target: &PortTarget| (target.port.id(), target.form);

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::deny::Deny;
+use glocal_core::home::HomeGroup;
 use glocal_core::identity::Principal;
 use glocal_core::limits::PREPARED_COPIES_MAX;
 use glocal_core::name::{Class, Destination, OwnedName};
@@ -17,6 +18,7 @@ use glocal_core::work::Work;
 
 use crate::batch::Prepared;
 use crate::cache::{Key, Value};
+use crate::home::HomeCopy;
 use crate::matches::{MatchCache, Pause};
 use crate::message::Message;
 use crate::sender::Sender;
@@ -35,6 +37,8 @@ pub(crate) struct Route {
     epoch: u64,
     /// Subscribers.
     pub(super) found: Match,
+    /// Copy for the tenant's home.
+    pub(super) home: Option<HomeCopy>,
     copies: Copies,
 }
 
@@ -76,11 +80,22 @@ impl From<Deny> for Unrouted {
 }
 
 impl Route {
-    fn new(permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
+    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
         let Write(destination) = permit.object();
         let (rule, name) = (permit.rule().clone(), OwnedName::from(destination.raw()));
         let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
-        Self { tenant, rule, class: destination.class(), name, epoch: permit.epoch(), found, copies: Copies::Unknown }
+        let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
+        let home = home.filter(|home| home.group == HomeGroup::Serves || !(found.responders || found.far_responders));
+        Self {
+            tenant,
+            rule,
+            class: destination.class(),
+            name,
+            epoch: permit.epoch(),
+            found,
+            home,
+            copies: Copies::Unknown,
+        }
     }
 
     #[inline]
@@ -110,7 +125,7 @@ impl Route {
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
         let Match { ports, groups, edges, unreached, observers, .. } = &self.found;
-        if self.class.is_reliable() || !groups.is_empty() || *unreached > 0 {
+        if self.class.is_reliable() || !groups.is_empty() || *unreached > 0 || self.home.is_some() {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());
@@ -147,7 +162,7 @@ impl MatchCache<Route> {
                 let Write(destination) = permit.object();
                 let Scope::One(tenant) = permit.scope() else { return Err(Deny::AllTenants.into()) };
                 let found = search.find(tenant, destination.class(), destination.raw(), work)?;
-                let route = Route::new(&permit, tenant, found);
+                let route = Route::new(shared, &permit, tenant, found);
                 let bytes = route.bytes();
                 Ok((route, bytes))
             },

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::home::ACK_PREFIX;
 use glocal_core::limits::RATE_TEXTS_PER_SECOND;
 use glocal_core::name::Class;
-use glocal_core::rate::{LineLimit, Over, RateLimiter, SessionCommands};
+use glocal_core::rate::{Excess, LineLimit, Over, RateLimiter, SessionCommands};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -34,7 +35,8 @@ impl PublishQuota {
     #[inline]
     pub(super) fn pay(&mut self, outgoing: &Outgoing<'_>, class: Class, now: Time) -> Result<(), Unpublished<'static>> {
         let class = written_class(outgoing.name).unwrap_or(class);
-        self.limiter.pay(class, bytes(outgoing), now).map_err(|over| self.refuse(over, class, outgoing, now))
+        let paid = self.limiter.pay_with(class, bytes(outgoing), now, || excess(&self.tenant, outgoing));
+        paid.map_err(|over| self.refuse(over, class, outgoing, now))
     }
 
     fn refuse(&mut self, over: Over, class: Class, outgoing: &Outgoing<'_>, now: Time) -> Unpublished<'static> {
@@ -60,6 +62,17 @@ impl PublishQuota {
             self.limiter.done();
         }
         is_paid
+    }
+}
+
+fn excess(tenant: &Tenant, outgoing: &Outgoing<'_>) -> Excess {
+    let is_ack = outgoing.name.starts_with(ACK_PREFIX.as_bytes());
+    if (!is_ack && outgoing.reply.is_empty()) || tenant.section().streams.is_none() {
+        Excess::ByClass
+    } else if is_ack {
+        Excess::Acknowledges
+    } else {
+        Excess::Waits
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP, WORK_KEPT};
+use glocal_core::name::Destination;
 use glocal_core::policy::Rule;
 use glocal_core::port::{SessionHandle, Subscription};
 use glocal_core::routes::BrokerIndex;
@@ -50,6 +52,8 @@ pub(crate) struct Begun {
     part: usize,
     /// True if there is room for the copies of this part.
     is_admitted: bool,
+    /// True if the home was given its copy.
+    is_at_home: bool,
     /// Delivery of this part to sessions here.
     local: LocalDelivery,
     /// Chosen members for this part, each with the position of its group in the match.
@@ -74,6 +78,7 @@ impl Begun {
             turn,
             part: 0,
             is_admitted: false,
+            is_at_home: false,
             local: LocalDelivery::default(),
             members: SmallVec::new(),
             brokers: BTreeSet::new(),
@@ -102,7 +107,7 @@ impl Begun {
 
     /// Returns true if a target was given the message.
     pub(crate) const fn is_under_way(&self) -> bool {
-        self.local.pieces > 0 || self.part > 0
+        self.local.pieces > 0 || self.part > 0 || self.is_at_home
     }
 }
 
@@ -119,6 +124,9 @@ pub(crate) fn publish(
     now: Time,
     batch: &mut Batch,
 ) -> Result<Reached, Stop> {
+    if route.home.is_some() && !begun.is_at_home {
+        begun.is_at_home = publish_home(shared, route, message, own, begun, now, batch).map_err(|Full| Stop::Full)?;
+    }
     loop {
         let further = begun.part as u64;
         let part = Message { seq: message.seq + further, groups_only: further > 0, ..*message };
@@ -140,6 +148,50 @@ pub(crate) fn publish(
     reached.responders |= here > 0;
     reached.pending &= !begun.awaited.close(message, here, batch);
     Ok(reached)
+}
+
+/// Collects the copy for the tenant's home, in its own class. Returns false if the home gets none.
+#[inline(never)]
+fn publish_home(
+    shared: &Shared,
+    route: &Route,
+    message: &Message<'_>,
+    own: &Publisher<'_>,
+    begun: &mut Begun,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<bool, Full> {
+    let is_request = !message.reply.is_empty();
+    let Some(home) = route.home.filter(|home| is_request || home.group == HomeGroup::Serves) else { return Ok(false) };
+    let destination = Destination::of(message.tenant.id(), home.class, message.destination.raw());
+    let message = &Message { destination, ttl_ms: None, groups_only: true, ..*message };
+    let Begun { reached, awaited, local, .. } = begun;
+    batch.work.add(WORK_KEPT);
+    if home.broker == shared.own {
+        shared.reliable.home.push(message, Some(own.port), now)?;
+        local.sessions += 1;
+        return Ok(true);
+    }
+    let routes = &route.found.routes;
+    if routes.hop(home.broker).is_none() {
+        message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
+        reached.wanted = true;
+        return Ok(false);
+    }
+    let target = TargetGroups { groups: SmallVec::from_buf([home.group.name()]), ..TargetGroups::plain(home.broker) };
+    let chosen = Targets::from_iter([Chosen { target, plain: false, observes: false, is_counted: false }]);
+    reliable::take_room(shared, message, &chosen, own.port)?;
+    let is_grant = matches!(route.rule, Rule::Grant(_));
+    if is_request && !is_grant {
+        awaited.ask(own, &chosen);
+    }
+    // The acknowledgement of a publish waits only for copies in the class of the publish.
+    reached.pending = home.class == route.class;
+    let own = Publisher { port: own.port, number: own.number.filter(|_| reached.pending) };
+    batch.begin();
+    reliable::publish(shared, routes, message, chosen, (awaited, &own, is_grant.then_some(1)), now, batch);
+    (reached.targets, reached.responders) = (1, true);
+    Ok(true)
 }
 
 /// Collects the copies of one part of a message.

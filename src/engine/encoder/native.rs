@@ -57,7 +57,7 @@ fn write_ext(ext: &mut ExtBuilder, delivery: &Delivery<'_, '_>) {
     let Delivery { port, subs, message, .. } = *delivery;
     ext.clear();
     ext.subs(subs.iter().map(|sub| sub.sid())).sender_text(message.sender.text(viewer(port, message)));
-    ext.redelivered(message.redelivered);
+    ext.redelivered(message.redelivered).shown(message.shown.filter(|shown| !shown.is_empty()));
 }
 
 /// Returns the tenant that decides how the sender's name is shown: the session's own, or that of the message for a superuser.

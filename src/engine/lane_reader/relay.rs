@@ -90,6 +90,7 @@ fn message<'m>(
         hops: frame.hops + 1,
         redelivered: fields.redelivered,
         groups_only: fields.groups_only,
+        shown: fields.shown.filter(|_| class.is_reliable()),
     }
 }
 

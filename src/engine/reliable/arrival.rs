@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{DELIVERED_AT_ONCE_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
 use glocal_core::name::QueueGroup;
 use glocal_core::reliable::incoming::{Deliverer, Place, Verdict};
 use glocal_core::reliable::outgoing::Step;
@@ -16,6 +17,7 @@ use smallvec::SmallVec;
 use crate::batch::Batch;
 use crate::delivery::{LocalDelivery, Piece, Served, Stop, members};
 use crate::flows::{Flow, OwedAck, StoredDelivery, StoredMessage};
+use crate::home;
 use crate::message::Message;
 use crate::routed;
 use crate::shared::Shared;
@@ -47,8 +49,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
         owe_ack(batch, &flow, tenant, arrived, Some(message.incarnation));
         return true;
     }
-    let whole = message.payload.len() + message.headers.len() + message.reply.len();
-    let bytes = whole + message.destination.raw().as_str().len() + QUEUED_FRAME_OVERHEAD_BYTES;
+    let bytes = super::publish::cost(message);
     let place = Place { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
     let budget = &flow.budget;
     let mut ended = Vec::new();
@@ -156,6 +157,20 @@ fn deliver(
     batch: &mut Batch,
     goes_on: impl FnMut(&mut Batch) -> bool,
 ) -> Result<(), Stop> {
+    if message.shown.is_some() {
+        if !home::deliver(shared, message, now, batch).map_err(|_| Stop::Full)? {
+            home::report_undelivered(shared, message, now);
+        }
+        return Ok(());
+    }
+    if let [name] = groups
+        && let Some(group) = HomeGroup::of(name)
+    {
+        if !home::accept(shared, message, found, group, now).map_err(|_| Stop::Full)? {
+            without_member(shared, message, name, now);
+        }
+        return Ok(());
+    }
     batch.begin();
     let members: SmallVec<[Served<'_>; 2]> = members(found, groups, turn, &mut batch.work).collect();
     let ports = if message.groups_only { &[] } else { found.ports.as_slice() };

@@ -54,7 +54,7 @@ pub(crate) struct Publisher<'p> {
 
 /// Returns the size of a message that counts against the windows, in bytes.
 pub(super) fn cost(message: &Message<'_>) -> usize {
-    let parts = message.payload.len() + message.headers.len() + message.reply.len();
+    let parts = message.payload.len() + message.headers.len() + message.reply.len() + message.shown.map_or(0, str::len);
     parts + message.destination.raw().as_str().len() + QUEUED_FRAME_OVERHEAD_BYTES
 }
 

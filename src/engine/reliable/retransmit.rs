@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::home::HomeGroup;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
@@ -26,10 +27,7 @@ use crate::shared::Shared;
 /// too long.
 pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
     batch.work.begin();
-    let flows: Vec<_> = {
-        let tenants = shared.reliable.tenants.read();
-        tenants.iter().map(|(key, flows)| (*key, Arc::clone(flows))).collect()
-    };
+    let flows = shared.reliable.active.read().clone();
     let tenants = shared.tenants();
     for (key, flows) in flows {
         flows.requests.lock().sweep(now);
@@ -44,6 +42,10 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
             }
         }
         relieve(batch, shared, now);
+        if flows.is_idle() {
+            drop(flows);
+            shared.reliable.rest(key);
+        }
     }
 }
 
@@ -149,6 +151,13 @@ impl Retransmitter<'_> {
         let Ok(group) = QueueGroup::parse(&body.group) else { return };
         let orphan = flow.outgoing.lock().no_member(from, body.seq, &group);
         match orphan {
+            Some(Orphan { message, receipt, .. }) if HomeGroup::of(&group).is_some() => {
+                // The home has certainly not stored the message.
+                message.lose_answers(self.tenant, flow.class, 1, self.batch);
+                flow.outgoing.lock().missed(receipt);
+                let finished = flow.outgoing.lock().release(receipt);
+                acknowledge_publishes(finished);
+            }
             Some(orphan) => self.adopt(&flow, from, orphan),
             None => self.tenant.counters().class(flow.class).dropped(DropReason::BadTarget, 1),
         }
@@ -169,6 +178,11 @@ impl Retransmitter<'_> {
         }
         let stored = Arc::new(stored.redirected(broker));
         for group in &groups {
+            if HomeGroup::of(group).is_some() {
+                // The home may have stored the message, so the requester must not be told that there were no responders.
+                lose();
+                continue;
+            }
             match self.choose_other_member(flow.class, 0, &stored, group) {
                 Some(Replacement::Here) => {}
                 Some(Replacement::There(other)) => {
@@ -330,6 +344,7 @@ pub(crate) fn on_routed(
             }
         }
         Control::Memberless(body) => retransmitter.on_memberless(from, &body),
+        Control::Undelivered(body) => shared.reliable.home.push_undelivered(tenant, from, body, now),
         other => return Some(other),
     }
     None

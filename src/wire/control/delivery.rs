@@ -92,3 +92,14 @@ pub struct Memberless {
     /// Queue group.
     pub group: String,
 }
+
+/// Notice to a home that no session has received a message or status of a consumer.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Undelivered {
+    /// Reply token of the message.
+    pub token: u64,
+    /// Name of the message: the reply subject of the pull.
+    pub inbox: String,
+    /// Reply subject of the message, or empty.
+    pub reply: String,
+}

@@ -133,6 +133,10 @@ fn check_lane(control: &Control) -> Checked {
             reliable(body.class, true)?;
             ensure("group", (1..=QUEUE_GROUP_BYTES_MAX).contains(&body.group.len()))
         }
+        Control::Undelivered(body) => {
+            at_most("inbox", body.inbox.len(), RAW_BYTES_MAX)?;
+            at_most("reply", body.reply.len(), RAW_BYTES_MAX)
+        }
         Control::InterestPull(body) => ensure("stream", body.stream > 0),
         Control::InterestUpdate(body) => {
             ensure("start", body.start <= 2)?;

@@ -168,6 +168,8 @@ fn out_of_range() -> Vec<(&'static str, Control)> {
         EdgeExclusion.edge = long(64);
         Delivered.class = 0;
         Overflowed.class = 4;
+        Undelivered.inbox = long(1025);
+        Undelivered.reply = long(1025);
         Memberless.class = 2;
         Memberless.group = long(0);
         Memberless.group = long(129);

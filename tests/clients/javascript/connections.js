@@ -11,7 +11,6 @@ async function info(s) {
   s.expect("proto", told.proto, 1);
   s.expect("semver", /^\d+\.\d+\.\d+(-.+)?$/.test(told.version), true);
   s.expect("nonce", "nonce" in told, false);
-  s.expect("jetstream", Boolean(told.jetstream), false);
   s.expect("client_id", Number.isSafeInteger(told.client_id) && told.client_id > 0, true);
   s.note("info", told);
 }

@@ -18,7 +18,6 @@ async def info(s):
     s.expect("proto", told.get("proto"), 1)
     s.expect("semver", bool(re.fullmatch(r"\d+\.\d+\.\d+(-.+)?", told.get("version", ""))), True)
     s.expect("nonce", "nonce" in told, False)
-    s.expect("jetstream", bool(told.get("jetstream")), False)
     s.expect("client_id", isinstance(told.get("client_id"), int) and told["client_id"] > 0, True)
     s.note("info", told)
 

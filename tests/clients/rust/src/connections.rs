@@ -38,7 +38,6 @@ async fn info(s: &mut Scenario) -> Outcome {
     let numbers: Vec<&str> = told.version.split('-').next().unwrap_or_default().split('.').collect();
     s.expect("semver", numbers.len() == 3 && numbers.iter().all(|n| n.parse::<u32>().is_ok()), true);
     s.expect("nonce", !told.nonce.is_empty(), false);
-    s.expect("jetstream", told.jetstream, false);
     s.expect("client_id", told.client_id > 0, true);
     s.note("info", format!("{told:?}"));
     Ok(())

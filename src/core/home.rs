@@ -1,0 +1,55 @@
+//! Names and queue groups of a tenant's home: the broker that stores its streams.
+//!
+//! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the subjects of
+//! streams are interest. It has a reserved queue group, and counts only if it comes from the bundle's home.
+
+use std::sync::LazyLock;
+
+use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawName};
+
+/// Beginning of all names of the JetStream protocol.
+pub const STREAMS_PREFIX: &str = "$JS.";
+
+/// Beginning of the names to which clients send acknowledgements.
+pub const ACK_PREFIX: &str = "$JS.ACK.";
+
+/// Returns true if only the home reads a name, or all names of a filter: requests, acknowledgements and flow control.
+#[must_use]
+pub fn is_for_home(name: &str) -> bool {
+    name.strip_prefix(STREAMS_PREFIX).is_some_and(|rest| ["API.", "ACK.", "FC."].iter().any(|of| rest.starts_with(of)))
+}
+
+/// Returns true if a stream could store a name.
+#[must_use]
+pub fn may_be_stored(name: RawName<'_>) -> bool {
+    !name.as_str().starts_with(STREAMS_PREFIX) && !matches!(name.tokens().next(), Some(REPLY_TOKEN | INBOX_TOKEN))
+}
+
+/// Reason why a home gets a message. Each has a queue group that clients cannot join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HomeGroup {
+    /// `$JS`: the home stores the message, or answers it.
+    Serves,
+    /// `$JS.UNKNOWN`: the home cannot read the tenant's streams, so their subjects are unknown. It gets the requests that have
+    /// no other responder, and refuses them.
+    Unknown,
+}
+
+impl HomeGroup {
+    const NAMES: [(Self, &str); 2] = [(Self::Serves, "$JS"), (Self::Unknown, "$JS.UNKNOWN")];
+
+    /// Returns the meaning of a queue group, or `None` for a group of clients.
+    #[must_use]
+    pub fn of(group: &QueueGroup) -> Option<Self> {
+        Self::NAMES.into_iter().find(|(_, name)| *name == group.as_str()).map(|(kind, _)| kind)
+    }
+
+    /// Returns the queue group.
+    #[must_use]
+    pub fn name(self) -> &'static QueueGroup {
+        static GROUPS: LazyLock<[QueueGroup; 2]> =
+            LazyLock::new(|| HomeGroup::NAMES.map(|(_, name)| QueueGroup::reserved(name)));
+        let [serves, unknown] = &*GROUPS;
+        if self == Self::Serves { serves } else { unknown }
+    }
+}
