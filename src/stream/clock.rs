@@ -27,11 +27,12 @@ impl Clock {
         Self { ns, at: now.time }
     }
 
-    /// Moves the clock to the present.
-    pub(crate) fn advance(&mut self, now: Now) {
+    /// Moves the clock to the present. Returns true if it has jumped ahead by a second or more.
+    pub(crate) fn advance(&mut self, now: Now) -> bool {
         let passed_ns = now.time.micros_since(self.at).saturating_mul(1000);
-        self.ns = now.unix_ns.max(self.ns.saturating_add(passed_ns));
-        self.at = now.time;
+        let expected_ns = self.ns.saturating_add(passed_ns);
+        (self.ns, self.at) = (now.unix_ns.max(expected_ns), now.time);
+        self.ns - expected_ns >= 1_000_000_000
     }
 
     /// Returns the time of this clock at a monotonic instant.
@@ -55,10 +56,10 @@ pub(crate) fn text_of(ns: u64) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
-/// Returns the nanoseconds since 1970 of a time in RFC 3339. Earlier times give 0.
+/// Returns the nanoseconds since 1970 of a time in RFC 3339. The result saturates at both ends.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    Some(u64::try_from(time.unix_timestamp_nanos()).unwrap_or(0))
+    Some(u64::try_from(time.unix_timestamp_nanos().max(0)).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Configurations of streams and consumers, as clients write and read them (`jetstream-api.md`, section 3).
+//! Configurations of streams and consumers, as clients write and read them.
 //!
 //! A configuration is checked once, and its defaults are filled in. The result is returned to clients, who may send it back.
 
@@ -9,8 +9,10 @@ pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};
 
-use glocal_core::limits::STREAM_NAME_BYTES_MAX;
-use glocal_core::name::RawFilter;
+use glocal_core::limits::{
+    CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX, STREAM_NAME_BYTES_MAX, STREAM_REQUEST_BYTES_MAX,
+};
+use glocal_core::name::{RawFilter, RawName};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -21,6 +23,9 @@ use crate::error::ApiError;
 /// # Errors
 /// The place and kind of the first mistake.
 pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    if body.len() > STREAM_REQUEST_BYTES_MAX {
+        return Err(ApiError::new(400, 10003, format!("the request is larger than {STREAM_REQUEST_BYTES_MAX} bytes")));
+    }
     let invalid = |error: serde_json::Error| ApiError::new(400, 10025, format!("invalid JSON: {error}"));
     let value = match body.trim_ascii() {
         b"" | b"null" | b"[]" => Value::Object(serde_json::Map::new()),
@@ -50,8 +55,18 @@ pub(crate) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.len() <= STREAM_NAME_BYTES_MAX && !text.contains(is_odd)
 }
 
+/// Parses the subject of a stored message. Returns `None` if it has a wildcard: rights could not be checked for it.
+pub(crate) fn literal(text: &str) -> Option<RawName<'_>> {
+    RawName::parse(text.as_bytes()).ok().filter(|name| name.tokens().all(|token| token != "*" && token != ">"))
+}
+
 /// Parses subjects of a configuration, none of which may overlap another one.
 fn parse_filters(texts: &[String], overlap: impl Fn() -> ApiError) -> Result<Vec<RawFilter>, ApiError> {
+    if texts.len() > CONFIG_FILTERS_MAX || texts.iter().any(|text| text.split('.').count() > STREAM_FILTER_TOKENS_MAX) {
+        return Err(ApiError::stream_config(format!(
+            "a configuration has at most {CONFIG_FILTERS_MAX} subjects, with at most {STREAM_FILTER_TOKENS_MAX} tokens each"
+        )));
+    }
     let mut filters: Vec<RawFilter> = Vec::new();
     for text in texts {
         let reason = |error| ApiError::stream_config(format!("the subject '{}' {error}", text.escape_debug()));

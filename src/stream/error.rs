@@ -38,7 +38,7 @@ errors! {
     message_too_large = 400 / 10054, "message size exceeds maximum allowed";
     stream_name_differs = 400 / 10056, "stream name in subject does not match request";
     cannot_delete = 500 / 10057, "message delete not permitted";
-    stream_exists = 400 / 10058, "stream name already in use";
+    stream_exists = 400 / 10058, "stream name already in use with a different configuration";
     stream_not_found = 404 / 10059, "stream not found";
     other_stream = 400 / 10060, "expected stream does not match";
     subjects_overlap = 400 / 10065, "subjects overlap with an existing stream";
@@ -62,6 +62,13 @@ errors! {
     consumer_exists = 400 / 10148, "consumer already exists";
     consumer_missing = 400 / 10149, "consumer does not exist";
     no_ttl = 400 / 10166, "per-message TTL is disabled";
+    no_schedules = 400 / 10188, "message schedules is disabled";
+    schedule_pattern = 400 / 10189, "message schedules pattern is invalid";
+    schedule_target = 400 / 10190, "message schedules target is invalid";
+    schedule_rollup = 400 / 10192, "message schedules invalid rollup";
+    wildcard_subject = 400 / 10003, "the subject of a stored message has no wildcards";
+    too_many_subjects = 400 / 10003, "too many subjects match: use a narrower filter";
+    damaged = 500 / 10008, "a stored value is damaged: ask the operator to read the broker's log";
     bad_reset = 400 / 10204, "invalid reset sequence";
 }
 

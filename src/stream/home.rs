@@ -1,31 +1,39 @@
-//! Commit cycles of a home: the broker that stores the streams of some tenants (`STREAMS.md`, section 5).
+//! Commit cycles of a home: the broker that stores the streams of some tenants.
 //!
 //! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for one commit at a time. It
 //! does no I/O: the caller carries out its [`Action`]s and reports the results.
 //!
-//! - No answer leaves before its own commit and all earlier ones have succeeded.
-//! - Tenants share the cycles by weight: deficit round robin, as on edges. A tenant that waits for rows delays no other.
-//! - If a commit fails, everything that was decided since is decided again from the stored rows.
+//! - No answer leaves before all changes of its tenant up to that answer are stored. Only heartbeats and refusals do not wait.
+//! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
+//! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
+//! - After a failed commit, its tenants begin again with their stored rows.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS,
+    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS, COMMIT_QUANTUM_BYTES,
+    COMMIT_SLOW_MS, STREAM_RETRY_MS,
 };
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
+use glocal_core::turns::Turns;
 
 use crate::Now;
-use crate::keeper::{Answer, Decided, Failure, Keeper, Lease, Missing, Operation, Progress, Quota};
+pub use crate::keeper::Totals;
+use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
+
+mod member;
+
+use member::{Access, Member};
 
 /// Work for the caller of [`Home::poll`].
 #[derive(Debug)]
 pub enum Action {
     /// Call [`crate::store::Store::own`], and then [`Home::owned`].
     Own(TenantKey),
-    /// Read rows, and call [`Home::read`].
+    /// Read at most [`glocal_core::limits::STREAM_READ_BYTES`] of these rows, and call [`Home::read`].
     Read(TenantKey, Vec<KeyRange>),
     /// Store all changes in one transaction, and call [`Home::stored`].
     Commit(Vec<Changes>),
@@ -33,8 +41,8 @@ pub enum Action {
     Subscribe(TenantKey, Vec<RawFilter>),
     /// Send these messages, in order.
     Send(TenantKey, Vec<Answer>),
-    /// Log that a tenant's streams are not available, and why.
-    Report(TenantKey, String),
+    /// Log that the streams of one tenant or of all have a problem.
+    Report(Option<TenantKey>, String),
 }
 
 /// Changes of one tenant.
@@ -50,88 +58,83 @@ pub struct Changes {
     pub written: Vec<Row>,
 }
 
-/// Access to the stored rows of a tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
-    /// The home must become the writer, not before this time.
-    Wanted(Time),
-    Asked,
-    Owned(Term),
-    /// Rows are being read.
-    Reading(Term),
-}
-
-#[derive(Debug)]
-struct Member {
-    keeper: Keeper,
-    weight: u32,
-    access: Access,
-    /// Operations that are not decided yet.
-    queue: VecDeque<Operation>,
-    deficit: u64,
-    /// Operations that were decided since the last commit began, and their results.
-    decided: (Vec<Operation>, Decided),
-    /// Operations and answers of the running commit.
-    flying: (Vec<Operation>, Vec<Answer>),
-    is_flying: bool,
-    /// Number of commits. Rows that were read before the last one may be old.
-    commits: u64,
-    /// Number of commits when the current read began.
-    read_at: u64,
-    /// True if the next step of an operation must wait for a commit to begin.
-    rests: bool,
-    filters: Option<Vec<RawFilter>>,
-    wakes_at: Option<Time>,
-}
-
 /// Streams of all tenants of one home.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Home {
-    members: BTreeMap<TenantKey, Member>,
-    /// Tenants with operations, in the order of their turns.
-    ring: VecDeque<TenantKey>,
+    members: BTreeMap<TenantKey, Box<Member>>,
+    /// Tenants that can make a step.
+    turns: Turns<TenantKey>,
     /// Tenants to look at in the next call of [`Self::poll`].
     woken: BTreeSet<TenantKey>,
     timers: BTreeSet<(Time, TenantKey)>,
-    /// Operations and bytes that were taken for the next commit.
-    taken: (usize, u64),
-    /// Start of the last commit, and true while it runs.
-    commit: (Time, bool),
-    /// Time of the oldest change that waits for a commit.
-    waits_since: Option<Time>,
-    is_urgent: bool,
+    /// Tenants with an unanswered [`Action::Own`] or [`Action::Read`].
+    asked: BTreeSet<TenantKey>,
+    next: Cycle,
+    /// Operations and answers of the running commit. It is empty if no commit runs.
+    running: BTreeMap<TenantKey, (Vec<Operation>, Vec<Answer>)>,
+    /// Start of the last commit.
+    commit_began: Time,
     is_full: bool,
     actions: Vec<Action>,
+}
+
+/// Work that was done for the next commit.
+#[derive(Debug, Default)]
+struct Cycle {
+    /// Tenants with changes.
+    tenants: BTreeSet<TenantKey>,
+    operations: usize,
+    cost: u64,
+    /// Time at which the most urgent change should be stored.
+    due: Option<Time>,
+}
+
+impl Cycle {
+    const fn is_full(&self) -> bool {
+        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= COMMIT_BYTES_MAX
+    }
+}
+
+impl Default for Home {
+    fn default() -> Self {
+        let (members, woken, timers, asked, next, running, commit_began, actions) = Default::default();
+        Self {
+            members,
+            turns: Turns::new(1),
+            woken,
+            timers,
+            asked,
+            next,
+            running,
+            commit_began,
+            is_full: false,
+            actions,
+        }
+    }
 }
 
 impl Home {
     /// Adds a tenant, or changes its quota and weight. `secret` is a random number for a tenant without rows.
     pub fn set(&mut self, tenant: TenantKey, quota: Quota, weight: u32, secret: u128) {
-        let member = self.members.entry(tenant).or_insert_with(|| Member {
-            keeper: Keeper::new(quota, secret),
-            weight,
-            access: Access::Wanted(Time::default()),
-            queue: VecDeque::new(),
-            deficit: 0,
-            decided: Default::default(),
-            flying: Default::default(),
-            is_flying: false,
-            commits: 0,
-            read_at: 0,
-            rests: false,
-            filters: None,
-            wakes_at: None,
-        });
-        member.keeper.set_quota(quota);
-        member.weight = weight.max(1);
+        let member = self.members.entry(tenant).or_insert_with(|| Box::new(Member::new(Keeper::new(quota, secret))));
+        (member.keeper.quota, member.weight) = (quota, weight);
         self.woken.insert(tenant);
     }
 
-    /// Removes a tenant that has another home now. Operations without answer stay without one.
+    /// Removes a tenant. Its pulls end, and operations that are in no commit yet are refused.
     pub fn remove(&mut self, tenant: TenantKey) {
-        if let Some(member) = self.members.remove(&tenant) {
-            member.wakes_at.into_iter().for_each(|time| _ = self.timers.remove(&(time, tenant)));
-        }
+        self.reopen(tenant);
+        let refusals = self.members.remove(&tenant).map(|mut member| member.shed(|_| true));
+        send(&mut self.actions, tenant, refusals.unwrap_or_default());
+    }
+
+    /// Reads a tenant's rows again under a new term, because they were changed from outside. Its pulls end.
+    pub fn reopen(&mut self, tenant: TenantKey) {
+        let Some(member) = self.member(tenant) else { return };
+        let mut statuses = member.restart(Vec::new(), Vec::new(), Time::default());
+        statuses.extend(member.keeper.close());
+        member.refusal = None;
+        send(&mut self.actions, tenant, statuses);
     }
 
     /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
@@ -141,301 +144,240 @@ impl Home {
 
     /// Adds an operation to the queue of its tenant.
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
-        let Some(member) = self.members.get_mut(&tenant) else { return };
-        if member.queue.is_empty() && !self.ring.contains(&tenant) {
-            self.ring.push_back(tenant);
+        if let Some(member) = self.member(tenant) {
+            member.push(operation);
         }
-        member.queue.push_back(operation);
     }
 
     /// Returns true if a tenant's queue is short, so that the caller should pass on more operations.
     #[must_use]
     pub fn has_room(&self, tenant: TenantKey) -> bool {
-        self.members.get(&tenant).is_some_and(|member| member.queue.len() < COMMIT_OPERATIONS_MAX)
+        self.members.get(&tenant).is_some_and(|member| member.has_room())
+    }
+
+    /// Ends the pulls of a requester that has not received an answer. If the answer was a message, `reply` is its reply subject:
+    /// its lease is cancelled, and the delivery does not count.
+    pub fn undelivered(&mut self, tenant: TenantKey, to: &Address, reply: &str) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.undelivered(to, reply);
+        }
+    }
+
+    /// Stops or resumes a tenant's deliveries to the pulls from one broker.
+    pub fn set_congested(&mut self, tenant: TenantKey, origin: u32, is_congested: bool) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_congested(origin, is_congested);
+        }
     }
 
     /// Takes the result of [`Action::Own`].
     pub fn owned(&mut self, tenant: TenantKey, result: Result<Term, OwnError>, now: Now) {
-        let Some(member) = self.members.get_mut(&tenant) else { return };
+        self.asked.remove(&tenant);
+        let Some(member) = self.member(tenant).filter(|member| member.access == Access::Asked) else { return };
         match result {
             Ok(term) => member.access = Access::Owned(term),
-            Err(error) => {
-                member.access = Access::Wanted(now.time.plus_millis(COMMIT_SLOW_MS));
-                member.refuse_all(Failure::Unavailable, &mut self.actions, tenant);
-                self.actions.push(Action::Report(tenant, error.to_string()));
-            }
+            Err(error) => self.refuse(tenant, error.to_string(), now),
         }
-        self.woken.insert(tenant);
     }
 
     /// Takes the result of [`Action::Read`].
-    pub fn read(&mut self, tenant: TenantKey, asked: &[KeyRange], result: Result<Rows, ReadError>) {
-        let Some(member) = self.members.get_mut(&tenant) else { return };
-        let Access::Reading(term) = member.access else { return };
-        member.access = Access::Owned(term);
-        self.woken.insert(tenant);
-        // Rows in memory were forgotten after a commit. The rows that were read before it can be older.
-        if member.read_at != member.commits {
-            return;
+    pub fn read(&mut self, tenant: TenantKey, result: Result<Rows, ReadError>, now: Now) {
+        self.asked.remove(&tenant);
+        if let Err(error @ ReadError::Damaged(_)) = &result {
+            self.actions.push(Action::Report(Some(tenant), error.to_string()));
         }
-        let error = match result {
-            Ok(rows) => member.keeper.give(asked, rows).err().map(|error| error.to_string()),
-            Err(error) => Some(error.to_string()),
-        };
-        if let Some(error) = error {
-            if let Some(operation) = member.queue.pop_front() {
-                member.keeper.fail(&operation, Failure::Unavailable, &mut member.decided.1);
-            }
-            member.keeper.rest();
-            self.actions.push(Action::Report(tenant, error));
+        let Some(member) = self.member(tenant) else { return };
+        let Access::Reading(term, range) = member.access else { return };
+        member.access = Access::Owned(term);
+        match member.keeper.give(range, result) {
+            Ok(()) if member.keeper.is_open() => member.refusal = None,
+            Ok(()) => {}
+            Err(error) => self.refuse(tenant, error.to_string(), now),
         }
     }
 
     /// Takes the result of [`Action::Commit`].
     pub fn stored(&mut self, result: &Result<(), CommitError>, now: Now) {
-        self.commit.1 = false;
-        for (tenant, member) in self.members.iter_mut().filter(|(_, member)| member.is_flying) {
-            member.is_flying = false;
-            member.commits += 1;
-            self.woken.insert(*tenant);
-            let (operations, answers) = std::mem::take(&mut member.flying);
-            let failure = match result {
-                Ok(()) => {
+        for (tenant, (operations, answers)) in std::mem::take(&mut self.running) {
+            let answers = match (self.member(tenant), result) {
+                (Some(member), Ok(())) => {
                     member.keeper.committed();
-                    if !answers.is_empty() {
-                        self.actions.push(Action::Send(*tenant, answers));
-                    }
-                    continue;
+                    member.was_deposed = false;
+                    answers
                 }
-                Err(CommitError::Unknown(_)) => None,
-                Err(CommitError::Full) => Some(Failure::DiskFull),
-                Err(CommitError::Deposed(_) | CommitError::Refused(_)) => Some(Failure::Unavailable),
+                (Some(member), Err(error)) => member.fail(error, operations, answers, now.time),
+                (None, Ok(())) => answers,
+                (None, Err(_)) => continue,
             };
-            let mut refused = Decided::default();
-            for operation in operations.iter().filter(|_| failure.is_some()) {
-                member.keeper.fail(operation, failure.unwrap_or(Failure::Unavailable), &mut refused);
-            }
-            if !refused.answers.is_empty() {
-                self.actions.push(Action::Send(*tenant, refused.answers));
-            }
-            member.restart(now);
-            if !self.ring.contains(tenant) {
-                self.ring.push_back(*tenant);
-            }
+            send(&mut self.actions, tenant, answers);
         }
-        if let Err(error) = result {
-            self.actions.extend(self.members.keys().next().map(|tenant| Action::Report(*tenant, error.to_string())));
-        }
+        self.actions.extend(result.as_ref().err().map(|error| Action::Report(None, error.to_string())));
     }
 
-    /// Cancels leases whose messages could not be sent.
-    pub fn cancel(&mut self, tenant: TenantKey, leases: impl Iterator<Item = Lease>) {
-        let Some(member) = self.members.get_mut(&tenant) else { return };
-        leases.for_each(|lease| member.keeper.cancel(lease));
-        self.woken.insert(tenant);
-    }
-
-    /// Decides what is possible now, and returns the work for the caller.
+    /// Does the work of at most one cycle, and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
-        while let Some((time, tenant)) = self.timers.first().copied().filter(|(time, _)| *time <= now.time) {
-            self.timers.remove(&(time, tenant));
-            if let Some(member) = self.members.get_mut(&tenant) {
-                member.wakes_at = None;
-            }
+        while let Some(&(_, tenant)) = self.timers.first().filter(|(time, _)| *time <= now.time) {
+            self.timers.pop_first();
             self.woken.insert(tenant);
         }
-        let is_slow = self.commit.1 && now.time >= self.commit.0.plus_millis(COMMIT_SLOW_MS);
-        self.take_operations(now, is_slow);
-        for tenant in std::mem::take(&mut self.woken) {
-            self.work(tenant, now);
+        while let Some(tenant) = self.woken.pop_first() {
+            self.visit(tenant, now.time);
         }
-        if self.may_commit(now) {
-            self.begin_commit(now);
+        while !self.next.is_full()
+            && let Some(tenant) = self.turns.admit()
+        {
+            let (weight, cost) = self.turn(tenant, now).unwrap_or_default();
+            self.visit(tenant, now.time);
+            self.turns.finish(Some(tenant), (Some(tenant), weight), cost, None);
+            self.turns.release();
+        }
+        if self.next.tenants.is_empty() {
+            self.next = Cycle::default();
+        } else if self.commit_at().is_some_and(|time| time <= now.time) {
+            self.begin_commit(now.time);
         }
         std::mem::take(&mut self.actions)
-    }
-
-    /// Gives each tenant its turns until the next commit is full.
-    fn take_operations(&mut self, now: Now, is_slow: bool) {
-        for _ in 0..self.ring.len() {
-            if self.is_cycle_full() && !is_slow {
-                break;
-            }
-            let Some(tenant) = self.ring.pop_front() else { break };
-            let Some(member) = self.members.get_mut(&tenant) else { continue };
-            if is_slow {
-                member.refuse_all(Failure::Unavailable, &mut self.actions, tenant);
-                continue;
-            }
-            member.deficit += u64::from(member.weight) * COMMIT_QUANTUM_BYTES;
-            let taken = member.decide(now, self.is_full, &mut self.actions, tenant);
-            self.taken = (self.taken.0 + taken.0, self.taken.1 + taken.1);
-            if member.queue.is_empty() {
-                member.deficit = 0;
-            } else {
-                self.ring.push_back(tenant);
-            }
-            self.woken.insert(tenant);
-        }
-    }
-
-    const fn is_cycle_full(&self) -> bool {
-        self.taken.0 >= COMMIT_OPERATIONS_MAX || self.taken.1 >= COMMIT_BYTES_MAX
-    }
-
-    /// Does the work of one tenant that is due, and sets its next time.
-    fn work(&mut self, tenant: TenantKey, now: Now) {
-        let Some(member) = self.members.get_mut(&tenant) else { return };
-        match member.access {
-            Access::Wanted(from) if from <= now.time => {
-                member.access = Access::Asked;
-                self.actions.push(Action::Own(tenant));
-            }
-            Access::Owned(_) if !member.rests => member.turn(now, &mut self.actions, tenant),
-            _ => {}
-        }
-        if !member.is_flying && !member.keeper.has_changes() && !member.decided.1.answers.is_empty() {
-            let answers = std::mem::take(&mut member.decided).1.answers;
-            self.actions.push(Action::Send(tenant, answers));
-        }
-        if member.keeper.has_changes() {
-            self.waits_since.get_or_insert(now.time);
-            self.is_urgent |= member.decided.1.is_urgent || !member.decided.1.answers.is_empty() || member.rests;
-        }
-        let next = match member.access {
-            Access::Wanted(from) => Some(from),
-            Access::Owned(_) if !member.rests => member.keeper.wakes_at(),
-            _ => None,
-        };
-        if member.wakes_at != next {
-            member.wakes_at.into_iter().for_each(|time| _ = self.timers.remove(&(time, tenant)));
-            next.into_iter().for_each(|time| _ = self.timers.insert((time, tenant)));
-            member.wakes_at = next;
-        }
-    }
-
-    fn may_commit(&self, now: Now) -> bool {
-        !self.commit.1 && self.commit_at().is_some_and(|time| time <= now.time)
-    }
-
-    /// Returns the time at which the next commit may begin.
-    fn commit_at(&self) -> Option<Time> {
-        let since = self.waits_since?;
-        let soon = self.commit.0.plus_millis(COMMIT_PAUSE_MS);
-        Some(match (self.is_cycle_full(), self.is_urgent) {
-            (true, _) => since,
-            (false, true) => soon,
-            (false, false) => soon.max(since.plus_millis(COMMIT_DELAY_MS_MAX)),
-        })
-    }
-
-    fn begin_commit(&mut self, now: Now) {
-        let mut commit = Vec::new();
-        for (tenant, member) in &mut self.members {
-            let (Access::Owned(term) | Access::Reading(term)) = member.access else { continue };
-            if member.rests {
-                self.woken.insert(*tenant);
-            }
-            member.rests = false;
-            if !member.keeper.has_changes() {
-                continue;
-            }
-            let (deleted, written) = member.keeper.changes();
-            let (operations, decided) = std::mem::take(&mut member.decided);
-            member.flying = (operations, decided.answers);
-            member.is_flying = true;
-            commit.push(Changes { tenant: *tenant, term, deleted, written });
-        }
-        (self.waits_since, self.is_urgent, self.taken) = (None, false, (0, 0));
-        if !commit.is_empty() {
-            self.commit = (now.time, true);
-            self.actions.push(Action::Commit(commit));
-        }
     }
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.
     #[must_use]
     pub fn wakes_at(&self) -> Option<Time> {
-        let commit = if self.commit.1 {
-            (!self.ring.is_empty()).then(|| self.commit.0.plus_millis(COMMIT_SLOW_MS))
-        } else {
-            self.commit_at()
+        if !self.woken.is_empty() || !self.actions.is_empty() || (!self.turns.is_idle() && !self.next.is_full()) {
+            return Some(Time::default());
+        }
+        self.timers.first().map(|(time, _)| *time).into_iter().chain(self.commit_at()).min()
+    }
+
+    /// Returns the usage of all tenants together.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        self.members.values().fold(Totals::default(), |sum, member| member.keeper.add_to(sum))
+    }
+
+    /// Returns the tenants that cannot use their streams, with the reasons.
+    pub fn refusals(&self) -> impl Iterator<Item = (TenantKey, &str)> {
+        self.members.iter().filter_map(|(tenant, member)| Some((*tenant, member.refusal.as_deref()?)))
+    }
+
+    /// Returns a tenant for a change, and makes the next call of [`Self::poll`] look at it.
+    fn member(&mut self, tenant: TenantKey) -> Option<&mut Member> {
+        self.woken.insert(tenant);
+        self.members.get_mut(&tenant).map(Box::as_mut)
+    }
+
+    /// Refuses a tenant's operations until its rows can be read.
+    fn refuse(&mut self, tenant: TenantKey, reason: String, now: Now) {
+        let Some(member) = self.members.get_mut(&tenant) else { return };
+        send(&mut self.actions, tenant, member.restart(Vec::new(), Vec::new(), now.time.plus_millis(STREAM_RETRY_MS)));
+        if member.refusal.replace(reason.clone()).is_none_or(|old| old != reason) {
+            self.actions.push(Action::Report(Some(tenant), reason));
+        }
+    }
+
+    /// Lets a tenant make steps for one quantum. Returns its weight and the cost of the steps.
+    fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<(u32, u64)> {
+        let member = self.members.get_mut(&tenant)?;
+        (member.has_turn, member.keeper.is_full) = (false, self.is_full);
+        let Access::Owned(term) = member.access else { return None };
+        let began = self.next.cost;
+        while self.next.cost - began < COMMIT_QUANTUM_BYTES && !self.next.is_full() {
+            let step = member.step(now);
+            self.next.cost += member.keeper.take_cost();
+            match step {
+                Step::Decided => self.next.operations += 1,
+                Step::Worked => {}
+                Step::Idle => break,
+                Step::Missing(range) => {
+                    member.access = Access::Reading(term, range);
+                    self.asked.insert(tenant);
+                    self.actions.push(Action::Read(tenant, vec![range]));
+                    break;
+                }
+            }
+        }
+        Some((member.weight, self.next.cost - began))
+    }
+
+    /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
+    fn visit(&mut self, tenant: TenantKey, now: Time) {
+        let Some(member) = self.members.get_mut(&tenant) else { return };
+        let is_running = self.running.contains_key(&tenant);
+        if member.refusal.is_some() || member.stalls_at(now).is_some_and(|time| time <= now) {
+            send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
+        } else if !self.running.is_empty() && self.commit_began.plus_millis(COMMIT_SLOW_MS) <= now {
+            send(&mut self.actions, tenant, member.shed(Operation::is_publish));
+        }
+        let keeper = &mut member.keeper;
+        send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
+        if std::mem::take(&mut keeper.output.filters_changed) {
+            self.actions.push(Action::Subscribe(tenant, keeper.filters()));
+        }
+        if keeper.has_changes() {
+            let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
+            self.next.due = Some(self.next.due.map_or(due, |other| other.min(due)));
+            self.next.tenants.insert(tenant);
+        } else if !is_running {
+            member.decided = Vec::new();
+            send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
+        } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
+            // These wait for the running commit. The size of the next cycle limits their memory.
+            self.next.tenants.insert(tenant);
+            self.next.due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
+        }
+        let mut next = match member.access {
+            Access::Wanted(from) if !is_running && !self.asked.contains(&tenant) => Some(from),
+            Access::Owned(_) if !member.has_turn => member.wakes_at(),
+            _ => None,
         };
-        let now = (!self.woken.is_empty() || !self.actions.is_empty()).then(Time::default);
-        let ring = self.ring.iter().any(|tenant| self.members.get(tenant).is_some_and(Member::is_ready));
-        let ring = (ring && !self.is_cycle_full()).then(Time::default);
-        self.timers.first().map(|(time, _)| *time).into_iter().chain(commit).chain(now).chain(ring).min()
+        if next.take_if(|time| *time <= now).is_some() {
+            if let Access::Wanted(_) = member.access {
+                member.access = Access::Asked;
+                self.asked.insert(tenant);
+                self.actions.push(Action::Own(tenant));
+            } else {
+                member.has_turn = true;
+                self.turns.wait(Some(tenant), tenant);
+            }
+        }
+        let next = next.into_iter().chain(member.stalls_at(now).filter(|time| *time > now)).min();
+        if let Some(old) = std::mem::replace(&mut member.timer, next) {
+            self.timers.remove(&(old, tenant));
+        }
+        self.timers.extend(next.map(|time| (time, tenant)));
+    }
+
+    /// Returns the time at which the next commit begins. Returns `None` while one runs, and if nothing has changed.
+    fn commit_at(&self) -> Option<Time> {
+        let due = self.next.due.filter(|_| self.running.is_empty())?;
+        Some(if self.next.is_full() {
+            Time::default()
+        } else {
+            due.max(self.commit_began.plus_millis(COMMIT_PAUSE_MS))
+        })
+    }
+
+    fn begin_commit(&mut self, now: Time) {
+        let mut commit = Vec::new();
+        for tenant in std::mem::take(&mut self.next).tenants {
+            let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
+                continue;
+            };
+            let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };
+            let (deleted, written) = member.keeper.changes();
+            self.turns.charge((Some(tenant), member.weight), member.keeper.take_cost());
+            let answers = std::mem::take(&mut member.keeper.output.answers);
+            self.running.insert(tenant, (std::mem::take(&mut member.decided), answers));
+            commit.push(Changes { tenant, term, deleted, written });
+        }
+        if !commit.is_empty() {
+            self.commit_began = now;
+            self.actions.push(Action::Commit(commit));
+        }
     }
 }
 
-impl Member {
-    const fn is_ready(&self) -> bool {
-        matches!(self.access, Access::Owned(_)) && !self.rests
-    }
-
-    /// Decides operations while the tenant's deficit allows it. Returns their number and size.
-    fn decide(&mut self, now: Now, is_full: bool, actions: &mut Vec<Action>, tenant: TenantKey) -> (usize, u64) {
-        let mut taken = (0, 0);
-        while let Some(operation) = self.queue.front() {
-            let bytes = operation.bytes();
-            if !self.is_ready() || bytes > self.deficit {
-                break;
-            }
-            if is_full && operation.is_publish() {
-                self.keeper.fail(operation, Failure::DiskFull, &mut self.decided.1);
-                self.queue.pop_front();
-                continue;
-            }
-            match self.keeper.decide(operation, now, &mut self.decided.1) {
-                Ok(Progress::Done) => {
-                    self.decided.0.extend(self.queue.pop_front());
-                    self.deficit -= bytes;
-                    taken = (taken.0 + 1, taken.1 + bytes);
-                }
-                Ok(Progress::More) => self.rests = true,
-                Err(missing) => self.read(missing, actions, tenant),
-            }
-        }
-        taken
-    }
-
-    /// Serves waiting pulls and timers.
-    fn turn(&mut self, now: Now, actions: &mut Vec<Action>, tenant: TenantKey) {
-        match self.keeper.turn(now, &mut self.decided.1) {
-            Ok(Progress::Done) => {}
-            Ok(Progress::More) => self.rests = self.keeper.has_changes(),
-            Err(missing) => self.read(missing, actions, tenant),
-        }
-        if self.is_ready() && (self.filters.is_none() || std::mem::take(&mut self.decided.1.filters_changed)) {
-            let filters = self.keeper.filters();
-            if self.filters.as_ref() != Some(&filters) {
-                actions.push(Action::Subscribe(tenant, filters.clone()));
-                self.filters = Some(filters);
-            }
-        }
-    }
-
-    fn read(&mut self, Missing(ranges): Missing, actions: &mut Vec<Action>, tenant: TenantKey) {
-        if let Access::Owned(term) = self.access {
-            (self.access, self.read_at) = (Access::Reading(term), self.commits);
-            actions.push(Action::Read(tenant, ranges));
-        }
-    }
-
-    /// Begins again with the stored rows, after a failed commit. Operations without a commit are decided again.
-    fn restart(&mut self, now: Now) {
-        let (operations, _) = std::mem::take(&mut self.decided);
-        operations.into_iter().rev().for_each(|operation| self.queue.push_front(operation));
-        self.keeper.reset();
-        (self.access, self.rests) = (Access::Wanted(now.time), false);
-    }
-
-    /// Refuses all waiting operations.
-    fn refuse_all(&mut self, failure: Failure, actions: &mut Vec<Action>, tenant: TenantKey) {
-        let mut refused = Decided::default();
-        self.queue.drain(..).for_each(|operation| self.keeper.fail(&operation, failure, &mut refused));
-        if !refused.answers.is_empty() {
-            actions.push(Action::Send(tenant, refused.answers));
-        }
+fn send(actions: &mut Vec<Action>, tenant: TenantKey, answers: Vec<Answer>) {
+    if !answers.is_empty() {
+        actions.push(Action::Send(tenant, answers));
     }
 }

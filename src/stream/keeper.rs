@@ -1,51 +1,66 @@
-//! State machine that makes all decisions about the streams of one tenant (`STREAMS.md`, section 6).
+//! State machine that makes all decisions about the streams of one tenant.
 //!
 //! The keeper does no I/O. Operations, stored rows and the time go in. Changed rows, answers and the time of the next call come
-//! out. The caller must send answers only after the changes of their operation are stored.
+//! out. The caller must send an answer only after all changes up to its step are stored.
 //!
-//! Rows are loaded when they are needed: [`Keeper::decide`] then changes nothing, and returns the ranges to read. An operation
-//! takes effect completely or not at all.
+//! The keeper works in short steps, and a commit may follow any step. A step first reads all rows that it needs, and changes
+//! rows only after that. If a row is not in memory, the step stops and is repeated later. So nothing is ever undone.
+//!
+//! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its position in a
+//! `Job`. The keeper does nothing else until the purge is complete, and the home serves other tenants between the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::limits::{ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::name::{RawFilter, RawName};
-use siphasher::sip128::{Hasher128, SipHasher13};
+use glocal_core::time::Time;
 
 use crate::Now;
 use crate::clock::Clock;
 use crate::error::ApiError;
-use crate::key::{Key, Kind};
-use crate::rows::Entry;
 use crate::store::KeyRange;
 
 mod acknowledge;
+mod agenda;
 mod answers;
-mod append;
-mod changes;
+mod cache;
+mod catalog;
+mod consumer;
 mod consumers;
+mod dead;
 mod deliver;
 mod ids;
-mod load;
+mod messages;
+mod persist;
 mod publish;
 mod pull;
-mod purge;
-mod redrive;
-mod remove;
-mod state;
+mod retention;
+mod schedule;
+mod search;
 mod streams;
+mod subjects;
 #[cfg(test)]
 mod tests;
-mod timers;
+mod usage;
 
+use agenda::Agenda;
+use cache::Cache;
+use catalog::{Catalog, Place};
 use ids::Ids;
-use state::{Place, State};
+use search::Job;
+pub use usage::Totals;
+
+/// Place of the work that belongs to no stream.
+const TENANT: Place = (0, 0);
+/// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
+const STEP_COST: u64 = 32;
 
 /// Rights of the agent that sent a message.
 pub trait Rights: Send + Sync {
-    /// Returns true if the agent belongs to the tenant. Agents of other tenants cannot use streams.
+    /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
 
     /// Returns true if the agent may read all names that a filter matches.
@@ -56,7 +71,7 @@ pub trait Rights: Send + Sync {
 }
 
 /// Requester of an answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// Reply subject.
     pub inbox: Arc<str>,
@@ -94,6 +109,17 @@ impl Operation {
     pub fn is_publish(&self) -> bool {
         !self.subject.starts_with("$JS.")
     }
+
+    /// Returns true if the operation asks for deliveries.
+    pub(crate) fn is_pull(&self) -> bool {
+        self.subject.starts_with("$JS.API.CONSUMER.MSG.NEXT.")
+            || (self.subject.starts_with("$JS.ACK.") && self.payload.starts_with(b"+NXT"))
+    }
+
+    /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
+    pub(crate) fn can_be_refused(&self) -> bool {
+        self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
+    }
 }
 
 impl fmt::Debug for Operation {
@@ -104,11 +130,15 @@ impl fmt::Debug for Operation {
 
 /// Result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Step {
     /// The operation is complete.
-    Done,
-    /// A part is done. The caller must make the same call again after its next commit.
-    More,
+    Decided,
+    /// Some work is done. The next step must get the same operation.
+    Worked,
+    /// There is no work before [`Keeper::wakes_at`].
+    Idle,
+    /// The caller must pass these rows to [`Keeper::give`] before the next step.
+    Missing(KeyRange),
 }
 
 /// Target of an answer.
@@ -125,14 +155,6 @@ pub enum Target {
     Subject(String),
 }
 
-/// Lease that belongs to a delivered message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
-    place: Place,
-    seq: u64,
-    delivery: u64,
-}
-
 /// Message that the home sends after the commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
@@ -146,21 +168,19 @@ pub struct Answer {
     pub payload: Bytes,
     /// True for messages and statuses of a consumer, which must stay in order.
     pub is_delivery: bool,
-    /// Lease to cancel if the message cannot be sent.
-    pub lease: Option<Lease>,
     /// True if other brokers must know the new subjects of the home first.
     pub awaits_interest: bool,
 }
 
-/// Results of decisions, in their order.
+/// Results of steps. The caller takes them away.
 #[derive(Debug, Default)]
-pub struct Decided {
-    /// Messages to send after the commit.
-    pub answers: Vec<Answer>,
-    /// True if a commit must start soon. Otherwise the changes may wait for the next one, at most 100 ms.
-    pub is_urgent: bool,
-    /// True if the subjects of streams have changed, see [`Keeper::filters`].
-    pub filters_changed: bool,
+pub(crate) struct Output {
+    /// Messages to send after the commit, in order.
+    pub(crate) answers: Vec<Answer>,
+    /// Messages that depend on no commit.
+    pub(crate) heartbeats: Vec<Answer>,
+    /// True if [`Keeper::filters`] has changed.
+    pub(crate) filters_changed: bool,
 }
 
 /// Limits of a tenant, from its section of the bundle.
@@ -174,22 +194,17 @@ pub struct Quota {
     pub consumers: u32,
     /// Maximum size of a message in bytes.
     pub payload_bytes: u32,
+    /// Maximum memory in bytes for configurations, message ids, open deliveries and waiting pulls.
+    pub memory_bytes: u64,
 }
 
-/// Reason why nothing can be stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// The store does not answer, or has refused the changes.
-    Unavailable,
-    /// The disk is full.
-    DiskFull,
-}
-
-/// Reason why a step stopped. Its changes are undone.
+/// Reason why a step has not completed its work.
 #[derive(Debug)]
 enum Stop {
     /// These rows must be read first.
-    Missing(Vec<KeyRange>),
+    Missing(KeyRange),
+    /// A part of the work is done, and the next step continues it.
+    More,
     Refused(ApiError),
 }
 
@@ -199,215 +214,161 @@ impl From<ApiError> for Stop {
     }
 }
 
-/// Ranges of rows that must be given to the keeper before the same call can succeed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missing(pub Vec<KeyRange>);
-
 /// Streams and consumers of one tenant.
 #[derive(Debug)]
-pub struct Keeper {
-    quota: Quota,
-    state: State,
-    clock: Clock,
-    /// Time of the current call.
-    now: Now,
-    opening: Option<load::Opening>,
-    /// Keys of rows that have changed since the last call of [`Keeper::changes`].
-    changed: BTreeSet<Key>,
-    /// Ranges of rows to delete.
-    deleted: Vec<KeyRange>,
-    /// Consumers that may have a message for a waiting pull.
-    hungry: BTreeSet<Place>,
+pub(crate) struct Keeper {
+    pub(crate) quota: Quota,
+    /// True if no message may be stored, because the disk is full.
+    pub(crate) is_full: bool,
+    pub(crate) output: Output,
+    catalog: Catalog,
+    cache: Cache,
     ids: Ids,
-    /// Numbers of the last acknowledged deliveries.
-    finished: BTreeMap<u64, Place>,
-    scans: Scans,
-    /// Pulls that waited when the rows were forgotten.
-    waiting: Vec<changes::Waiting>,
+    agenda: Agenda,
+    clock: Clock,
+    /// Monotonic time of the current step.
+    now: Time,
+    opening: Option<Box<persist::Opening>>,
+    /// Progress of the operation that has begun and is not complete.
+    job: Option<Box<Job>>,
+    /// Acknowledged deliveries by number, with their consumer and the time until which a repetition is answered.
+    finished: BTreeMap<u64, (Place, Time)>,
+    /// Brokers that cannot take deliveries now.
+    congested: BTreeSet<u32>,
+    /// Requesters that have gone. The next step removes their pulls.
+    gone: BTreeSet<Address>,
+    /// Numbers of all requests and of refused requests since the start.
+    requests: (u64, u64),
 }
 
 impl Keeper {
     /// Returns a keeper that has loaded nothing. `secret` is a random number for a tenant without rows.
-    #[must_use]
-    pub fn new(quota: Quota, secret: u128) -> Self {
+    pub(crate) fn new(quota: Quota, secret: u128) -> Self {
         Self {
             quota,
-            state: State::default(),
-            clock: Clock::default(),
-            now: Now::default(),
-            opening: Some(load::Opening::new(secret)),
-            changed: BTreeSet::new(),
-            deleted: Vec::new(),
-            hungry: BTreeSet::new(),
+            is_full: false,
+            output: Output::default(),
+            catalog: Catalog::new(secret),
+            cache: Cache::default(),
             ids: Ids::default(),
+            agenda: Agenda::default(),
+            clock: Clock::default(),
+            now: Time::default(),
+            opening: Some(Box::default()),
+            job: None,
             finished: BTreeMap::new(),
-            scans: Scans::default(),
-            waiting: Vec::new(),
+            congested: BTreeSet::new(),
+            gone: BTreeSet::new(),
+            requests: (0, 0),
         }
     }
 
-    /// Changes the limits of the tenant.
-    pub const fn set_quota(&mut self, quota: Quota) {
-        self.quota = quota;
+    /// Makes one step: of the first waiting operation, or of work that is due.
+    pub(crate) fn step(&mut self, operation: Option<&Operation>, now: Now) -> Step {
+        self.now = now.time;
+        if self.clock.advance(now) {
+            self.agenda.wake_all(now.time);
+        }
+        if let Some(opening) = &self.opening {
+            return Step::Missing(opening.rest);
+        }
+        self.remove_gone_pulls();
+        let due = if self.job.is_some() { None } else { self.agenda.next(now.time, operation.is_some()) };
+        let cost = self.cache.cost;
+        let result = match (due, operation) {
+            (Some(place), _) => self.maintain(place).map(|()| Step::Worked),
+            (None, Some(operation)) => self.decide(operation).map(|()| Step::Decided),
+            (None, None) => return Step::Idle,
+        };
+        self.cache.cost += STEP_COST;
+        if let Err(Stop::Missing(range)) = result {
+            return Step::Missing(range);
+        }
+        self.agenda.charge(due.is_some(), self.cache.cost - cost);
+        if self.cache.is_large() {
+            self.cache.evict();
+        }
+        if !self.cache.is_empty() {
+            self.agenda.wake(TENANT, now.time.plus_millis(ROW_CACHE_MS));
+        }
+        result.unwrap_or(Step::Worked)
+    }
+
+    /// Returns the time of the next work that needs no operation.
+    pub(crate) fn wakes_at(&self) -> Option<Time> {
+        if self.opening.is_some() || !self.gone.is_empty() { Some(Time::default()) } else { self.agenda.wakes_at() }
+    }
+
+    /// Returns the cost of all work since the last call. The unit is one written byte, or about 10 ns of the processor.
+    pub(crate) fn take_cost(&mut self) -> u64 {
+        std::mem::take(&mut self.cache.cost)
+    }
+
+    /// Returns true if the first waiting operation has begun, and is not complete.
+    pub(crate) const fn has_begun(&self) -> bool {
+        self.job.is_some()
     }
 
     /// Returns the subjects of all streams, sorted.
-    #[must_use]
-    pub fn filters(&self) -> Vec<RawFilter> {
-        let streams = self.state.streams.values().filter(|stream| !stream.row.is_deleted);
-        let mut filters: Vec<_> = streams.flat_map(|stream| stream.filters.iter().cloned()).collect();
+    pub(crate) fn filters(&mut self) -> Vec<RawFilter> {
+        let mut filters: Vec<_> = self.catalog.routes.iter().map(|route| route.filter.clone()).collect();
         filters.sort();
+        self.cache.visit(filters.len());
         filters
     }
 
-    /// Decides one operation.
-    ///
-    /// # Errors
-    /// [`Missing`]: the caller must read these rows, pass them to [`Keeper::give`], and make the same call again.
-    pub fn decide(&mut self, operation: &Operation, now: Now, decided: &mut Decided) -> Result<Progress, Missing> {
-        self.begin(now)?;
-        self.scans.begin();
-        let (state, answers) = (self.state.clone(), decided.answers.len());
-        let result = self.operate(operation, decided);
-        match result {
-            Ok(Progress::More) => return Ok(Progress::More),
-            Ok(Progress::Done) => {}
-            Err(stop) => {
-                self.state = state;
-                decided.answers.truncate(answers);
-                match stop {
-                    Stop::Missing(ranges) => return Err(Missing(ranges)),
-                    Stop::Refused(error) => self.refuse(operation, &error, decided),
-                }
-            }
-        }
-        self.scans = Scans::default();
-        Ok(Progress::Done)
-    }
-
-    fn operate(&mut self, operation: &Operation, decided: &mut Decided) -> Result<Progress, Stop> {
-        let subject = &*operation.subject;
-        if let Some(request) = subject.strip_prefix("$JS.API.") {
-            return self.request(request, operation, decided);
-        }
-        if let Some(delivery) = subject.strip_prefix("$JS.ACK.") {
-            return self.acknowledge(delivery, operation, decided).map(|()| Progress::Done);
-        }
-        self.publish(operation, decided).map(|()| Progress::Done)
-    }
-
-    /// Makes consumers wait for the next event, after rows could not be read.
-    pub fn rest(&mut self) {
-        self.hungry.clear();
-        self.scans = Scans::default();
-    }
-
-    /// Answers an operation that could not be stored. Acknowledgements and pulls get no answer.
-    pub fn fail(&self, operation: &Operation, failure: Failure, decided: &mut Decided) {
-        let error = match failure {
-            Failure::Unavailable => ApiError::unavailable(),
-            Failure::DiskFull => ApiError::no_storage(),
+    fn decide(&mut self, operation: &Operation) -> Result<(), Stop> {
+        self.job().rewind();
+        self.cache.cost += (operation.subject.len() + operation.headers.len() + operation.payload.len()) as u64;
+        let result = match operation.subject.split_at_checked("$JS.API.".len()) {
+            Some(("$JS.API.", request)) => self.request(request, operation),
+            Some(("$JS.ACK.", _)) => self.acknowledge(operation),
+            _ => self.publish(operation),
         };
-        self.refuse(operation, &error, decided);
-    }
-
-    /// Loads the tenant's streams, if that has not happened yet, and sets the time.
-    fn begin(&mut self, now: Now) -> Result<(), Missing> {
-        self.now = now;
-        if let Some(opening) = &self.opening {
-            return Err(opening.missing());
+        let is_request = u64::from(!operation.is_publish() && operation.can_be_refused());
+        match result {
+            Ok(()) => {}
+            Err(Stop::Refused(error)) => {
+                self.requests.1 += is_request;
+                self.output.answers.extend(self.refusal(operation, &error));
+            }
+            Err(stop) => return Err(stop),
         }
-        self.clock.advance(now);
+        self.requests.0 += is_request;
+        self.job = None;
         Ok(())
     }
 
-    /// Returns the hash of a text, which only this tenant can compute.
-    fn hash(&self, text: &str) -> u128 {
-        let mut hasher = SipHasher13::new_with_key(&self.state.tenant.secret.to_le_bytes());
-        std::hash::Hasher::write(&mut hasher, text.as_bytes());
-        hasher.finish128().as_u128()
+    /// Makes one step of the work that is due at a place, and notes when the place has work again.
+    fn maintain(&mut self, place: Place) -> Result<(), Stop> {
+        let result = match place {
+            TENANT => Ok(self.free_memory()),
+            (stream, 0) => self.maintain_stream(stream),
+            _ => self.maintain_consumer(place),
+        };
+        let next = match result {
+            Ok(next) => next,
+            Err(Stop::More) => Some(self.now),
+            Err(Stop::Refused(_)) => {
+                self.agenda.unsettled.remove(&place);
+                Some(self.now.plus_millis(STREAM_RETRY_MS))
+            }
+            Err(missing) => return Err(missing),
+        };
+        self.agenda.set(place, next);
+        Ok(())
     }
 
-    fn touch(&mut self, key: Key) {
-        self.changed.insert(key);
-    }
-
-    fn touch_tenant(&mut self) {
-        self.touch(Key::new(Kind::Tenant, 0, 0, 0));
-    }
-
-    fn touch_consumer(&mut self, (stream, consumer): Place, seq: Option<u64>) {
-        self.touch(Key::new(Kind::Position, stream, consumer.into(), 0));
-        if let Some(seq) = seq {
-            self.touch(Key::new(Kind::Open, stream, consumer.into(), seq / crate::rows::OPEN_BLOCK));
+    /// Forgets cached rows and old acknowledgements. Returns the time for the next call.
+    fn free_memory(&mut self) -> Option<Time> {
+        self.cache.evict();
+        while let Some(first) = self.finished.first_entry().filter(|first| first.get().1 <= self.now) {
+            first.remove();
         }
+        self.finished.first_key_value().map(|(_, (_, until))| until.plus_millis(ROW_CACHE_MS))
     }
 
-    /// Visits the stored messages of a stream from a sequence on, until `visit` returns false. If rows are missing, the next attempt
-    /// of the same operation continues where this one stopped.
-    fn scan(
-        &mut self,
-        stream: u32,
-        from: u64,
-        mut visit: impl FnMut(&mut Tally, u64, &Entry) -> bool,
-    ) -> Result<Tally, Stop> {
-        let stream = Arc::clone(self.state.stream(stream)?);
-        let scan = self.scans.next(from.max(stream.state.first));
-        while !scan.is_over {
-            let Some((number, block)) = stream.next_block(scan.next / crate::rows::INDEX_BLOCK)? else { break };
-            let first = number * crate::rows::INDEX_BLOCK;
-            let entries = block.0.iter().enumerate().map(|(at, entry)| (first + at as u64, entry));
-            let mut live = entries.filter(|(seq, entry)| *seq >= scan.next && entry.bytes > 0);
-            scan.is_over = live.any(|(seq, entry)| !visit(&mut scan.tally, seq, entry));
-            scan.next = first + crate::rows::INDEX_BLOCK;
-        }
-        scan.is_over = true;
-        Ok(scan.tally.clone())
-    }
-}
-
-/// Result of a scan of an index.
-#[derive(Clone, Debug, Default)]
-struct Tally {
-    messages: u64,
-    /// Sequence that the scan was looking for.
-    found: Option<u64>,
-    subjects: BTreeMap<Arc<str>, u64>,
-}
-
-#[derive(Debug, Default)]
-struct Scan {
-    next: u64,
-    is_over: bool,
-    tally: Tally,
-}
-
-/// Scans of the current operation. They survive until the operation is complete.
-#[derive(Debug, Default)]
-struct Scans {
-    scans: Vec<Scan>,
-    used: usize,
-}
-
-impl Scans {
-    const fn begin(&mut self) {
-        self.used = 0;
-    }
-
-    /// Makes the scan that was used last the next one again.
-    const fn rewind(&mut self) {
-        self.used -= 1;
-    }
-
-    /// Returns the next scan of the operation. A new one begins at `from`.
-    fn next(&mut self, from: u64) -> &mut Scan {
-        self.used += 1;
-        if self.scans.len() < self.used {
-            self.scans.push(Scan { next: from, ..Scan::default() });
-        }
-        let last = self.used - 1;
-        // The line above has made sure that it is there.
-        #[expect(clippy::indexing_slicing, reason = "the scan was added above")]
-        &mut self.scans[last]
+    fn job(&mut self) -> &mut Job {
+        self.job.get_or_insert_default()
     }
 }

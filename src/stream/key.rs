@@ -20,19 +20,21 @@ pub enum Kind {
     Position = 5,
     /// Messages that a consumer has looked at and that are not done: `a` is its number, `b` the block of sequences.
     Open = 6,
-    /// Time, size, subject and id of each message in a block of sequences: `a` is the block.
-    Index = 7,
+    /// Message ids of the duplicate window in a block of sequences: `a` is the block.
+    Ids = 7,
+    /// Time, size and subject of each message in a block of sequences: `a` is the block.
+    Index = 8,
     /// Newest sequences of one subject: `a` and `b` are the keyed hash of the subject.
-    Subject = 8,
+    Subject = 9,
     /// Subject, headers and payload of a message: `a` is its sequence.
-    Message = 9,
+    Message = 10,
     /// Message to be published later: `a` is the time, `b` its sequence.
-    Schedule = 10,
+    Schedule = 11,
 }
 
 impl Kind {
     /// Every kind, in the order of its number.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Keys,
         Self::Tenant,
         Self::Stream,
@@ -40,6 +42,7 @@ impl Kind {
         Self::State,
         Self::Position,
         Self::Open,
+        Self::Ids,
         Self::Index,
         Self::Subject,
         Self::Message,
@@ -129,7 +132,7 @@ mod tests {
         assert_eq!(Key::decode(&key[..20]), None);
         assert_eq!(Key::decode(&[&key[..], &[0]].concat()), None);
         let mut unknown = key;
-        unknown[0] = 11;
+        unknown[0] = 12;
         assert_eq!(Key::decode(&unknown), None);
     }
 }

@@ -2,14 +2,34 @@
 
 /// Longest name of a stream or consumer, in bytes: the limit of NATS servers.
 pub const STREAM_NAME_BYTES_MAX: usize = 255;
-/// Maximum value of a stream's `max_msgs_per_subject`: the newest sequences of a subject are one stored value.
-pub const SUBJECT_MESSAGES_MAX: i64 = 1024;
+/// Largest body of a request of the JetStream API, in bytes: the home parses it in one step, and keeps configurations in memory.
+pub const STREAM_REQUEST_BYTES_MAX: usize = 32 * 1024;
+/// Maximum number of filters in the configuration of one stream or consumer: each is compared with all others in one step.
+pub const CONFIG_FILTERS_MAX: usize = 128;
+/// Maximum number of tokens in a filter of a stream or consumer: it bounds the time of one comparison.
+pub const STREAM_FILTER_TOKENS_MAX: usize = 16;
+/// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit all.
+pub const FILTERS_PER_STREAM: usize = 8;
+/// Maximum number of filters of all consumers of one stream: a publish visits all. A consumer without a filter counts as one.
+pub const CONSUMER_FILTERS_MAX: usize = 4096;
+/// Maximum memory for the list of a stream's subjects, in bytes. A request for more must use a narrower filter.
+pub const SUBJECT_LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Highest first sequence of a stream: sequences must not overflow, and JavaScript must read them exactly.
+pub const FIRST_SEQUENCE_MAX: u64 = 1 << 52;
+/// Shortest time between two heartbeats of a pull, in milliseconds: one request must not cause a flood.
+pub const HEARTBEAT_MS_MIN: u64 = 100;
+/// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
+pub const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
+/// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the quota.
+pub const DEAD_REASON_CHARS_MAX: usize = 256;
+/// Maximum number of dead messages that a consumer remembers. Older ones stay in the stream, and only a seek finds them again.
+pub const DEAD_MESSAGES_MAX: usize = 16_384;
+/// Space above a tenant's quota that only dead letters may use, in bytes. Without a limit, copies could fill the disk.
+pub const DEAD_LETTER_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 /// Default time in which a repeated message id is recognised, in nanoseconds.
 pub const DUPLICATE_WINDOW_NS_DEFAULT: u64 = 120_000_000_000;
 /// Longest time in which a repeated message id is recognised, in nanoseconds: the home keeps the ids in memory.
 pub const DUPLICATE_WINDOW_NS_MAX: u64 = 3_600_000_000_000;
-/// Maximum number of message ids that the home remembers for one tenant, about 64 bytes each.
-pub const MESSAGE_IDS_MAX: usize = 2_000_000;
 /// Maximum value of a consumer's `max_ack_pending`, and the number of messages that it can hold back: all are in memory.
 pub const ACK_PENDING_MAX: i64 = 16_384;
 /// Default number of pulls that can wait at one consumer.
@@ -18,6 +38,8 @@ pub const PULLS_WAITING_DEFAULT: i64 = 512;
 pub const PULLS_WAITING_MAX: i64 = 4096;
 /// Default size of all stored messages of a tenant, in bytes.
 pub const STREAM_BYTES_DEFAULT: u64 = 1 << 30;
+/// Maximum number of pulls that can wait at all consumers of a tenant: the home searches them when a client has gone.
+pub const TENANT_PULLS_MAX: usize = 16_384;
 /// Default number of streams that a tenant may have.
 pub const STREAMS_DEFAULT: u32 = 1000;
 /// Default number of consumers that a tenant may have.
@@ -28,12 +50,22 @@ pub const FINISHED_DELIVERIES_MAX: usize = 65_536;
 pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
 /// Maximum number of operations in one commit of a home.
 pub const COMMIT_OPERATIONS_MAX: usize = 512;
-/// Bytes of operations that a tenant of weight 1 may add to a commit before it is the turn of the next tenant.
-pub const COMMIT_QUANTUM_BYTES: u64 = 16 * 1024;
+/// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
+pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
+/// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.
+pub const HOME_QUEUE_BYTES_MAX: u64 = 256 * 1024;
+/// Size of the rows that a home reads at once, in bytes. The home decodes them in one step.
+pub const STREAM_READ_BYTES: usize = 64 * 1024;
+/// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.
+pub const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Time after which a tenant's cache of stored rows is emptied, in milliseconds: an idle tenant has no cache.
+pub const ROW_CACHE_MS: u64 = 1000;
+/// Pause before a home repeats work that has failed, in milliseconds.
+pub const STREAM_RETRY_MS: u64 = 1000;
 /// Shortest time between the beginnings of two commits that are not full, in milliseconds: each commit writes whole pages.
 pub const COMMIT_PAUSE_MS: u64 = 10;
-/// Longest time that a change without an answer waits for a commit, in milliseconds.
-pub const COMMIT_DELAY_MS_MAX: u64 = 100;
+/// Longest time that a change without an answer waits for a commit, in milliseconds. With the commit itself, 100 ms are enough.
+pub const COMMIT_DELAY_MS_MAX: u64 = 50;
 /// Time after which a running commit counts as slow, in milliseconds. New operations are then refused, because their publishers
 /// would otherwise wait until the mesh closes the home as a slow reader.
 pub const COMMIT_SLOW_MS: u64 = 1000;

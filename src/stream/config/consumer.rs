@@ -6,7 +6,7 @@ use glocal_core::limits::{ACK_PENDING_MAX, PULLS_WAITING_DEFAULT, PULLS_WAITING_
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 
-use super::{Retention, StreamConfig, is_default, is_name, parse_filters, read_json};
+use super::{Retention, StreamConfig, is_default, is_name, literal, parse_filters};
 use crate::clock;
 use crate::error::ApiError;
 
@@ -46,7 +46,8 @@ pub enum AckPolicy {
 #[serde(rename_all = "lowercase")]
 enum ReplayPolicy {
     #[default]
-    Instant,
+    #[serde(rename = "instant")]
+    AtOnce,
     /// Accepted without effect.
     Original,
 }
@@ -106,12 +107,15 @@ pub struct ConsumerConfig {
     /// True if messages are delivered without their payload.
     #[serde(skip_serializing_if = "is_default")]
     pub headers_only: bool,
+    /// Maximum number of messages that one pull may ask for, or 0.
     #[serde(skip_serializing_if = "is_default")]
-    max_batch: i64,
+    pub max_batch: i64,
+    /// Longest time that one pull may wait, or 0.
     #[serde(skip_serializing_if = "is_default")]
-    max_expires: u64,
+    pub max_expires: i64,
+    /// Maximum size that one pull may ask for, or 0.
     #[serde(skip_serializing_if = "is_default")]
-    max_bytes: i64,
+    pub max_bytes: i64,
     /// Time without a pull after which the consumer is deleted, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub inactive_threshold: u64,
@@ -221,7 +225,7 @@ impl ConsumerConfig {
                 return Err(ApiError::queue_deliver_all());
             }
         }
-        if self.dead_letter().is_some_and(|text| glocal_core::name::RawName::parse(text.as_bytes()).is_err()) {
+        if self.dead_letter().is_some_and(|text| literal(text).is_none()) {
             return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER}' is not a subject")));
         }
         Ok(())
@@ -230,8 +234,8 @@ impl ConsumerConfig {
     /// Returns the parsed filters. An empty list matches the whole stream.
     ///
     /// # Errors
-    /// Filters that overlap, or that are outside the stream.
-    pub(crate) fn filters(&self, stream: &[RawFilter]) -> Result<Vec<RawFilter>, ApiError> {
+    /// Filters that overlap or are malformed.
+    pub(crate) fn filters(&self) -> Result<Vec<RawFilter>, ApiError> {
         if !self.filter_subject.is_empty() && !self.filter_subjects.is_empty() {
             return Err(ApiError::two_filters());
         }
@@ -239,12 +243,7 @@ impl ConsumerConfig {
             "" | ">" => self.filter_subjects.clone(),
             one => vec![one.to_owned()],
         };
-        let filters = parse_filters(&texts, ApiError::filters_overlap)?;
-        if filters.iter().all(|filter| stream.iter().any(|subject| subject.overlaps(filter))) {
-            Ok(filters)
-        } else {
-            Err(ApiError::filter_outside())
-        }
+        parse_filters(&texts, ApiError::filters_overlap)
     }
 
     /// Returns the filter for the subject of a request, if the configuration has exactly one.
@@ -283,7 +282,9 @@ impl ConsumerConfig {
 
     /// Returns the maximum number of unacknowledged messages of one subject.
     pub(crate) fn per_subject(&self) -> Option<u32> {
-        u32::try_from(self.max_ack_pending_per_subject).ok().filter(|max| *max > 0)
+        u32::try_from(self.max_ack_pending_per_subject)
+            .ok()
+            .filter(|max| *max > 0 && self.ack_policy != AckPolicy::None)
     }
 
     /// Returns true if the consumer is deleted when it is not used.
@@ -295,11 +296,6 @@ impl ConsumerConfig {
     pub(crate) fn named(self, name: &str) -> Self {
         if self.name.is_empty() && self.durable_name.is_empty() { Self { name: name.to_owned(), ..self } } else { self }
     }
-
-    /// Reads the configuration in a request.
-    pub(crate) fn read(value: serde_json::Value) -> Result<Self, ApiError> {
-        read_json(value.to_string().as_bytes())
-    }
 }
 
 fn count(number: usize) -> i64 {
@@ -309,11 +305,12 @@ fn count(number: usize) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::read_json;
 
     fn read(settings: &str, stream: &str) -> Result<ConsumerConfig, ApiError> {
-        let (stream, filters) = StreamConfig::read(stream.as_bytes()).unwrap();
+        let (stream, _) = StreamConfig::read(stream.as_bytes()).unwrap();
         let config = read_json::<ConsumerConfig>(settings.as_bytes())?.complete(&stream)?;
-        config.filters(&filters)?;
+        config.filters()?;
         Ok(config)
     }
 
@@ -333,7 +330,6 @@ mod tests {
         for (settings, stream, number) in [
             (r#""ack_policy":"none""#, QUEUE, 10098),
             (r#""ack_policy":"explicit","deliver_policy":"new""#, QUEUE, 10101),
-            (r#""filter_subject":"b""#, LOG, 10093),
             (r#""filter_subject":"a.b","filter_subjects":["a.c"]"#, LOG, 10136),
             (r#""filter_subjects":["a.b","a.*"]"#, LOG, 10138),
             (r#""durable_name":"D""#, LOG, 10132),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, SUBJECT_MESSAGES_MAX};
+use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -59,7 +59,7 @@ pub struct StreamConfig {
     /// Name, unique in the tenant.
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
-    description: String,
+    description: Box<str>,
     /// Subjects whose messages are stored.
     pub subjects: Vec<String>,
     /// Rule for deleting messages.
@@ -87,7 +87,7 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub duplicate_window: u64,
     #[serde(skip_serializing_if = "is_default")]
-    placement: Value,
+    placement: Option<Box<Value>>,
     compression: Compression,
     /// First sequence of a new stream, or 0.
     #[serde(skip_serializing_if = "is_default")]
@@ -108,19 +108,21 @@ pub struct StreamConfig {
     pub discard_new_per_subject: bool,
     consumer_limits: BTreeMap<String, Value>,
     allow_msg_ttl: bool,
+    /// True if messages may have the header `Nats-Schedule`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_msg_schedules: bool,
     #[serde(skip_serializing_if = "is_default")]
     metadata: BTreeMap<String, String>,
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
-const UNSUPPORTED: [&str; 10] = [
+const UNSUPPORTED: [&str; 9] = [
     "mirror",
     "sources",
     "republish",
     "subject_transform",
     "template_owner",
     "allow_msg_counter",
-    "allow_msg_schedules",
     "allow_atomic",
     "allow_batched",
     "persist_mode",
@@ -134,7 +136,7 @@ impl StreamConfig {
     pub(crate) fn read(body: &[u8]) -> Result<(Self, Vec<RawFilter>), ApiError> {
         let settings: BTreeMap<String, Value> = read_json(body)?;
         let is_used = |key: &&&str| {
-            let empty = [Value::Bool(false), Value::Array(Vec::new()), Value::String(String::new())];
+            let empty = [Value::Bool(false), Value::Array(Vec::new()), "".into(), "default".into()];
             settings.get(**key).is_some_and(|value| !empty.contains(value))
         };
         if let Some(key) = UNSUPPORTED.iter().find(is_used) {
@@ -157,6 +159,12 @@ impl StreamConfig {
         limits.into_iter().filter(|limit| **limit <= 0).for_each(|limit| *limit = -1);
         if self.subjects.is_empty() {
             self.subjects = vec![self.name.clone()];
+        }
+        self.subjects.shrink_to_fit();
+        self.allow_rollup_hdrs |= self.allow_msg_schedules;
+        if self.sealed {
+            (self.max_age, self.discard) = (0, Discard::New);
+            (self.deny_delete, self.deny_purge, self.allow_rollup_hdrs) = (true, true, false);
         }
         self.num_replicas = self.num_replicas.max(1);
         if self.duplicate_window == 0 {
@@ -187,8 +195,11 @@ impl StreamConfig {
         if self.duplicate_window > DUPLICATE_WINDOW_NS_MAX {
             return refuse("duplicates window needs to be <= 1h");
         }
-        if self.max_msgs_per_subject > SUBJECT_MESSAGES_MAX {
-            return Err(ApiError::stream_config(format!("max_msgs_per_subject needs to be <= {SUBJECT_MESSAGES_MAX}")));
+        if self.first_seq > FIRST_SEQUENCE_MAX {
+            return Err(ApiError::stream_config(format!("first_seq needs to be <= {FIRST_SEQUENCE_MAX}")));
+        }
+        if self.deny_purge && self.allow_rollup_hdrs {
+            return refuse("roll-ups require the purge permission");
         }
         if self.discard_new_per_subject && (self.discard != Discard::New || self.max_msgs_per_subject <= 0) {
             return refuse("discard new per subject requires discard new policy and max msgs per subject");
@@ -214,6 +225,9 @@ impl StreamConfig {
         if self.sealed && !new.sealed {
             return refuse("stream configuration update can not unseal a sealed stream");
         }
+        if self.allow_msg_schedules && !new.allow_msg_schedules {
+            return refuse("message schedules can not be disabled");
+        }
         if self.storage != new.storage {
             return refuse("stream configuration update can not change storage type");
         }
@@ -227,11 +241,6 @@ impl StreamConfig {
             return refuse("stream configuration update can not cancel deny purge");
         }
         Ok(())
-    }
-
-    /// Returns true if the newest messages of each subject are recorded. Other streams search for them.
-    pub(crate) const fn records_subjects(&self) -> bool {
-        self.allow_direct || self.max_msgs_per_subject > 0
     }
 }
 
@@ -267,16 +276,18 @@ mod tests {
             (r#""subjects":["$JS.API.x"]"#, "'$JS.API.x' cannot be stored"),
             (r#""subjects":["_INBOX.a"]"#, "cannot be stored"),
             (r#""subjects":["a.>","a.b"]"#, "duplicate subjects"),
-            (r#""subjects":["a..b"]"#, "'a..b' two dots"),
+            (r#""subjects":["a..b"]"#, "the subject 'a..b'"),
             (r#""subjects":["T.other.live.a"]"#, "qualified name"),
             (r#""max_age":1"#, "max age"),
             (r#""duplicate_window":3600000000001"#, "1h"),
-            (r#""max_msgs_per_subject":100000"#, "max_msgs_per_subject"),
+            (r#""first_seq":18446744073709551615"#, "first_seq"),
+            (r#""subjects":["1.2.3.4.5.6.7.8.9.a.b.c.d.e.f.g.h"]"#, "16 tokens"),
+            (&format!(r#""subjects":{:?}"#, ["a"; 129]), "128 subjects"),
+            (&format!(r#""description":"{}""#, "x".repeat(32 * 1024)), "larger than 32768 bytes"),
             (r#""num_replicas":3"#, "replicas > 1"),
         ] {
             let error = read(&format!(r#"{{"name":"S",{settings}}}"#)).unwrap_err();
-            let is_named = error.description.contains(reason) || reason == "'a..b' two dots";
-            assert!(is_named, "{settings}: {error}");
+            assert!(error.description.contains(reason), "{settings}: {error}");
         }
         for name in ["", "a.b", "a b", "a*", "a>", "a/b", "a\\b"] {
             assert!(read(&format!(r#"{{"name":{name:?}}}"#)).is_err(), "{name}");

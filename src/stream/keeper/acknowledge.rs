@@ -1,222 +1,142 @@
-//! Acknowledgements (`jetstream-api.md`, section 8), and messages that are given up.
-
-use std::sync::Arc;
+//! Acknowledgements. The delivery number is the lease: only the latest delivery of a message can change its state.
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
-use glocal_core::limits::FINISHED_DELIVERIES_MAX;
-use serde_json::json;
+use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
+use serde::Deserialize;
 
-use super::answers::status;
-use super::{Answer, Decided, Keeper, Operation, Place, Stop, Target};
-use crate::clock::text_of;
-use crate::config::AckPolicy;
-use crate::rows::{Open, Phase, Stored};
+use super::{Address, Answer, Keeper, Operation, Place, Stop, TENANT};
+use crate::config::{AckPolicy, read_json};
+use crate::rows::{Open, Phase};
 
-/// Acknowledged delivery, from the subject `<stream>.<consumer>.<deliveries>.<sequence>.<delivery>.<time>.<pending>`.
-struct Delivery<'s> {
-    stream: &'s str,
-    consumer: &'s str,
+/// Delivery that the subject of an acknowledgement names.
+struct Delivery {
+    place: Place,
     seq: u64,
     number: u64,
+    /// State of the message, if this is its latest delivery.
+    open: Option<Open>,
 }
 
-impl<'s> Delivery<'s> {
-    fn parse(text: &'s str) -> Option<Self> {
-        let tokens: Vec<&str> = text.split('.').collect();
-        let [stream, consumer, _, seq, number, _, _] = *tokens else { return None };
-        Some(Self { stream, consumer, seq: seq.parse().ok()?, number: number.parse().ok()? })
-    }
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Nak {
+    delay: u64,
 }
 
 impl Keeper {
-    /// Handles an acknowledgement. One of an old delivery changes nothing and gets no answer, since some clients take any answer
-    /// for success.
-    pub(super) fn acknowledge(
-        &mut self,
-        subject: &str,
-        operation: &Operation,
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
-        let Some(delivery) = Delivery::parse(subject).filter(|_| operation.rights.is_own()) else { return Ok(()) };
-        let found = self
-            .state
-            .by_name(delivery.stream)
-            .and_then(|stream| Ok((stream.number, stream.named(delivery.consumer)?.number)));
-        let Ok(place) = found else { return Ok(()) };
-        let open = self.state.consumer(place)?.open.get(&delivery.seq).copied();
-        let is_valid = open.is_some_and(|open| open.delivery == delivery.number && open.phase != Phase::Held);
-        let (word, rest) = split_word(&operation.payload);
-        if let Some(open) = open.filter(|_| is_valid) {
-            self.apply(place, (delivery.seq, open), word, rest, decided)?;
-        } else if self.finished.get(&delivery.number) != Some(&place) {
-            if Headers::decode(&operation.headers).value("Glocal-Tell") == Some("stale")
-                && let Some(to) = operation.reply.clone()
-            {
-                decided.answers.push(Answer::status(to, status("409 Stale Delivery")));
-            }
+    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success.
+    pub(super) fn acknowledge(&mut self, operation: &Operation) -> Result<(), Stop> {
+        if !operation.rights.is_own() {
             return Ok(());
         }
-        if word == b"+NXT" {
-            let names = (delivery.stream, delivery.consumer);
-            return self.pull(names, operation, rest, decided);
+        let body = operation.payload.trim_ascii();
+        let (word, rest) = body.split_at(body.iter().position(|byte| *byte == b' ').unwrap_or(body.len()));
+        let mut is_valid = false;
+        if let Some(delivery) = self.delivery(&operation.subject) {
+            // Delivery numbers can be guessed.
+            self.check_reader(delivery.place, operation)?;
+            self.catalog.consumer_mut(delivery.place)?.used_at = self.now;
+            is_valid = self.apply(&delivery, word, rest.trim_ascii())?;
+            if word == b"+NXT" && is_valid {
+                return self.pull(delivery.place, operation, rest);
+            }
         }
-        if let Some(to) = operation.reply.clone() {
-            decided.answers.push(Answer::plain(to, Bytes::new()));
-            decided.is_urgent = true;
+        self.catalog.stale_acknowledgements += u64::from(!is_valid);
+        let Some(to) = operation.reply.clone() else { return Ok(()) };
+        if is_valid {
+            self.output.answers.push(Answer::plain(to, Bytes::new()));
+        } else if Headers::decode(&operation.headers).value("Glocal-Tell") == Some("stale") {
+            self.output.answers.push(Answer::status(to, "409 Stale Delivery").unordered());
         }
         Ok(())
     }
 
-    fn apply(
-        &mut self,
-        place: Place,
-        (seq, open): (u64, Open),
-        word: &[u8],
-        rest: &[u8],
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
-        let (now, config) = (self.now.time, Arc::clone(&self.state.consumer(place)?.row));
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`.
+    fn delivery(&self, subject: &str) -> Option<Delivery> {
+        let tokens: Vec<&str> = subject.splitn(10, '.').collect();
+        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _] = *tokens else { return None };
+        let (place, seq, number) =
+            (self.catalog.place(stream, consumer).ok()?, seq.parse().ok()?, number.parse().ok()?);
+        let open = self.catalog.consumer(place).ok()?.open().get(&seq).copied();
+        Some(Delivery { place, seq, number, open: open.filter(|open| open.delivery == number && number != 0) })
+    }
+
+    /// Changes the state of a message. Returns false if the acknowledgement is invalid.
+    fn apply(&mut self, delivery: &Delivery, word: &[u8], rest: &[u8]) -> Result<bool, Stop> {
+        let Delivery { place, seq, number, open } = *delivery;
+        let (consumer, is_success) = (self.catalog.consumer(place)?, matches!(word, b"" | b"+ACK" | b"+OK" | b"+NXT"));
+        let Some(open) = open else {
+            let is_repeated = self.finished.get(&number).is_some_and(|(finished, _)| *finished == place);
+            return Ok((is_success || word == b"+TERM") && (is_repeated || !consumer.acknowledges()));
+        };
         match word {
-            b"+WPI" => {
-                let phase = Phase::Leased(now.plus_micros(config.config.lease_ns(open.deliveries) / 1000));
-                self.state.consumer_mut(place)?.set(seq, Open { phase, ..open }, now);
-                self.touch_consumer(place, Some(seq));
+            b"+WPI" if open.phase.is_active() => {
+                let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
+                self.set_open(place, seq, Some(Open { phase, ..open }))?;
             }
-            b"-NAK" => {
-                let delay: serde_json::Value = serde_json::from_slice(rest).unwrap_or_default();
-                let delay_ns = delay.get("delay").and_then(serde_json::Value::as_u64).unwrap_or(0);
-                self.retry(place, (seq, open), now.plus_micros(delay_ns / 1000), decided)?;
+            b"-NAK" if open.phase.is_active() => {
+                let Nak { delay } = read_json(rest).unwrap_or_default();
+                let phase = if delay == 0 { Phase::Due } else { Phase::Delayed(self.now.plus_micros(delay / 1000)) };
+                self.retry(place, seq, Open { phase, ..open })?;
             }
+            b"-NAK" => {}
             b"+TERM" => {
-                let reason = String::from_utf8_lossy(rest);
-                let reason = if reason.is_empty() { "terminated" } else { reason.trim() };
-                self.give_up(place, (seq, open), reason, decided)?;
+                match consumer.row.config.dead_letter() {
+                    Some(_) => self.give_up(place, seq, open, if rest.is_empty() { b"terminated" } else { rest })?,
+                    None => self.finish(place, seq)?,
+                }
+                self.remember(place, number)?;
             }
-            _ => self.finish(place, seq, open)?,
+            _ if is_success => self.succeed(place, seq, number)?,
+            _ => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Ends a delivery with success. With the policy `all`, this ends all earlier ones, too.
-    fn finish(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
-        let consumer = self.state.consumer(place)?;
-        let all = consumer.row.config.ack_policy == AckPolicy::All;
-        let earlier = consumer.open.iter().filter(|(_, other)| all && (1..=open.delivery).contains(&other.delivery));
-        let mut done: Vec<(u64, u64)> = earlier.map(|(seq, open)| (*seq, open.delivery)).collect();
-        if !all {
-            done.push((seq, open.delivery));
-        }
-        for (seq, delivery) in done {
-            self.close(place, seq, self.now.time)?;
-            self.release(place.0, seq)?;
-            self.finished.insert(delivery, place);
-        }
-        while self.finished.len() > FINISHED_DELIVERIES_MAX {
+    /// Finishes a delivery. With the policy `all`, each earlier delivery takes one step before that.
+    fn succeed(&mut self, place: Place, seq: u64, number: u64) -> Result<(), Stop> {
+        let (cursor, consumer) = (self.job().cursor, self.catalog.consumer(place)?);
+        let mut open = consumer.open().range(cursor..).inspect(|_| self.cache.visit(1));
+        let is_earlier = |(_, other): &(&u64, &Open)| (1..number).contains(&other.delivery);
+        let earlier = if consumer.row.config.ack_policy == AckPolicy::All { open.find(is_earlier) } else { None };
+        let (next, number) = earlier.map_or((seq, number), |(seq, other)| (*seq, other.delivery));
+        self.finish(place, next)?;
+        self.remember(place, number)?;
+        self.catalog.tenant.acknowledged += 1;
+        self.job().cursor = next;
+        if next == seq { Ok(()) } else { Err(Stop::More) }
+    }
+
+    /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
+    fn remember(&mut self, place: Place, number: u64) -> Result<(), Stop> {
+        self.finished.insert(number, (place, self.catalog.consumer(place)?.lease_end(1, self.now)));
+        if self.finished.len() > FINISHED_DELIVERIES_MAX {
             self.finished.pop_first();
         }
+        self.agenda.wake(TENANT, self.now.plus_millis(ROW_CACHE_MS));
         Ok(())
     }
 
-    /// Ends a delivery without success. The message can be delivered again from `from` on, unless this was the last time.
-    pub(super) fn retry(
-        &mut self,
-        place: Place,
-        (seq, open): (u64, Open),
-        from: glocal_core::time::Time,
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
-        let consumer = self.state.consumer_mut(place)?;
-        if consumer.row.config.is_last(open.deliveries) {
-            return self.give_up(place, (seq, open), "too many deliveries", decided);
+    /// Ends a delivery without success. The message gets the state `open`, unless this was its last delivery.
+    pub(super) fn retry(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
+        if self.catalog.consumer(place)?.row.config.is_last(open.deliveries) {
+            return self.give_up(place, seq, open, b"too many deliveries");
         }
-        consumer.set(seq, Open { phase: Phase::Due(from), ..open }, self.now.time);
-        self.hungry.insert(place);
-        self.touch_consumer(place, Some(seq));
-        Ok(())
+        self.set_open(place, seq, Some(open))
     }
 
-    /// Gives a message up: it goes to the dead letters in the same commit or, without a subject for them, stays in the stream.
-    fn give_up(
-        &mut self,
-        place: Place,
-        (seq, open): (u64, Open),
-        reason: &str,
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
-        let (stream, consumer) = (Arc::clone(self.state.stream(place.0)?), Arc::clone(self.state.consumer(place)?));
-        let letter = consumer.row.config.dead_letter();
-        let target = letter.and_then(|subject| {
-            let name = glocal_core::name::RawName::parse(subject.as_bytes()).ok()?;
-            Some((subject, self.state.route(name).filter(|target| *target != place.0)?))
-        });
-        if let Some((subject, target)) = target {
-            let message = Arc::clone(stream.message(seq, 1)?);
-            let (from, name) = (&stream.row.config.name, &consumer.row.config.name);
-            let facts = [
-                ("Glocal-Dead-Subject", &*message.subject),
-                ("Glocal-Dead-Stream", from),
-                ("Glocal-Dead-Consumer", name),
-                ("Glocal-Dead-Sequence", &seq.to_string()),
-                ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
-                ("Glocal-Dead-Reason", reason),
-            ];
-            let (headers, payload) = (with_headers(&message.headers, &facts), message.payload.clone());
-            self.append(target, Stored { subject: Arc::from(subject), ns: self.clock.ns, headers, payload }, 0)?;
-            self.close(place, seq, self.now.time)?;
-            return self.release(place.0, seq);
+    /// Ends the pulls of a requester that has gone. Cancels the delivery with the subject `reply`, which does not count.
+    pub(crate) fn undelivered(&mut self, to: &Address, reply: &str) {
+        if !self.is_open() {
+            return;
         }
-        self.state.consumer_mut(place)?.set(seq, Open { phase: Phase::Dead, ..open }, self.now.time);
-        self.touch_consumer(place, Some(seq));
-        self.hungry.insert(place);
-        let (from, name) = (&stream.row.config.name, &consumer.row.config.name);
-        let advisory = json!({
-            "type": "io.nats.jetstream.advisory.v1.max_deliver",
-            "id": format!("{:032x}", self.hash(&format!("{from}.{name}.{}", open.delivery))),
-            "timestamp": text_of(self.clock.ns),
-            "stream": from,
-            "consumer": name,
-            "stream_seq": seq,
-            "deliveries": open.deliveries,
-        });
-        let subject = format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{from}.{name}");
-        decided.answers.push(Answer::event(subject, advisory.to_string()));
-        Ok(())
-    }
-}
-
-impl Answer {
-    /// Returns a message for all subscribers of a subject.
-    fn event(subject: String, payload: String) -> Self {
-        Self {
-            target: Target::Subject(subject),
-            reply: String::new(),
-            headers: Bytes::new(),
-            payload: Bytes::from(payload),
-            is_delivery: false,
-            lease: None,
-            awaits_interest: false,
+        self.gone.insert(to.clone());
+        if let Some(Delivery { place, seq, open: Some(open), .. }) = self.delivery(reply)
+            && matches!(open.phase, Phase::Leased(_))
+        {
+            let open = Open { deliveries: open.deliveries - 1, delivery: 0, phase: Phase::Due, ..open };
+            self.catalog.tenant.delivered -= u64::from(self.set_open(place, seq, Some(open)).is_ok());
         }
     }
-}
-
-/// Splits the body of an acknowledgement into its word and the rest.
-fn split_word(body: &[u8]) -> (&[u8], &[u8]) {
-    let end = body.iter().position(|byte| *byte == b' ').unwrap_or(body.len());
-    let (word, rest) = body.split_at(end);
-    (word, rest.trim_ascii())
-}
-
-/// Adds headers to a block. If they do not fit, they replace the others.
-fn with_headers(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
-    let clean = |value: &str| value.replace(|c: char| c.is_control(), " ");
-    let mut headers = Headers::decode(block);
-    if facts.iter().all(|(name, value)| headers.add(name, &clean(value)).is_ok()) {
-        return Bytes::from(headers.encode());
-    }
-    let mut headers = Headers::new();
-    for (name, value) in facts {
-        let _ = headers.add(name, &clean(value));
-    }
-    Bytes::from(headers.encode())
 }

@@ -1,139 +1,127 @@
-//! Answers to requests, as clients read them (`jetstream-api.md`, sections 1 to 3).
+//! Forms of answers, as NATS clients read them.
 
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::name::RawName;
+use serde_json::{Value, json};
 
-use super::state::{Consumer, Stream};
-use super::{Address, Answer, Decided, Keeper, Operation, Target};
-use crate::clock::text_of;
+use super::pull::FORBIDDEN;
+use super::{Address, Answer, Keeper, Operation, Target};
 use crate::error::ApiError;
-use crate::rows::Phase;
-
-/// Begins the header block of a status message. The caller adds headers.
-pub(super) fn status(text: &str) -> String {
-    format!("NATS/1.0 {text}\r\n")
-}
 
 impl Answer {
-    /// Returns a message without subject of its own.
-    pub(super) fn plain(to: Address, payload: impl Into<Bytes>) -> Self {
-        Self {
-            target: Target::Requester { to, shown: None },
-            reply: String::new(),
-            headers: Bytes::new(),
-            payload: payload.into(),
-            is_delivery: false,
-            lease: None,
-            awaits_interest: false,
-        }
+    pub(super) fn new(target: Target, payload: impl Into<Bytes>) -> Self {
+        let (reply, headers) = Default::default();
+        Self { target, reply, headers, payload: payload.into(), is_delivery: false, awaits_interest: false }
     }
 
-    /// Returns the status message of a pull.
-    pub(super) fn status(to: Address, mut headers: String) -> Self {
-        headers.push_str("\r\n");
-        Self { headers: Bytes::from(headers), is_delivery: true, ..Self::plain(to, Bytes::new()) }
+    /// Returns a message without subject of its own.
+    pub(super) fn plain(to: Address, payload: impl Into<Bytes>) -> Self {
+        Self::new(Target::Requester { to, shown: None }, payload)
+    }
+
+    /// Returns the status message of a pull. Header lines may follow the status in `text`.
+    pub(super) fn status(to: Address, text: &str) -> Self {
+        Self { headers: format!("NATS/1.0 {text}\r\n\r\n").into(), is_delivery: true, ..Self::plain(to, Bytes::new()) }
+    }
+
+    /// Marks a status that belongs to no pull.
+    pub(super) fn unordered(self) -> Self {
+        Self { is_delivery: false, ..self }
+    }
+
+    /// Returns the answer to a request: the object `content` with a type, such as `stream_info_response` for `STREAM.INFO.S`.
+    pub(super) fn typed(to: Address, request: &str, content: Value) -> Self {
+        let tokens: Vec<&str> = request.splitn(4, '.').collect();
+        let kind = match *tokens {
+            ["STREAM", "MSG", action, ..] => format!("stream_msg_{action}"),
+            ["CONSUMER", "DURABLE", ..] => "consumer_create".to_owned(),
+            [object, action, ..] => format!("{object}_{action}"),
+            _ => format!("account_{request}"),
+        };
+        let kind = format!("io.nats.jetstream.api.v1.{}_response", kind.to_lowercase());
+        Self::plain(to, merged(content, json!({ "type": kind })).to_string())
     }
 }
 
 impl Keeper {
-    /// Answers a request with a JSON object of a type.
-    pub(super) fn answer(operation: &Operation, kind: &str, content: Value, decided: &mut Decided) {
-        let Some(to) = operation.reply.clone() else { return };
-        let mut object = Map::new();
-        object.insert("type".to_owned(), format!("io.nats.jetstream.api.v1.{kind}").into());
-        if let Value::Object(content) = content {
-            object.extend(content);
+    /// Returns the answer to a refused operation, if it gets one.
+    pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
+        let to = operation.reply.clone().filter(|_| operation.can_be_refused())?;
+        let Some(request) = operation.subject.strip_prefix("$JS.API.") else {
+            let mut name = "";
+            if self.is_open() {
+                let stream = self.catalog.route(RawName::parse(operation.subject.as_bytes()).ok()?).0?;
+                name = &self.catalog.stream(stream).ok().filter(|stream| !stream.row.config.no_ack)?.row.config.name;
+            }
+            return Some(Answer::plain(to, json!({ "error": error, "stream": name, "seq": 0 }).to_string()));
+        };
+        if !request.starts_with("DIRECT.GET.") {
+            return Some(Answer::typed(to, request, json!({ "error": error })));
         }
-        decided.answers.push(Answer::plain(to, Value::Object(object).to_string()));
+        let status = match (error.code, error.err_code) {
+            (400, 10003 | 10025) => "408 Bad Request",
+            (403, _) => FORBIDDEN,
+            (404, _) => "404 Message Not Found",
+            _ => &format!("500 {}", error.description),
+        };
+        Some(Answer::status(to, status).unordered())
     }
 
-    /// Answers an operation that was refused. Acknowledgements and pulls get no answer.
-    pub(super) fn refuse(&self, operation: &Operation, error: &ApiError, decided: &mut Decided) {
-        let subject = &*operation.subject;
-        if let Some(request) = subject.strip_prefix("$JS.API.") {
-            let silent = ["CONSUMER.MSG.NEXT.", "DIRECT.GET."].iter().any(|prefix| request.starts_with(prefix));
-            if !silent {
-                Self::answer(operation, &kind_of(request), json!({ "error": error }), decided);
-            }
-            return;
-        }
-        let Some(to) = operation.reply.clone().filter(|_| !subject.starts_with("$JS.")) else { return };
-        let name = glocal_core::name::RawName::parse(subject.as_bytes()).ok().and_then(|name| self.state.route(name));
-        let stream = name.and_then(|number| self.state.streams.get(&number));
-        let name = stream.map_or("", |stream| &stream.row.config.name);
-        let answer = json!({ "error": error, "stream": name, "seq": 0 });
-        decided.answers.push(Answer::plain(to, answer.to_string()));
+    /// Returns one page of a list. `items` begins at the offset. The page has fewer than `limit` items if they are large.
+    pub(super) fn page(
+        &self,
+        key: &str,
+        (total, offset, limit): (usize, usize, usize),
+        items: impl Iterator<Item = Value>,
+    ) -> Value {
+        let mut bytes = 0;
+        let fits = |item: &Value| {
+            let is_first = bytes == 0;
+            bytes += item.to_string().len() + 1;
+            is_first || bytes <= self.page_bytes()
+        };
+        let items: Vec<_> = items.take(limit).take_while(fits).collect();
+        let limit = if offset.saturating_add(items.len()) < total { items.len() } else { limit };
+        json!({ "total": total, "offset": offset.min(total), "limit": limit, key: items })
     }
 
-    pub(super) fn stream_info(&self, stream: &Stream, subjects: Option<u64>) -> Value {
-        let state = &stream.state;
-        let first = if state.last == 0 { 0 } else { state.first };
-        let mut shown = json!({
-            "messages": state.messages,
-            "bytes": state.bytes,
-            "first_seq": first,
-            "first_ts": text_of(state.first_ns),
-            "last_seq": state.last,
-            "last_ts": text_of(state.last_ns),
-            "consumer_count": stream.consumers.size(),
-        });
-        let recorded = stream.row.config.records_subjects().then_some(state.subjects);
-        if let Some(object) = shown.as_object_mut() {
-            let deleted = (state.last + 1).saturating_sub(state.first).saturating_sub(state.messages);
-            for (key, number) in [("num_subjects", recorded.or(subjects).unwrap_or(0)), ("num_deleted", deleted)] {
-                if number > 0 {
-                    object.insert(key.to_owned(), number.into());
-                }
-            }
-        }
-        json!({
-            "config": &stream.row.config,
-            "created": text_of(stream.row.created_ns),
-            "state": shown,
-            "ts": text_of(self.clock.ns),
-        })
-    }
-
-    pub(super) fn consumer_info(&self, stream: &Stream, consumer: &Consumer) -> Value {
-        let position = &consumer.position;
-        let active = || consumer.open.iter().filter(|(_, open)| open.phase != Phase::Dead && open.deliveries > 0);
-        let floor = active().next().map_or(position.delivered, |(seq, _)| seq - 1);
-        let acked = active().map(|(_, open)| open.delivery).min().map_or(position.delivery, |first| first - 1);
-        let pause_ns = consumer.row.config.pause_ns();
-        let mut info = json!({
-            "stream_name": stream.row.config.name,
-            "name": consumer.row.config.name,
-            "created": text_of(consumer.row.created_ns),
-            "config": &consumer.row.config,
-            "delivered": { "consumer_seq": position.delivery, "stream_seq": position.delivered },
-            "ack_floor": { "consumer_seq": acked, "stream_seq": floor },
-            "num_ack_pending": active().count(),
-            "num_redelivered": active().filter(|(_, open)| open.deliveries > 1).count(),
-            "num_waiting": consumer.pulls.len(),
-            "num_pending": consumer.pending(),
-            "ts": text_of(self.clock.ns),
-        });
-        if let Some(object) = info.as_object_mut() {
-            if consumer.dead > 0 {
-                object.insert("num_dead".to_owned(), consumer.dead.into());
-            }
-            if pause_ns > self.clock.ns {
-                object.insert("paused".to_owned(), true.into());
-                object.insert("pause_remaining".to_owned(), (pause_ns - self.clock.ns).into());
-            }
-        }
-        info
+    /// Returns the room for the items of one page.
+    pub(super) fn page_bytes(&self) -> usize {
+        (self.quota.payload_bytes as usize / 2).min(256 * 1024)
     }
 }
 
-/// Returns the type of the answer to a request: `stream_info_response` for `STREAM.INFO.S`.
-fn kind_of(request: &str) -> String {
-    let mut tokens = request.split('.');
-    let (object, action) = (tokens.next().unwrap_or_default(), tokens.next().unwrap_or_default());
-    match (object, action, tokens.next()) {
-        ("INFO", ..) => "account_info_response".to_owned(),
-        ("STREAM", "MSG", Some(action)) => format!("stream_msg_{}_response", action.to_lowercase()),
-        ("CONSUMER", "DURABLE", _) => "consumer_create_response".to_owned(),
-        _ => format!("{}_{}_response", object.to_lowercase(), action.to_lowercase()),
+/// Adds the keys of the object `more` to an object, except those with the value null.
+pub(super) fn merged(mut object: Value, more: Value) -> Value {
+    if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
+        object.extend(more.into_iter().filter(|(_, value)| !value.is_null()));
     }
+    object
+}
+
+/// Returns a header block with `facts` in front. Old headers are left out if a fact has their name, if they begin with a text in
+/// `dropped`, or if the block would be too large.
+pub(super) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) -> Bytes {
+    const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
+    let mut out = FIRST_LINE.to_vec();
+    for (name, value) in facts {
+        out.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
+    }
+    let facts_end = out.len();
+    for line in block.split_inclusive(|byte| *byte == b'\n').skip(1) {
+        let Some(name) = line.iter().position(|byte| *byte == b':').and_then(|end| line.get(..end)) else { continue };
+        let is_replaced = facts.iter().any(|(fact, _)| name == fact.as_bytes());
+        if line.ends_with(b"\n") && !is_replaced && !dropped.iter().any(|start| name.starts_with(start.as_bytes())) {
+            out.extend_from_slice(line);
+        }
+    }
+    if out.len() + 2 > HEADERS_BYTES_MAX {
+        out.truncate(facts_end);
+    }
+    if out == FIRST_LINE {
+        return Bytes::new();
+    }
+    out.extend_from_slice(b"\r\n");
+    out.into()
 }

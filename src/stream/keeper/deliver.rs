@@ -1,254 +1,182 @@
-//! Delivery of messages to waiting pulls.
+//! Work of a consumer: deliveries to waiting pulls, and the ends of leases.
 
-use std::collections::VecDeque;
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::ACK_PENDING_MAX;
+use glocal_core::limits::{ACK_PENDING_MAX, STREAM_RETRY_MS};
+use glocal_core::time::Time;
 
-use super::answers::status;
-use super::state::{Consumer, Pull};
-use super::{Answer, Decided, Keeper, Lease, Place, Progress, Stop, Target};
-use crate::rows::{Open, Phase, Stored};
-
-/// Next message of a consumer.
-enum Next {
-    /// Message to deliver, with its state if it was delivered before or held back.
-    Message(u64, Option<Open>),
-    /// The search is not over.
-    Searched,
-    /// There is none now.
-    Nothing,
-    /// The consumer has too many unacknowledged messages.
-    Full,
-}
+use super::answers::rewrite;
+use super::catalog::matches;
+use super::messages::READ_AHEAD;
+use super::pull::FORBIDDEN;
+use super::search::check_subject;
+use super::{Answer, Keeper, Place, Stop, Target};
+use crate::error::ApiError;
+use crate::rows::{Open, Phase};
 
 impl Keeper {
-    /// Gives a consumer's messages to its waiting pulls, until one of them is used up. Some steps are done in each call.
-    pub(super) fn feed(&mut self, place: Place, decided: &mut Decided) -> Result<Progress, Stop> {
-        const STEPS: usize = 256;
-        for _ in 0..STEPS {
-            let (state, answers) = (self.state.clone(), decided.answers.len());
-            match self.deliver_next(place, decided) {
-                Ok(true) => {}
-                Ok(false) => return Ok(Progress::Done),
-                Err(stop) => {
-                    self.state = state;
-                    decided.answers.truncate(answers);
-                    return Err(stop);
-                }
-            }
+    /// Makes one step of a consumer's work and returns [`Stop::More`]. Without work, returns the time of the next work.
+    pub(super) fn maintain_consumer(&mut self, place: Place) -> Result<Option<Time>, Stop> {
+        let (Ok(consumer), now) = (self.catalog.consumer_mut(place), self.now) else { return Ok(None) };
+        if !consumer.pulls.queue.is_empty() {
+            consumer.used_at = now;
         }
-        Ok(Progress::More)
-    }
-
-    /// Delivers one message, or looks for it. Returns false if nothing can be done now.
-    fn deliver_next(&mut self, place: Place, decided: &mut Decided) -> Result<bool, Stop> {
-        let consumer = Arc::clone(self.state.consumer(place)?);
-        let Some(pull) = consumer.pulls.front().cloned() else { return Ok(false) };
-        if consumer.row.config.pause_ns() > self.clock.ns {
-            return Ok(false);
-        }
-        match self.next_message(place, &consumer)? {
-            Next::Searched => Ok(true),
-            Next::Message(seq, open) => {
-                let ahead = if open.is_some() { 1 } else { pull.messages };
-                let stream = self.state.stream(place.0)?;
-                let message = Arc::clone(stream.message(seq, ahead)?);
-                let is_too_large = pull.bytes.is_some_and(|left| message.size() > left);
-                if is_too_large {
-                    self.end_pull(place, "409 Message Size Exceeds MaxBytes", decided)?;
-                } else {
-                    self.deliver(place, pull, seq, open, &message, decided)?;
-                }
-                Ok(true)
-            }
-            Next::Nothing if pull.no_wait && (pull.is_served || pull.expires.is_none()) => {
-                self.end_pull(place, "404 No Messages", decided)?;
-                Ok(true)
-            }
-            Next::Nothing | Next::Full => Ok(false),
-        }
-    }
-
-    /// Finds the next message for a consumer: first those that are due again, then new ones.
-    fn next_message(&mut self, place: Place, consumer: &Consumer) -> Result<Next, Stop> {
-        if let Some((seq, ())) = consumer.due.first() {
-            return Ok(Next::Message(*seq, consumer.open.get(seq).copied()));
-        }
-        let max = u64::try_from(consumer.row.config.max_ack_pending).unwrap_or(0);
-        let held_max = ACK_PENDING_MAX.unsigned_abs();
-        if consumer.acknowledges()
-            && (consumer.active >= max || consumer.open.size() as u64 - consumer.dead >= held_max)
-        {
-            return Ok(Next::Full);
-        }
-        let stream = self.state.stream(place.0)?;
-        if consumer.position.pending == 0 || consumer.position.looked >= stream.state.last {
-            return Ok(Next::Nothing);
-        }
-        match stream.next_match(consumer.position.looked + 1, &consumer.filters)? {
-            Err(looked) => {
-                self.state.consumer_mut(place)?.position.looked = looked;
-                self.touch_consumer(place, None);
-                Ok(Next::Searched)
-            }
-            Ok(seq) => {
-                let subject =
-                    stream.entry(seq)?.map(|entry| Arc::clone(&entry.subject)).unwrap_or_else(|| Arc::from(""));
-                let lane = self.lane(consumer, &subject);
-                if !consumer.must_hold(lane, seq) {
-                    return Ok(Next::Message(seq, None));
-                }
-                let now = self.now.time;
-                let consumer = self.state.consumer_mut(place)?;
-                consumer.set(seq, Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held }, now);
-                consumer.position.looked = seq;
-                consumer.position.pending -= 1;
-                self.touch_consumer(place, Some(seq));
-                Ok(Next::Searched)
-            }
-        }
-    }
-
-    /// Returns the hash of a subject for a consumer that delivers each subject in order, and 0 for others.
-    fn lane(&self, consumer: &Consumer, subject: &str) -> u32 {
-        match consumer.row.config.per_subject() {
-            // Two subjects with one hash only wait for each other.
-            #[expect(clippy::cast_possible_truncation, reason = "a part of the hash is enough")]
-            Some(_) => self.hash(subject) as u32,
-            None => 0,
-        }
-    }
-
-    fn deliver(
-        &mut self,
-        place: Place,
-        mut pull: Pull,
-        seq: u64,
-        open: Option<Open>,
-        message: &Stored,
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
-        let acknowledges = self.state.consumer(place)?.acknowledges();
-        let deliveries = open.map_or(0, |open| open.deliveries) + 1;
-        let delivery = if acknowledges {
-            self.state.tenant.delivery += 1;
-            self.state.tenant.delivery
+        self.cache.visit(consumer.pulls.expire(now, &consumer.position, &mut self.output));
+        let pause_ns = consumer.row.config.pause_ns();
+        let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
+        self.end_wait(place)?;
+        self.catalog.recount(place);
+        let is_blocked = resumes_at.is_none() && !self.feed(place)?;
+        let has_memory = self.has_memory();
+        let consumer = self.catalog.consumer_mut(place)?;
+        if is_blocked {
+            self.agenda.blocked.insert(place);
         } else {
-            self.state.consumer(place)?.position.delivery + 1
+            self.cache.visit(consumer.pulls.end_no_wait(&mut self.output));
+        }
+        let (config, has_pulls) = (&consumer.row.config, !consumer.pulls.queue.is_empty());
+        let is_unused =
+            config.is_ephemeral() && !has_pulls && resumes_at.is_none() && consumer.phases.waiting.is_empty();
+        let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
+        if ends_at.is_some_and(|time| time <= now) {
+            return self.delete_consumer(place).map(|()| None);
+        }
+        if !has_pulls {
+            consumer.pulls = super::pull::Pulls::default();
+        }
+        let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
+        let lease_end = consumer.phases.waiting.first().map(|(time, _)| *time);
+        let times = [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at];
+        self.catalog.recount(place);
+        Ok(times.into_iter().flatten().min())
+    }
+
+    /// Ends one lease or delay that is over, and returns [`Stop::More`].
+    fn end_wait(&mut self, place: Place) -> Result<(), Stop> {
+        let consumer = self.catalog.consumer(place)?;
+        let over = consumer.phases.waiting.first().filter(|(time, _)| *time <= self.now);
+        let Some((&seq, &open)) = over.and_then(|(_, seq)| consumer.open().get_key_value(seq)) else { return Ok(()) };
+        self.retry(place, seq, Open { phase: Phase::Due, ..open })?;
+        Err(Stop::More)
+    }
+
+    /// Serves one pull and returns [`Stop::More`]. Returns false if there is a message, but all pulls are congested.
+    fn feed(&mut self, place: Place) -> Result<bool, Stop> {
+        if self.catalog.consumer(place)?.pulls.queue.is_empty() {
+            return Ok(true);
+        }
+        let result = match self.next_message(place) {
+            Ok(None) => return Ok(true),
+            Ok(Some((seq, open))) => {
+                let pulls = &mut self.catalog.consumer_mut(place)?.pulls.queue;
+                let first = pulls.iter().position(|pull| !self.congested.contains(&pull.to.origin));
+                self.cache.visit(first.unwrap_or(pulls.len()));
+                let Some(first) = first else { return Ok(false) };
+                pulls.rotate_left(first);
+                self.deliver(place, seq, open)
+            }
+            Err(stop) => Err(stop),
         };
-        let lane = self.lane(&Arc::clone(self.state.consumer(place)?), &message.subject);
-        let now = self.now.time;
-        let consumer = self.state.consumer_mut(place)?;
-        let (config, position) = (Arc::clone(&consumer.row), &mut consumer.position);
-        (position.delivery, position.delivered) = (delivery, position.delivered.max(seq));
-        if open.is_none() {
-            (position.looked, position.pending) = (seq, position.pending.saturating_sub(1));
+        match result {
+            Err(Stop::Refused(error)) if error == ApiError::not_permitted() => self.end_pull(place, FORBIDDEN),
+            Err(Stop::Refused(error)) => self.end_pull(place, &format!("{} {}", error.code, error.description)),
+            result => result,
+        }?;
+        Err(Stop::More)
+    }
+
+    /// Finds the next message of a consumer: first those that are due again, then new ones.
+    fn next_message(&mut self, place: Place) -> Result<Option<(u64, Open)>, Stop> {
+        let consumer = self.catalog.consumer(place)?;
+        let (config, phases) = (&consumer.row.config, &consumer.phases);
+        if let Some((&seq, &open)) = phases.due.first().and_then(|seq| consumer.open().get_key_value(seq)) {
+            // An update may have lowered `max_deliver`.
+            return if config.is_last(open.deliveries) {
+                self.retry(place, seq, open).and(Err(Stop::More))
+            } else {
+                Ok(Some((seq, open)))
+            };
         }
-        if acknowledges {
-            let phase = Phase::Leased(now.plus_micros(config.config.lease_ns(deliveries) / 1000));
-            consumer.set(seq, Open { deliveries, delivery, lane, phase }, now);
+        let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
+        let is_full =
+            phases.waiting.len() as u64 >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
+        if consumer.position.pending == 0 || (is_full && consumer.acknowledges()) {
+            return Ok(None);
         }
-        let pending = consumer.pending();
-        let pulls = Arc::make_mut(&mut consumer.pulls);
-        pulls.pop_front();
-        pull.messages -= 1;
-        pull.bytes = pull.bytes.map(|left| left.saturating_sub(message.size()));
-        pull.is_served = true;
-        if let Some((every, next)) = &mut pull.heartbeat {
-            *next = now.plus_micros(*every);
+        let entries = self.entries(place.0, consumer.position.looked + 1)?;
+        let Some(entry) = entries.iter().find(|entry| matches(&consumer.filters, &entry.subject)) else {
+            let (last, compared) =
+                (entries.last().ok_or_else(ApiError::damaged)?.seq, entries.len() * consumer.filters.len());
+            self.cache.visit(compared);
+            self.catalog.consumer_mut(place)?.position_mut(&mut self.cache).looked = last;
+            return Err(Stop::More);
+        };
+        #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
+        let lane = config.per_subject().map_or(0, |_| self.catalog.hash(&entry.subject).0 as u32);
+        let (seq, open) = (entry.seq, Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held });
+        self.cache.visit((1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len());
+        if consumer.must_hold(lane) {
+            return self.set_open(place, seq, Some(open)).and(Err(Stop::More));
         }
-        let to = pull.to.clone();
-        if pull.messages > 0 {
-            // Waiting clients take turns.
-            pulls.push_back(pull);
+        Ok(Some((seq, open)))
+    }
+
+    /// Gives a message to the first pull.
+    fn deliver(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
+        let consumer = self.catalog.consumer(place)?;
+        let (is_new, acknowledges) = (seq > consumer.position.looked, consumer.acknowledges());
+        let mut message = self.message(place.0, seq, if is_new { READ_AHEAD } else { 1 })?;
+        let is_deleted = !acknowledges && self.prepare_finish(place, seq)?;
+        let (stream, consumer) = (self.catalog.stream(place.0)?, self.catalog.consumer(place)?);
+        let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
+        check_subject(&*pull.rights, &message.subject)?;
+        if consumer.row.config.headers_only {
+            message.headers = rewrite(&message.headers, &[("Nats-Msg-Size", &message.payload.len().to_string())], &[]);
+            message.payload = Bytes::new();
         }
-        let stream = &self.state.stream(place.0)?.row.config.name;
-        let (name, ns) = (&config.config.name, message.ns);
+        let deliveries = open.deliveries.saturating_add(1);
+        let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
+        let (stream, name, ns) = (&stream.row.config.name, &consumer.row.config.name, message.ns);
+        let pending = consumer.pending() - u64::from(open.deliveries == 0);
         let reply = format!("$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{ns}.{pending}");
-        let (headers, payload) = content(message, config.config.headers_only);
-        decided.answers.push(Answer {
-            target: Target::Requester { to, shown: Some(Arc::clone(&message.subject)) },
-            reply,
-            headers,
-            payload,
-            is_delivery: true,
-            lease: acknowledges.then_some(Lease { place, seq, delivery }),
-            awaits_interest: false,
-        });
-        decided.is_urgent = true;
-        self.touch_consumer(place, Some(seq));
-        if !acknowledges {
-            self.release(place.0, seq)?;
+        let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
+        if pull.bytes.is_some_and(|left| bytes > left) {
+            return self.end_pull(place, "409 Message Size Exceeds MaxBytes");
         }
+        let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) };
+        let (headers, payload) = (message.headers, message.payload);
+        self.output.answers.push(Answer { target, reply, headers, payload, is_delivery: true, awaits_interest: false });
+        let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
+        self.set_open(place, seq, acknowledges.then_some(Open { deliveries, delivery, phase, ..open }))?;
+        let tenant = &mut self.catalog.tenant;
+        (tenant.delivery, tenant.delivered) = (tenant.delivery + u64::from(acknowledges), tenant.delivered + 1);
+        let consumer = self.catalog.consumer_mut(place)?;
+        consumer.pulls.serve(bytes, self.now);
+        let position = consumer.position_mut(&mut self.cache);
+        (position.delivery, position.delivered) = (delivery, position.delivered.max(seq));
+        if is_deleted {
+            self.remove(place.0, seq)?;
+        }
+        Ok(())
+    }
+
+    /// Changes a message at a consumer, or closes it with `None`. The message is open, or the consumer's next new one.
+    pub(super) fn set_open(&mut self, place: Place, seq: u64, open: Option<Open>) -> Result<(), Stop> {
+        let consumer = self.catalog.consumer_mut(place)?;
+        if seq > consumer.position.looked {
+            let position = consumer.position_mut(&mut self.cache);
+            (position.looked, position.pending) = (seq, position.pending - 1);
+        }
+        consumer.set(seq, open, &mut self.cache);
+        self.agenda.wake(place, self.now);
         Ok(())
     }
 
     /// Ends the first waiting pull with a status.
-    fn end_pull(&mut self, place: Place, text: &str, decided: &mut Decided) -> Result<(), Stop> {
-        let pulls = Arc::make_mut(&mut self.state.consumer_mut(place)?.pulls);
-        if let Some(pull) = pulls.pop_front() {
-            decided.answers.push(ended(&pull, text));
-        }
+    fn end_pull(&mut self, place: Place, status: &str) -> Result<(), Stop> {
+        let pull = self.catalog.consumer_mut(place)?.pulls.queue.pop_front();
+        self.output.answers.extend(pull.map(|pull| pull.end(status)));
         Ok(())
     }
-
-    /// Ends all waiting pulls of a consumer with a status.
-    pub(super) fn end_pulls(&mut self, place: Place, text: &str, decided: &mut Decided) -> Result<(), Stop> {
-        let pulls: VecDeque<Pull> = std::mem::take(Arc::make_mut(&mut self.state.consumer_mut(place)?.pulls));
-        decided.answers.extend(pulls.iter().map(|pull| ended(pull, text)));
-        Ok(())
-    }
-
-    /// Cancels the lease of a message that could not be sent. The delivery does not count.
-    pub fn cancel(&mut self, lease: Lease) {
-        let now = self.now.time;
-        let Ok(consumer) = self.state.consumer_mut(lease.place) else { return };
-        let Some(open) = consumer.open.get(&lease.seq).copied().filter(|open| open.delivery == lease.delivery) else {
-            return;
-        };
-        let deliveries = open.deliveries.saturating_sub(1);
-        consumer.set(lease.seq, Open { deliveries, phase: Phase::Due(now), ..open }, now);
-        self.hungry.insert(lease.place);
-        self.touch_consumer(lease.place, Some(lease.seq));
-    }
-}
-
-impl Consumer {
-    /// Returns the number of messages that match and were never delivered.
-    pub(super) fn pending(&self) -> u64 {
-        let held = if self.row.config.per_subject().is_some() {
-            self.open.values().filter(|open| open.deliveries == 0).count() as u64
-        } else {
-            0
-        };
-        self.position.pending + held
-    }
-}
-
-/// Returns the status message that ends a pull. It names the part of the request that was not filled.
-pub(super) fn ended(pull: &Pull, text: &str) -> Answer {
-    let mut headers = status(text);
-    if text.starts_with("408") || text.ends_with("MaxBytes") {
-        let _ = write!(headers, "Nats-Pending-Messages: {}\r\n", pull.messages);
-        let _ = write!(headers, "Nats-Pending-Bytes: {}\r\n", pull.bytes.unwrap_or(0));
-    }
-    Answer::status(pull.to.clone(), headers)
-}
-
-/// Returns the headers and payload that a consumer gets.
-fn content(message: &Stored, headers_only: bool) -> (Bytes, Bytes) {
-    if !headers_only {
-        return (message.headers.clone(), message.payload.clone());
-    }
-    let mut headers = String::from_utf8_lossy(&message.headers).into_owned();
-    let end = headers.len().saturating_sub(2);
-    headers.truncate(end);
-    if headers.is_empty() {
-        headers.push_str("NATS/1.0\r\n");
-    }
-    let _ = write!(headers, "Nats-Msg-Size: {}\r\n\r\n", message.payload.len());
-    (Bytes::from(headers), Bytes::new())
 }

@@ -1,72 +1,83 @@
-//! Message ids of the duplicate window, in memory.
+//! Message ids of the duplicate window. All are in memory. Their rows are independent of those of their messages.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use glocal_core::limits::MESSAGE_IDS_MAX;
-use hashbrown::HashMap;
+use super::Cache;
+use super::catalog::Hash;
+use crate::codec::{Read, Write};
+use crate::key::{Key, Kind};
+use crate::rows::INDEX_BLOCK;
 
-/// Ids of all streams of a tenant.
+/// Ids of all streams of a tenant. The maps are trees, because a growing hash table would stop the home for a moment.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
-    streams: BTreeMap<u32, StreamIds>,
+    sequences: BTreeMap<(u32, Hash), u64>,
+    /// Ids by stream and block of sequences, as in their rows.
+    blocks: BTreeMap<(u32, u64), Vec<Id>>,
     count: usize,
 }
 
-#[derive(Debug, Default)]
-struct StreamIds {
-    sequences: HashMap<u128, u64>,
-    /// Ids with their times, the oldest first.
-    order: VecDeque<(u64, u128)>,
-    /// Hash of the last id.
-    last: u128,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Id {
+    pub(super) seq: u64,
+    pub(super) ns: u64,
+    pub(super) hash: Hash,
 }
 
 impl Ids {
-    /// Returns true if the ids of a stream were loaded.
-    pub(super) fn knows(&self, stream: u32) -> bool {
-        self.streams.contains_key(&stream)
+    /// Returns the estimated memory in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        (88 * self.count + 192 * self.blocks.len()) as u64
     }
 
-    /// Begins the ids of a stream with those that were loaded: time, hash and sequence, in order.
-    pub(super) fn load(&mut self, stream: u32, loaded: impl Iterator<Item = (u64, u128, u64)>) {
-        self.streams.entry(stream).or_default();
-        loaded.for_each(|(ns, id, seq)| self.add(stream, ns, id, seq));
+    /// Returns the latest use of an id. It can be older than the duplicate window.
+    pub(super) fn find(&self, stream: u32, hash: Hash) -> Option<&Id> {
+        let seq = *self.sequences.get(&(stream, hash))?;
+        self.blocks.get(&(stream, seq / INDEX_BLOCK))?.iter().find(|id| id.seq == seq)
     }
 
-    /// Adds the id of a new message, or 0. It changes nothing if the stream's ids are not loaded.
-    pub(super) fn add(&mut self, stream: u32, ns: u64, id: u128, seq: u64) {
-        let Some(ids) = self.streams.get_mut(&stream) else { return };
-        ids.last = id;
-        if id != 0 && ids.sequences.insert(id, seq).is_none() {
-            ids.order.push_back((ns, id));
-            self.count += 1;
-        }
+    /// Adds the id of a stream's newest message. Returns the key of its row.
+    pub(super) fn add(&mut self, stream: u32, id: Id) -> Key {
+        self.sequences.insert((stream, id.hash), id.seq);
+        self.blocks.entry((stream, id.seq / INDEX_BLOCK)).or_default().push(id);
+        self.count += 1;
+        Key::new(Kind::Ids, stream, id.seq / INDEX_BLOCK, 0)
     }
 
-    /// Forgets the ids of a stream from before `from_ns`.
-    pub(super) fn expire(&mut self, stream: u32, from_ns: u64) {
-        let Some(ids) = self.streams.get_mut(&stream) else { return };
-        while let Some((_, id)) = ids.order.front().filter(|(ns, _)| *ns < from_ns) {
-            ids.sequences.remove(id);
-            ids.order.pop_front();
+    /// Returns the oldest block of a stream, and the time of its newest id.
+    pub(super) fn oldest(&self, stream: u32) -> Option<(u64, u64)> {
+        let ((_, block), ids) = self.blocks.range((stream, 0)..=(stream, u64::MAX)).next()?;
+        Some((*block, ids.last()?.ns))
+    }
+
+    pub(super) fn remove(&mut self, stream: u32, block: u64, cache: &mut Cache) {
+        for id in self.blocks.remove(&(stream, block)).unwrap_or_default() {
+            if self.sequences.get(&(stream, id.hash)) == Some(&id.seq) {
+                self.sequences.remove(&(stream, id.hash));
+            }
             self.count -= 1;
+            cache.visit(4);
         }
+        cache.touch(Key::new(Kind::Ids, stream, block, 0));
     }
 
-    pub(super) fn find(&self, stream: u32, id: u128) -> Option<u64> {
-        self.streams.get(&stream)?.sequences.get(&id).copied()
+    pub(super) fn encode(&self, key: Key) -> Option<Vec<u8>> {
+        let (mut out, mut ns) = (Vec::new(), 0);
+        for id in self.blocks.get(&(key.stream, key.a))? {
+            out.number(id.seq % INDEX_BLOCK).number(id.ns.wrapping_sub(ns)).number(id.hash.0).number(id.hash.1);
+            ns = id.ns;
+        }
+        Some(out)
     }
 
-    /// Returns the hash of the id of the last message, or 0.
-    pub(super) fn last(&self, stream: u32) -> u128 {
-        self.streams.get(&stream).map_or(0, |ids| ids.last)
-    }
-
-    pub(super) const fn is_full(&self) -> bool {
-        self.count >= MESSAGE_IDS_MAX
-    }
-
-    pub(super) fn forget(&mut self, stream: u32) {
-        self.count -= self.streams.remove(&stream).map_or(0, |ids| ids.order.len());
+    /// Adds the ids of a stored row. Returns `None` if it is damaged.
+    pub(super) fn load(&mut self, key: Key, value: &[u8]) -> Option<()> {
+        let (mut read, mut ns) = (Read(value), 0_u64);
+        while !read.is_over() {
+            let seq = key.a.checked_mul(INDEX_BLOCK)?.checked_add(read.number()?)?;
+            ns = ns.wrapping_add(read.number()?);
+            self.add(key.stream, Id { seq, ns, hash: (read.number()?, read.number()?) });
+        }
+        Some(())
     }
 }

@@ -1,14 +1,23 @@
-//! Requests for messages: `CONSUMER.MSG.NEXT` (`jetstream-api.md`, section 5).
+//! Requests for messages, and their life while they wait.
 
+use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 
+use glocal_core::limits::{HEARTBEAT_MS_MIN, TENANT_PULLS_MAX};
+use glocal_core::time::Time;
 use serde::Deserialize;
 
-use super::answers::status;
-use super::state::Pull;
-use super::{Address, Answer, Decided, Keeper, Operation, Place, Stop};
-use crate::config::read_json;
+use super::search::check_filters;
+use super::{Address, Answer, Keeper, Operation, Output, Place, Rights, Stop};
+use crate::config::{ConsumerConfig, read_json};
 use crate::error::ApiError;
+use crate::rows::PositionRow;
+
+/// Status after which clients pull again.
+pub(super) const MOVED: &str = "409 Leadership Change";
+pub(super) const FORBIDDEN: &str = "403 Permission Denied";
+const TIMEOUT: &str = "408 Request Timeout";
 
 /// Body of a pull request. Times are in nanoseconds.
 #[derive(Debug, Default, Deserialize)]
@@ -21,76 +30,204 @@ struct Request {
     idle_heartbeat: i64,
 }
 
-impl Request {
-    /// Reads a request: nothing, a number of messages, or an object.
-    fn read(body: &[u8]) -> Result<Self, ApiError> {
-        let body = body.trim_ascii();
-        let number = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok());
-        number.map_or_else(|| read_json(body), |batch| Ok(Self { batch, ..Self::default() }))
-    }
+/// Waiting pulls of one consumer.
+#[derive(Debug, Default)]
+pub(super) struct Pulls {
+    /// Pulls in the order in which they are served.
+    pub(super) queue: VecDeque<Pull>,
+    /// Lower bound for the time of the next expiry or heartbeat.
+    pub(super) wakes_at: Option<Time>,
+    /// False if no pull in the queue has `no_wait`.
+    has_no_wait: bool,
+}
+
+/// Waiting request for messages.
+pub(super) struct Pull {
+    pub(super) to: Address,
+    /// Rights of the requester. They are checked for each message, because rules and filters can change meanwhile.
+    pub(super) rights: Arc<dyn Rights>,
+    /// Number of messages that are still wanted.
+    pub(super) messages: u64,
+    /// Size in bytes that is still wanted.
+    pub(super) bytes: Option<u64>,
+    expires: Option<Time>,
+    no_wait: bool,
+    is_served: bool,
+    /// Time between heartbeats in microseconds, and the time of the next one.
+    heartbeat: Option<(u64, Time)>,
 }
 
 impl Keeper {
-    /// Adds a pull of `operation` to those that wait at a consumer.
-    pub(super) fn pull(
-        &mut self,
-        (stream, name): (&str, &str),
-        operation: &Operation,
-        body: &[u8],
-        decided: &mut Decided,
-    ) -> Result<(), Stop> {
+    /// Adds a pull to those that wait at a consumer.
+    pub(super) fn pull(&mut self, place: Place, operation: &Operation, body: &[u8]) -> Result<(), Stop> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
-        let stream = self.state.by_name(stream)?;
-        let consumer = stream.named(name)?;
-        let place = (stream.number, consumer.number);
-        if !self.may_read(place, operation)? {
-            decided.answers.push(Answer::status(to, status("403 Permission Denied")));
-            return Ok(());
-        }
-        let Ok(request) = Request::read(body) else {
-            decided.answers.push(Answer::status(to, status("400 Bad Request")));
-            return Ok(());
-        };
-        self.wait(place, &request, to, decided)
-    }
-
-    fn wait(&mut self, place: Place, request: &Request, to: Address, decided: &mut Decided) -> Result<(), Stop> {
-        let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
-        let (expires, heartbeat) = (positive(request.expires), positive(request.idle_heartbeat));
-        if let Some(heartbeat) = heartbeat
-            && expires.is_none_or(|expires| heartbeat > expires / 2)
-        {
-            let text = "400 Bad Request - heartbeat value too large";
-            decided.answers.push(Answer::status(to, status(text)));
-            return Ok(());
-        }
-        let now = self.now.time;
-        let consumer = self.state.consumer_mut(place)?;
-        consumer.used_at = now;
-        if consumer.pulls.len() as u64 >= consumer.row.config.max_waiting.unsigned_abs() {
-            if heartbeat.is_none() {
-                decided.answers.push(Answer::status(to, status("409 Exceeded MaxWaiting")));
+        let may_read = self.check_reader(place, operation).map_err(|_| FORBIDDEN.to_owned());
+        let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        let (consumer, now) = (self.catalog.consumer_mut(place)?, self.now);
+        let request = match may_read.and_then(|()| Request::read(body, &consumer.row.config)) {
+            Ok(request) => request,
+            Err(status) => {
+                self.output.answers.push(Answer::status(to, &status));
+                return Ok(());
             }
+        };
+        let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
+        let heartbeat = positive(request.idle_heartbeat).map(|ns| (ns / 1000).max(HEARTBEAT_MS_MIN * 1000));
+        let pulls = &mut consumer.pulls;
+        // Each consumer may have one pull. Otherwise open messages that fill the memory could never be finished.
+        let max = if is_crowded { 1 } else { consumer.row.config.max_waiting.unsigned_abs() };
+        if pulls.queue.len() as u64 >= max {
+            self.output.answers.extend(heartbeat.is_none().then(|| Answer::status(to, "409 Exceeded MaxWaiting")));
             return Ok(());
         }
-        let after = |ns: u64| now.plus_micros(ns / 1000);
-        Arc::make_mut(&mut consumer.pulls).push_back(Pull {
+        let pull = Pull {
             to,
+            rights: Arc::clone(&operation.rights),
             messages: positive(request.batch).unwrap_or(1),
             bytes: positive(request.max_bytes),
-            expires: expires.map(after),
+            expires: positive(request.expires).map(|ns| now.plus_micros(ns / 1000)),
             no_wait: request.no_wait,
             is_served: false,
-            heartbeat: heartbeat.map(|ns| (ns / 1000, after(ns))),
-        });
-        self.hungry.insert(place);
+            heartbeat: heartbeat.map(|micros| (micros, now.plus_micros(micros))),
+        };
+        pulls.wakes_at = pulls.wakes_at.into_iter().chain(pull.wakes_at()).min();
+        pulls.has_no_wait |= pull.no_wait;
+        pulls.queue.push_back(pull);
+        self.catalog.recount(place);
+        self.agenda.wake(place, now);
         Ok(())
     }
 
-    /// Returns true if the sender may read all messages of a consumer.
-    pub(super) fn may_read(&self, (stream, consumer): Place, operation: &Operation) -> Result<bool, Stop> {
-        let (stream, consumer) = (self.state.stream(stream)?, self.state.consumer((stream, consumer))?);
-        let filters = if consumer.filters.is_empty() { &stream.filters } else { &consumer.filters };
-        Ok(operation.rights.is_own() && filters.iter().all(|filter| operation.rights.may_read(filter)))
+    /// Checks that the sender may read all messages of a consumer.
+    pub(super) fn check_reader(&mut self, place: Place, operation: &Operation) -> Result<(), ApiError> {
+        let (stream, consumer) = (self.catalog.stream(place.0)?, self.catalog.consumer(place)?);
+        let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
+        self.cache.visit(4 * filters.len());
+        check_filters(&*operation.rights, filters)
+    }
+
+    /// Stops or resumes deliveries to a broker.
+    pub(crate) fn set_congested(&mut self, origin: u32, is_congested: bool) {
+        if is_congested {
+            self.congested.insert(origin);
+        } else if self.congested.remove(&origin) {
+            for place in std::mem::take(&mut self.agenda.blocked) {
+                self.agenda.wake(place, self.now);
+            }
+        }
+    }
+
+    pub(super) fn remove_gone_pulls(&mut self) {
+        if self.gone.is_empty() {
+            return;
+        }
+        let gone = std::mem::take(&mut self.gone);
+        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls);
+        for consumer in self.catalog.consumers.values_mut() {
+            let before = consumer.pulls.queue.len();
+            consumer.pulls.queue.retain(|pull| !gone.contains(&pull.to));
+            if consumer.pulls.queue.len() < before {
+                consumer.used_at = self.now;
+                self.agenda.wake(consumer.place, self.now);
+            }
+        }
+    }
+}
+
+impl Request {
+    /// Reads a request: nothing, a number of messages, or an object. The error is the status for the client.
+    fn read(body: &[u8], config: &ConsumerConfig) -> Result<Self, String> {
+        let number = std::str::from_utf8(body.trim_ascii()).ok().and_then(|text| text.parse().ok());
+        let request = number.map_or_else(|| read_json(body), |batch| Ok(Self { batch, ..Self::default() }));
+        let request = request.map_err(|_| "400 Bad Request")?;
+        let exceeds = |value, max| max > 0 && value > max;
+        Err(if request.idle_heartbeat > request.expires.max(0) / 2 {
+            "400 Bad Request - heartbeat value too large".to_owned()
+        } else if exceeds(request.batch, config.max_batch) {
+            format!("409 Exceeded MaxRequestBatch of {}", config.max_batch)
+        } else if exceeds(request.expires, config.max_expires) {
+            let longest = std::time::Duration::from_nanos(config.max_expires.unsigned_abs());
+            format!("409 Exceeded MaxRequestExpires of {longest:?}")
+        } else if exceeds(request.max_bytes, config.max_bytes) {
+            format!("409 Exceeded MaxRequestMaxBytes of {}", config.max_bytes)
+        } else {
+            return Ok(request);
+        })
+    }
+}
+
+impl Pulls {
+    /// Ends expired pulls, and sends the heartbeats that are due. Returns the number of visited pulls.
+    pub(super) fn expire(&mut self, now: Time, position: &PositionRow, output: &mut Output) -> usize {
+        if self.wakes_at.is_none_or(|time| time > now) {
+            return 0;
+        }
+        let visited = self.queue.len();
+        self.queue.retain_mut(|pull| {
+            if pull.expires.is_some_and(|time| time <= now) {
+                output.answers.push(pull.end(TIMEOUT));
+                return false;
+            }
+            if let Some((every, next)) = pull.heartbeat.as_mut().filter(|(_, next)| *next <= now) {
+                *next = now.plus_micros(*every);
+                let PositionRow { delivery, delivered, .. } = position;
+                let status =
+                    format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
+                output.heartbeats.push(Answer::status(pull.to.clone(), &status));
+            }
+            true
+        });
+        self.wakes_at = self.queue.iter().filter_map(Pull::wakes_at).min();
+        visited
+    }
+
+    /// Ends the pulls with `no_wait`, because there is no message. Returns the number of visited pulls.
+    pub(super) fn end_no_wait(&mut self, output: &mut Output) -> usize {
+        if !std::mem::take(&mut self.has_no_wait) {
+            return 0;
+        }
+        let visited = self.queue.len();
+        self.queue.retain(|pull| {
+            // A pull with an expiry waits for its first message.
+            let ends = pull.no_wait && (pull.is_served || pull.expires.is_none());
+            output.answers.extend(ends.then(|| pull.end(if pull.is_served { TIMEOUT } else { "404 No Messages" })));
+            !ends
+        });
+        visited
+    }
+
+    /// Counts a message for the first pull. If it wants more, it waits behind the other pulls.
+    pub(super) fn serve(&mut self, bytes: u64, now: Time) {
+        let Some(mut pull) = self.queue.pop_front() else { return };
+        (pull.messages, pull.bytes, pull.is_served) = (pull.messages - 1, pull.bytes.map(|left| left - bytes), true);
+        pull.heartbeat = pull.heartbeat.map(|(every, _)| (every, now.plus_micros(every)));
+        if pull.messages > 0 && pull.bytes != Some(0) {
+            self.has_no_wait |= pull.no_wait;
+            self.queue.push_back(pull);
+        }
+    }
+}
+
+impl Pull {
+    fn wakes_at(&self) -> Option<Time> {
+        self.expires.into_iter().chain(self.heartbeat.map(|(_, next)| next)).min()
+    }
+
+    /// Returns the status message that ends the pull. Some statuses name the part of the request that was not filled.
+    pub(super) fn end(&self, status: &str) -> Answer {
+        if status != TIMEOUT && !status.ends_with("MaxBytes") {
+            return Answer::status(self.to.clone(), status);
+        }
+        let (messages, bytes) = (self.messages, self.bytes.unwrap_or(0));
+        Answer::status(
+            self.to.clone(),
+            &format!("{status}\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}"),
+        )
+    }
+}
+
+impl fmt::Debug for Pull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "pull of {} messages for {}", self.messages, self.to.inbox)
     }
 }

@@ -6,7 +6,8 @@ use glocal_core::time::Time;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::store::{Row, Rows};
+use crate::key::{Key, Kind};
+use crate::store::{ReadError, Row, Rows};
 
 mod api;
 mod model;
@@ -40,70 +41,76 @@ pub(super) struct Home {
     pub(super) rights: Arc<dyn Rights>,
     /// True if the next commit fails and is stored all the same, false if it fails and is not stored.
     pub(super) fails: Option<bool>,
+    /// True if every step is followed by a commit and a check of the rows, and begins with an empty cache.
+    pub(super) is_cold: bool,
+    /// Row that does not decrypt.
+    pub(super) damaged: Option<Key>,
+    /// Highest cost of one step.
+    pub(super) largest_step: u64,
+    /// Wall-clock time at the start.
+    pub(super) start_ns: u64,
 }
 
 const START_NS: u64 = 1_800_000_000_000_000_000;
 
 impl Home {
     pub(super) fn new() -> Self {
-        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20 };
+        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20, memory_bytes: 1 << 28 };
         let keeper = Keeper::new(quota, 7);
         Self {
             keeper,
             rows: BTreeMap::new(),
             millis: 0,
-            read_bytes: 1 << 20,
+            read_bytes: glocal_core::limits::STREAM_READ_BYTES,
             reads: 0,
             rights: Arc::new(All),
             fails: None,
+            is_cold: false,
+            damaged: None,
+            largest_step: 0,
+            start_ns: START_NS,
         }
     }
 
     pub(super) fn now(&self) -> Now {
-        Now { time: Time::from_millis(self.millis), unix_ns: START_NS + self.millis * 1_000_000 }
+        Now { time: Time::from_millis(self.millis), unix_ns: self.start_ns + self.millis * 1_000_000 }
     }
 
-    fn read(&mut self, missing: &Missing) {
+    fn read(&mut self, range: KeyRange) {
         self.reads += 1;
-        assert!(self.reads < 1_000_000, "the keeper asks for {missing:?} again and again");
-        let mut rows = Rows::default();
-        let mut bytes = 0;
-        for range in &missing.0 {
-            let mut start = range.start;
-            for (key, value) in self.rows.range(range.start..range.end) {
-                if bytes > 0 && bytes + value.len() > self.read_bytes {
-                    break;
-                }
-                bytes += value.len();
-                rows.rows.push(Row { key: *key, value: value.clone() });
-                start = key.next();
+        assert!(self.reads < 1_000_000, "the keeper asks for {range:?} again and again");
+        let (mut rows, mut bytes) = (Rows::default(), 0);
+        for (key, value) in self.rows.range(range.start..range.end) {
+            if bytes >= self.read_bytes {
+                rows.rest.push(KeyRange::new(*key, range.end));
+                break;
             }
-            let is_over = self.rows.range(start..range.end.max(start)).next().is_none();
-            if !is_over {
-                rows.rest.push(KeyRange::new(start, range.end));
+            if self.damaged == Some(*key) {
+                return self.keeper.give(range, Err(ReadError::Damaged(*key))).unwrap();
             }
+            bytes += value.len();
+            rows.rows.push(Row { key: *key, value: value.clone() });
         }
-        self.keeper.give(&missing.0, rows).unwrap();
+        self.keeper.give(range, Ok(rows)).unwrap();
     }
 
-    /// Stores all changes. Returns false if that failed: then no answer may leave.
-    pub(super) fn commit(&mut self) -> bool {
-        let (deleted, written) = self.keeper.changes();
-        let fails = self.fails.take_if(|_| !deleted.is_empty() || !written.is_empty());
-        if fails == Some(false) {
-            self.keeper.reset();
-            return false;
+    /// Stores all changes, and returns the answers that may leave.
+    fn commit(&mut self) -> Vec<Answer> {
+        let mut answers = std::mem::take(&mut self.keeper.output.answers);
+        answers.append(&mut self.keeper.output.heartbeats);
+        if !self.keeper.has_changes() {
+            return answers;
         }
-        for range in deleted {
-            let keys: Vec<_> = self.rows.range(range.start..range.end.max(range.start)).map(|(key, _)| *key).collect();
-            keys.iter().for_each(|key| _ = self.rows.remove(key));
+        let ((deleted, written), fails) = (self.keeper.changes(), self.fails.take());
+        if fails != Some(false) {
+            for range in deleted {
+                let keys: Vec<_> = self.rows.range(range.start..range.end).map(|(key, _)| *key).collect();
+                keys.iter().for_each(|key| _ = self.rows.remove(key));
+            }
+            self.rows.extend(written.into_iter().map(|row| (row.key, row.value)));
         }
-        self.rows.extend(written.into_iter().map(|row| (row.key, row.value)));
-        match fails {
-            Some(_) => self.keeper.reset(),
-            None => self.keeper.committed(),
-        }
-        fails.is_none()
+        self.keeper.committed();
+        if fails.is_some() { self.keeper.reset(answers) } else { answers }
     }
 
     /// Carries out an operation with all its commits, and the work that follows.
@@ -112,50 +119,44 @@ impl Home {
         let (headers, payload) = (Bytes::from(headers.to_owned()), Bytes::from(payload.to_owned()));
         let rights = Arc::clone(&self.rights);
         let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights };
-        self.operate(&operation)
+        self.run(Some(&operation))
     }
 
-    pub(super) fn operate(&mut self, operation: &Operation) -> Vec<Answer> {
-        let mut decided = Decided::default();
-        loop {
-            match self.keeper.decide(operation, self.now(), &mut decided) {
-                Ok(Progress::Done) => break,
-                Ok(Progress::More) => _ = self.commit(),
-                Err(missing) => self.read(&missing),
+    /// Makes steps until there is no work, and commits them.
+    fn run(&mut self, mut operation: Option<&Operation>) -> Vec<Answer> {
+        let mut answers = Vec::new();
+        for _ in 0..1_000_000 {
+            let step = self.keeper.step(operation, self.now());
+            self.largest_step = self.largest_step.max(self.keeper.take_cost());
+            if step == Step::Idle || self.is_cold {
+                answers.extend(self.commit());
+                self.keeper.take_cost();
+            }
+            if self.is_cold {
+                model::check_rows(self);
+            }
+            operation = operation.filter(|_| step != Step::Decided);
+            match step {
+                Step::Missing(range) if self.keeper.opening.as_ref().is_none_or(|opening| opening.rest == range) => {
+                    self.read(range)
+                }
+                Step::Idle if self.keeper.is_open() => return answers,
+                _ if self.is_cold => self.keeper.cache.evict(),
+                _ => {}
             }
         }
-        self.run(&mut decided);
-        decided.answers
+        panic!("the keeper never rests");
     }
 
-    /// Does the work that is due, and commits it. Answers stay in `decided` only if their commit succeeds.
-    fn run(&mut self, decided: &mut Decided) {
-        let mut kept = 0;
-        loop {
-            let progress = self.keeper.turn(self.now(), decided);
-            match &progress {
-                Err(missing) => self.read(missing),
-                Ok(_) if self.commit() => kept = decided.answers.len(),
-                Ok(_) => decided.answers.truncate(kept),
-            }
-            if progress == Ok(Progress::Done) {
-                return;
-            }
-        }
-    }
-
-    /// Lets time pass, and returns what the keeper sends meanwhile.
+    /// Lets time pass, and returns the messages that the keeper sends meanwhile.
     pub(super) fn pass(&mut self, millis: u64) -> Vec<Answer> {
-        let (end, mut decided) = (self.millis + millis, Decided::default());
-        let mut turns = 0;
+        let (end, mut answers) = (self.millis + millis, Vec::new());
         while let Some(time) = self.keeper.wakes_at().filter(|time| *time <= Time::from_millis(end)) {
-            turns += 1;
-            assert!(turns < 100_000, "the keeper wakes again and again");
             self.millis = self.millis.max(time.0.div_ceil(1000));
-            self.run(&mut decided);
+            answers.extend(self.run(None));
         }
         self.millis = end;
-        decided.answers
+        answers
     }
 
     /// Stops the home and starts it again with the stored rows.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::rows::{Block, INDEX_BLOCK, Open, Phase, PositionRow, StateRow, Stored, TenantRow, decode_open};
+use crate::rows::{ConsumerRow, PositionRow, StateRow, Stored, SubjectRow, TenantRow, decode_block, decode_open};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -96,45 +96,49 @@ impl Model {
 }
 
 /// Checks the stored rows against each other.
-fn check_rows(home: &Home) {
-    let of = |kind: Kind| home.rows.iter().filter(move |(key, _)| key.kind == kind);
+pub(super) fn check_rows(home: &Home) {
+    let rows =
+        |kind, first, last| home.rows.range(Key::new(kind, first, 0, 0)..Key::new(kind, last, u64::MAX, u64::MAX));
     let (mut messages, mut bytes) = (0, 0);
-    for (key, value) in of(Kind::State) {
-        let state = StateRow::decode(value).unwrap();
-        let mut live = BTreeMap::new();
-        for (key, value) in of(Kind::Index).filter(|(other, _)| other.stream == key.stream) {
-            for (at, entry) in Block::decode(value).unwrap().0.into_iter().enumerate() {
-                let seq = key.a * INDEX_BLOCK + at as u64;
-                if entry.bytes > 0 && seq >= state.first {
-                    live.insert(seq, entry);
+    for (key, value) in rows(Kind::State, 0, u32::MAX) {
+        let (state, of) = (StateRow::decode(value).unwrap(), |kind| rows(kind, key.stream, key.stream));
+        let all: Vec<_> = of(Kind::Index).flat_map(|(_, value)| decode_block(value).unwrap()).collect();
+        let sizes = of(Kind::Message).map(|(key, value)| (key.a, Stored::decode(value).unwrap().size()));
+        assert!(sizes.eq(all.iter().map(|entry| (entry.seq, entry.bytes))), "index and messages differ");
+        let schedules: BTreeSet<_> =
+            all.iter().map(|entry| (entry.due_ns, entry.seq)).filter(|key| key.0 != 0).collect();
+        assert!(of(Kind::Schedule).map(|(key, _)| (key.a, key.b)).eq(schedules));
+        let (purged, live) = all.split_at(all.partition_point(|entry| entry.seq < state.first));
+        assert!(purged.iter().all(|entry| (1..=entry.seq).contains(&state.unswept)), "rows are left behind");
+        assert_eq!((state.messages, state.bytes), (live.len() as u64, live.iter().map(|entry| entry.bytes).sum()));
+        assert_eq!(state.first, live.first().map_or(state.last + 1, |entry| entry.seq));
+        if !live.is_empty() {
+            let recorded: u64 = of(Kind::Subject).map(|(_, value)| SubjectRow::decode(value).unwrap().messages).sum();
+            assert_eq!(recorded, live.iter().filter(|entry| entry.seq < state.unrecorded).count() as u64);
+            assert_eq!(state.subjects, of(Kind::Subject).count() as u64);
+        }
+        (messages, bytes) = (messages + state.messages, bytes + state.bytes);
+        for ((key, position), (_, row)) in of(Kind::Position).zip(of(Kind::Consumer)) {
+            let position = PositionRow::decode(position).unwrap();
+            let filters = serde_json::from_slice::<ConsumerRow>(row).unwrap().config.filters().unwrap();
+            let pending =
+                live.iter().filter(|entry| entry.seq > position.looked && catalog::matches(&filters, &entry.subject));
+            assert_eq!(position.pending, pending.count() as u64);
+            for (_, value) in of(Kind::Open).filter(|(other, _)| other.a == key.a) {
+                for (seq, _) in decode_open(value, &Clock::default(), |_| Time::default()).unwrap() {
+                    assert!(seq <= position.looked && live.iter().any(|entry| entry.seq == seq), "{seq} is open");
                 }
             }
         }
-        assert_eq!(state.messages, live.len() as u64);
-        assert_eq!(state.bytes, live.values().map(|entry| entry.bytes).sum::<u64>());
-        assert_eq!(state.first, live.keys().next().copied().unwrap_or(state.last + 1));
-        for (seq, entry) in &live {
-            let message = &home.rows[&Key::new(Kind::Message, key.stream, *seq, 0)];
-            assert_eq!(Stored::decode(message).unwrap().size(), entry.bytes);
-        }
-        (messages, bytes) = (messages + state.messages, bytes + state.bytes);
-        for (key, value) in of(Kind::Position).filter(|(other, _)| other.stream == key.stream) {
-            let position = PositionRow::decode(value).unwrap();
-            assert_eq!(position.pending, live.range(position.looked + 1..).count() as u64);
-            for (_, value) in of(Kind::Open).filter(|(other, _)| (other.stream, other.a) == (key.stream, key.a)) {
-                let open = decode_open(value, &crate::clock::Clock::default(), |_| Time::default()).unwrap();
-                assert!(open.iter().all(|(seq, _)| live.contains_key(seq) && *seq <= position.looked), "{open:?}");
-                assert!(open.iter().all(|(_, open): &(u64, Open)| open.phase == Phase::Held || open.deliveries <= 3));
-            }
-        }
     }
-    let tenant = TenantRow::decode(&home.rows[&Key::new(Kind::Tenant, 0, 0, 0)]).unwrap();
+    let tenant =
+        rows(Kind::Tenant, 0, 0).next().map(|(_, value)| TenantRow::decode(value).unwrap()).unwrap_or_default();
     assert_eq!((tenant.messages, tenant.bytes), (messages, bytes), "usage is exact");
 }
 
-fn run(steps: Vec<Step>, per_subject: bool) {
-    let mut home = Home::new();
-    home.create("Q", json!({ "subjects": ["q.*"], "retention": "workqueue" }));
+fn run(steps: Vec<Step>, per_subject: bool, is_cold: bool) {
+    let mut home = Home { is_cold, ..Home::new() };
+    home.create("Q", json!({ "subjects": ["q.*"], "retention": "workqueue", "first_seq": 60 }));
     let config = json!({
         "durable_name": "w", "ack_policy": "explicit", "ack_wait": 1_000_000_000_u64, "max_deliver": MAX_DELIVER,
         "max_ack_pending": 6, "max_ack_pending_per_subject": u8::from(per_subject),
@@ -184,7 +188,7 @@ fn run(steps: Vec<Step>, per_subject: bool) {
                     .any(|answer| answer.reply.is_empty() && !answer.is_delivery && answer.payload.is_empty());
                 model.note(&answers, !per_subject);
                 assert!(!is_answered || is_latest, "delivery {count} of {seq} was not the latest");
-                let ends = matches!(word, "+ACK" | "");
+                let ends = matches!(word, "+ACK" | "+TERM" | "");
                 if is_answered && ends {
                     model.done.insert(seq);
                 } else if fails && ends && is_latest {
@@ -238,7 +242,7 @@ fn finish(home: &mut Home, model: &mut Model) {
 
 proptest! {
     #[test]
-    fn no_history_breaks_a_guarantee(steps in prop::collection::vec(step(), 1..80), per_subject: bool) {
-        run(steps, per_subject);
+    fn no_history_breaks_a_guarantee(steps in prop::collection::vec(step(), 1..80), per_subject: bool, is_cold: bool) {
+        run(steps, per_subject, is_cold);
     }
 }

@@ -110,7 +110,7 @@ fn without_a_subject_for_dead_letters_messages_stay_and_can_be_redriven() {
     let mut home = queue(json!({ "max_deliver": 1 }));
     home.publish("q", "job");
     let first = home.pull("Q", "w", 1);
-    let answers = home.send(&first[0].reply, "", "+TERM no such customer");
+    let answers = home.send(&first[0].reply, "", "-NAK");
     let events = answers
         .iter()
         .filter(|answer| matches!(&answer.target, Target::Subject(subject) if subject.ends_with("MAX_DELIVERIES.Q.w")));

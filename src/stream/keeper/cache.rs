@@ -1,0 +1,225 @@
+//! Write-back cache for the rows that need not fit into memory: index, subjects, messages and schedules.
+//!
+//! A read of the store may overlap a commit, and then returns either version of a row. That is harmless: a changed row stays
+//! here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use glocal_core::limits::ROW_CACHE_BYTES_MAX;
+
+use super::{STEP_COST, Stop};
+use crate::error::ApiError;
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, INDEX_BLOCK, decode_block, encode_block};
+use crate::store::{KeyRange, Row};
+
+/// Memory of a cached row or index entry besides its contents, in bytes.
+const OVERHEAD_BYTES: usize = 96;
+/// Number of bytes that are read or sent for the cost of one written byte.
+pub(super) const READ_BYTES_PER_COST: u64 = 8;
+
+#[derive(Debug)]
+enum Value {
+    /// Entries of the index, in order. A block without entries has no row.
+    Block(Vec<Entry>),
+    Encoded(Bytes),
+    /// The stored value does not decrypt or decode. Its readers get an error.
+    Damaged,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Cache {
+    rows: BTreeMap<Key, Value>,
+    /// Ranges, as start and end, that have no rows besides those in `rows`.
+    known: BTreeMap<Key, Key>,
+    /// Rows that were written or deleted, with the number of their commit.
+    written: BTreeMap<Key, u64>,
+    /// Rows for the next commit, of all kinds.
+    changed: BTreeSet<Key>,
+    commits_begun: u64,
+    commits_stored: u64,
+    /// Memory that was added since the last eviction, in bytes.
+    added_bytes: u64,
+    /// Cost of the tenant's work, see [`super::Keeper::take_cost`].
+    pub(super) cost: u64,
+}
+
+impl Cache {
+    /// Returns the value of a row. If it is missing, the rows up to `end` are read with it.
+    pub(super) fn value(&self, key: Key, end: Key) -> Result<Option<&Bytes>, Stop> {
+        match self.row(key, end)? {
+            Some(Value::Encoded(bytes)) => Ok(Some(bytes)),
+            Some(_) => Err(ApiError::damaged().into()),
+            None => Ok(None),
+        }
+    }
+
+    fn row(&self, key: Key, end: Key) -> Result<Option<&Value>, Stop> {
+        let row = self.rows.get(&key);
+        if row.is_some() || self.written.contains_key(&key) || self.known_until(key) > key {
+            return Ok(row);
+        }
+        Err(self.missing(key, end))
+    }
+
+    /// Returns the first key from `start` on that has the same kind and stream.
+    pub(super) fn first_key(&self, start: Key) -> Result<Option<Key>, Stop> {
+        self.first_before(start, Key { a: u64::MAX, b: u64::MAX, ..start })
+    }
+
+    fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, Stop> {
+        let (first, known) = (self.rows.range(start..end).next().map(|(key, _)| *key), self.known_until(start));
+        if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
+    }
+
+    /// Asks for a range, but only up to the next cached row. So a damaged row does not hide the rows before it.
+    fn missing(&self, start: Key, end: Key) -> Stop {
+        Stop::Missing(KeyRange::new(start, self.rows.range(start..end).next().map_or(end, |(key, _)| *key)))
+    }
+
+    fn known_until(&self, key: Key) -> Key {
+        self.known.range(..=key).next_back().map_or(key, |(_, end)| key.max(*end))
+    }
+
+    /// Returns the entries in the block of a sequence.
+    pub(super) fn block(&self, stream: u32, seq: u64) -> Result<&[Entry], Stop> {
+        let key = block_key(stream, seq);
+        match self.row(key, key.next())? {
+            Some(Value::Block(entries)) => Ok(entries),
+            Some(_) => Err(ApiError::damaged().into()),
+            None => Ok(&[]),
+        }
+    }
+
+    /// Returns the first entry with a sequence of at least `from`, and the rest of its block. `last` is the end of the stream.
+    pub(super) fn entries(&self, stream: u32, mut from: u64, last: u64) -> Result<&[Entry], Stop> {
+        while from <= last {
+            let Some(key) = self.first_before(block_key(stream, from), block_key(stream, last).next())? else { break };
+            let block = self.block(stream, key.a * INDEX_BLOCK)?;
+            let (_, entries) = block.split_at(block.partition_point(|entry| entry.seq < from));
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+            from = (key.a + 1) * INDEX_BLOCK;
+        }
+        Ok(&[])
+    }
+
+    /// Writes the index entry of a sequence, or deletes it. The caller must have read its block, unless the block is new.
+    pub(super) fn put_entry(&mut self, stream: u32, seq: u64, entry: Option<Entry>) {
+        let key = block_key(stream, seq);
+        self.note_written(key, entry.as_ref().map_or(0, |entry| entry.subject.len()));
+        let Value::Block(entries) = self.rows.entry(key).or_insert(Value::Block(Vec::new())) else { return };
+        let start = entries.partition_point(|entry| entry.seq < seq);
+        let is_there = entries.get(start).is_some_and(|entry| entry.seq == seq);
+        entries.splice(start..start + usize::from(is_there), entry);
+        if entries.is_empty() {
+            self.rows.remove(&key);
+            self.learn(key, block_key(stream, seq + INDEX_BLOCK));
+        }
+    }
+
+    /// Writes a row, or deletes it.
+    pub(super) fn put(&mut self, key: Key, value: Option<Vec<u8>>) {
+        self.note_written(key, value.as_ref().map_or(0, Vec::len));
+        match value {
+            Some(value) => self.rows.insert(key, Value::Encoded(value.into())),
+            None => self.rows.remove(&key),
+        };
+    }
+
+    fn note_written(&mut self, key: Key, bytes: usize) {
+        self.added_bytes += (bytes + OVERHEAD_BYTES) as u64;
+        if self.touch(key) {
+            self.written.insert(key, self.commits_begun + 1);
+        }
+    }
+
+    /// Adds a row to the next commit. Returns false if the commit has it already.
+    pub(super) fn touch(&mut self, key: Key) -> bool {
+        let is_new = self.changed.insert(key);
+        self.cost += u64::from(is_new) * STEP_COST;
+        is_new
+    }
+
+    /// Charges the work of looking at some things in memory.
+    pub(super) const fn visit(&mut self, count: usize) {
+        self.cost += 4 * count as u64;
+    }
+
+    /// Takes all stored rows of a range.
+    pub(super) fn give(&mut self, range: KeyRange, rows: Vec<Row>) {
+        for Row { key, value } in rows {
+            let (bytes, mut count) = (value.len(), 1);
+            if self.row(key, key).is_err() {
+                let value = match key.kind {
+                    Kind::Index => decode_block(&value).inspect(|block| count = block.len()).map(Value::Block),
+                    _ => Some(Value::Encoded(value)),
+                };
+                self.rows.insert(key, value.unwrap_or(Value::Damaged));
+                self.added_bytes += (bytes + count * OVERHEAD_BYTES) as u64;
+            }
+            self.visit(count);
+        }
+        self.added_bytes += OVERHEAD_BYTES as u64;
+        self.learn(range.start, range.end);
+    }
+
+    /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has changed.
+    pub(super) fn give_damaged(&mut self, key: Key) -> bool {
+        self.row(key, key).is_err() && self.rows.insert(key, Value::Damaged).is_none()
+    }
+
+    fn learn(&mut self, mut start: Key, mut end: Key) {
+        while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back().filter(|(_, end)| **end >= start)
+        {
+            self.known.remove(&old_start);
+            (start, end) = (start.min(old_start), end.max(old_end));
+        }
+        self.known.insert(start, end);
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Returns the keys of the rows in a new commit.
+    pub(super) fn begin_commit(&mut self) -> BTreeSet<Key> {
+        self.commits_begun += 1;
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the value to store for a changed row, or `None` if the row is deleted.
+    pub(super) fn encoded(&self, key: Key) -> Option<Bytes> {
+        match self.rows.get(&key)? {
+            Value::Block(entries) => Some(encode_block(entries).into()),
+            Value::Encoded(bytes) => Some(bytes.clone()),
+            Value::Damaged => None,
+        }
+    }
+
+    pub(super) const fn committed(&mut self) {
+        self.commits_stored = self.commits_begun;
+    }
+
+    pub(super) const fn is_large(&self) -> bool {
+        self.added_bytes > ROW_CACHE_BYTES_MAX
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.known.is_empty() && self.written.is_empty()
+    }
+
+    /// Forgets all rows that the store has.
+    pub(super) fn evict(&mut self) {
+        let (mut rows, written) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.written));
+        self.written = written.into_iter().filter(|(_, commit)| *commit > self.commits_stored).collect();
+        self.rows = self.written.keys().filter_map(|key| rows.remove_entry(key)).collect();
+        (self.known, self.added_bytes) = (BTreeMap::new(), 0);
+    }
+}
+
+const fn block_key(stream: u32, seq: u64) -> Key {
+    Key::new(Kind::Index, stream, seq / INDEX_BLOCK, 0)
+}

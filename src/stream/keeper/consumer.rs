@@ -1,0 +1,160 @@
+//! State of one consumer: its position, its open messages and its waiting pulls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use glocal_core::limits::DEAD_MESSAGES_MAX;
+use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
+
+use super::pull::Pulls;
+use super::{Cache, Place};
+use crate::config::AckPolicy;
+use crate::key::{Key, Kind};
+use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, Phase, PositionRow};
+
+#[derive(Debug)]
+pub(super) struct Consumer {
+    pub(super) place: Place,
+    pub(super) row: ConsumerRow,
+    pub(super) filters: Arc<[RawFilter]>,
+    pub(super) position: PositionRow,
+    open: BTreeMap<u64, Open>,
+    pub(super) phases: Phases,
+    pub(super) pulls: Pulls,
+    /// Time of the last pull, delivery or acknowledgement.
+    pub(super) used_at: Time,
+    /// Numbers of open messages and pulls that are included in the tenant's totals.
+    pub(super) counted: (usize, usize),
+}
+
+/// Sequences of the open messages by phase.
+#[derive(Debug, Default)]
+pub(super) struct Phases {
+    /// Leased and delayed messages, by the end of that phase.
+    pub(super) waiting: BTreeSet<(Time, u64)>,
+    pub(super) due: BTreeSet<u64>,
+    /// Held messages by lane, see [`Open::lane`].
+    pub(super) held: BTreeSet<(u32, u64)>,
+    pub(super) dead: BTreeSet<u64>,
+    /// Number of active messages in each lane.
+    lanes: BTreeMap<u32, u64>,
+    /// Number of open messages that were not delivered yet.
+    undelivered: u64,
+    /// Number of active messages that were delivered more than once.
+    pub(super) redelivered: u64,
+}
+
+impl Consumer {
+    pub(super) fn new(place: Place, row: ConsumerRow, filters: Vec<RawFilter>, used_at: Time) -> Self {
+        let (position, open, phases, pulls, counted) = Default::default();
+        Self { place, row, filters: filters.into(), position, open, phases, pulls, used_at, counted }
+    }
+
+    /// Returns the messages that the consumer has looked at and that are not done, by sequence.
+    pub(super) const fn open(&self) -> &BTreeMap<u64, Open> {
+        &self.open
+    }
+
+    pub(super) fn acknowledges(&self) -> bool {
+        self.row.config.ack_policy != AckPolicy::None
+    }
+
+    /// Returns the number of messages that match and were not delivered yet.
+    pub(super) const fn pending(&self) -> u64 {
+        self.position.pending + self.phases.undelivered
+    }
+
+    /// Returns the number of messages that were delivered, and are neither done nor dead.
+    pub(super) fn unacknowledged(&self) -> u64 {
+        (self.open.len() - self.phases.dead.len()) as u64 - self.phases.undelivered
+    }
+
+    /// Returns the first open message that is not dead.
+    pub(super) fn floor(&self) -> Option<(&u64, &Open)> {
+        self.open.iter().find(|(_, open)| open.phase != Phase::Dead)
+    }
+
+    /// Returns the end of a lease that begins now, for a message with this number of deliveries.
+    pub(super) fn lease_end(&self, deliveries: u32, now: Time) -> Time {
+        now.plus_micros(self.row.config.lease_ns(deliveries) / 1000)
+    }
+
+    /// Returns true if a lane has as many active messages as one subject may have.
+    pub(super) fn must_hold(&self, lane: u32) -> bool {
+        let active = || self.phases.lanes.get(&lane).copied().unwrap_or(0);
+        self.row.config.per_subject().is_some_and(|max| active() >= max.into())
+    }
+
+    pub(super) fn key(&self, kind: Kind, block: u64) -> Key {
+        Key::new(kind, self.place.0, self.place.1.into(), block)
+    }
+
+    /// Returns the position for a change that the next commit stores.
+    pub(super) fn position_mut(&mut self, cache: &mut Cache) -> &mut PositionRow {
+        cache.touch(self.key(Kind::Position, 0));
+        &mut self.position
+    }
+
+    /// Changes an open message, or closes it with `None`. If that frees its lane, the first held message becomes due.
+    pub(super) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
+        cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        let Some(Open { lane, .. }) = self.replace(seq, open) else { return };
+        if let Some(&(_, next)) = self.phases.held.range((lane, 0)..=(lane, u64::MAX)).next()
+            && !self.must_hold(lane)
+        {
+            self.set(next, self.open.get(&next).map(|held| Open { phase: Phase::Due, ..*held }), cache);
+        }
+        if let Some(&oldest) = self.phases.dead.first().filter(|_| self.phases.dead.len() > DEAD_MESSAGES_MAX) {
+            self.set(oldest, None, cache);
+        }
+    }
+
+    /// Changes an open message in memory only, and returns its old state.
+    pub(super) fn replace(&mut self, seq: u64, open: Option<Open>) -> Option<Open> {
+        let old = self.open.remove(&seq).inspect(|old| self.phases.note(seq, old, false));
+        if let Some(open) = open {
+            self.phases.note(seq, &open, true);
+            self.open.insert(seq, open);
+        }
+        old
+    }
+
+    /// Closes all open messages, and continues after the sequence `looked`.
+    pub(super) fn restart(&mut self, looked: u64, pending: u64, cache: &mut Cache) {
+        cache.visit(self.open.len());
+        for seq in std::mem::take(&mut self.open).into_keys() {
+            cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        }
+        self.phases = Phases::default();
+        *self.position_mut(cache) = PositionRow { looked, pending, delivered: looked, ..self.position };
+    }
+}
+
+impl Phases {
+    /// Adds a message, or removes it.
+    fn note(&mut self, seq: u64, open: &Open, adds: bool) {
+        fn change<T: Ord>(set: &mut BTreeSet<T>, item: T, adds: bool) {
+            let _ = if adds { set.insert(item) } else { set.remove(&item) };
+        }
+        let count = |number: &mut u64| *number = if adds { *number + 1 } else { *number - 1 };
+        match open.phase {
+            Phase::Held => change(&mut self.held, (open.lane, seq), adds),
+            Phase::Leased(time) | Phase::Delayed(time) => change(&mut self.waiting, (time, seq), adds),
+            Phase::Due => change(&mut self.due, seq, adds),
+            Phase::Dead => return change(&mut self.dead, seq, adds),
+        }
+        match open.deliveries {
+            0 => count(&mut self.undelivered),
+            1 => {}
+            _ => count(&mut self.redelivered),
+        }
+        if open.phase.is_active() {
+            let active = self.lanes.entry(open.lane).or_default();
+            count(active);
+            if *active == 0 {
+                self.lanes.remove(&open.lane);
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Messages that were given up, and their second chance.
+
+use std::sync::Arc;
+
+use glocal_core::headers::Headers;
+use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX};
+use serde_json::{Value, json};
+
+use super::answers::rewrite;
+use super::messages::READ_AHEAD;
+use super::search::check_subject;
+use super::{Answer, Keeper, Operation, Place, Stop, Target};
+use crate::clock::text_of;
+use crate::config::literal;
+use crate::error::ApiError;
+use crate::rows::{Open, Phase, Stored};
+
+/// Header with the original subject of a dead letter.
+pub(super) const DEAD_SUBJECT: &str = "Glocal-Dead-Subject";
+
+impl Keeper {
+    /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
+    pub(super) fn give_up(&mut self, place: Place, seq: u64, open: Open, reason: &[u8]) -> Result<(), Stop> {
+        let is_new = open.phase != Phase::Dead;
+        match self.move_to_dead_letters(place, seq, open, reason) {
+            Err(Stop::Refused(_)) if is_new => {
+                self.set_open(place, seq, Some(Open { phase: Phase::Dead, ..open }))?;
+                self.advise(place, seq, open)?;
+            }
+            Err(Stop::Refused(_)) => {}
+            result => result?,
+        }
+        self.catalog.tenant.dead += u64::from(is_new);
+        Ok(())
+    }
+
+    fn move_to_dead_letters(&mut self, place: Place, seq: u64, open: Open, reason: &[u8]) -> Result<(), Stop> {
+        let subject: Arc<str> = self.catalog.consumer(place)?.row.config.dead_letter().unwrap_or_default().into();
+        let target = self.route(&subject).filter(|target| *target != place.0).ok_or_else(ApiError::stream_not_found)?;
+        let message = self.message(place.0, seq, 1)?;
+        let printable = |c: char| if c.is_control() { ' ' } else { c };
+        let reason: String =
+            String::from_utf8_lossy(reason).chars().take(DEAD_REASON_CHARS_MAX).map(printable).collect();
+        let facts = [
+            (DEAD_SUBJECT, &*message.subject),
+            ("Glocal-Dead-Stream", &self.catalog.stream(place.0)?.row.config.name),
+            ("Glocal-Dead-Consumer", &self.catalog.consumer(place)?.row.config.name),
+            ("Glocal-Dead-Sequence", &seq.to_string()),
+            ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
+            ("Glocal-Dead-Reason", &reason),
+        ];
+        let headers = rewrite(&message.headers, &facts, &[]);
+        let letter = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        self.check_room(target, &letter, DEAD_LETTER_RESERVE_BYTES)?;
+        self.prepare_finish(place, seq)?;
+        self.append_copy(target, &letter)?;
+        self.finish(place, seq)
+    }
+
+    fn advise(&mut self, place: Place, seq: u64, open: Open) -> Result<(), ApiError> {
+        let stream = &self.catalog.stream(place.0)?.row.config.name;
+        let consumer = &self.catalog.consumer(place)?.row.config.name;
+        let advisory = json!({
+            "type": "io.nats.jetstream.advisory.v1.max_deliver",
+            "id": open.delivery.to_string(),
+            "timestamp": text_of(self.clock.ns),
+            "stream": stream,
+            "consumer": consumer,
+            "stream_seq": seq,
+            "deliveries": open.deliveries,
+        });
+        let target = Target::Subject(format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{stream}.{consumer}"));
+        self.output.answers.push(Answer::new(target, advisory.to_string()));
+        Ok(())
+    }
+
+    pub(super) fn list_dead(&mut self, place: Place, offset: usize) -> Result<Value, Stop> {
+        let consumer = self.catalog.consumer(place)?;
+        let item =
+            |seq: &u64| json!({ "seq": seq, "deliveries": consumer.open().get(seq).map(|open| open.deliveries) });
+        let dead = &consumer.phases.dead;
+        self.cache.visit(dead.len());
+        Ok(self.page("messages", (dead.len(), offset, 1024), dead.iter().skip(offset).map(item)))
+    }
+
+    /// Makes the dead messages of a consumer due, one in each step. Their deliveries are counted from 1 again.
+    pub(super) fn redrive_dead(&mut self, place: Place) -> Result<Value, Stop> {
+        let consumer = self.catalog.consumer(place)?;
+        let first = consumer.phases.dead.first().and_then(|seq| consumer.open().get_key_value(seq));
+        let Some((&seq, &Open { lane, .. })) = first else { return Ok(json!({ "redriven": self.job().done })) };
+        let phase = if consumer.must_hold(lane) { Phase::Held } else { Phase::Due };
+        self.set_open(place, seq, Some(Open { deliveries: 0, delivery: 0, lane, phase }))?;
+        self.job().done += 1;
+        Err(Stop::More)
+    }
+
+    /// Moves the dead letters of a stream back to their subjects, one in each step. Other messages stay.
+    pub(super) fn redrive_letters(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
+        let (stream, cursor) = (self.catalog.number(name)?, self.job().cursor);
+        if self.catalog.stream(stream)?.row.config.deny_delete {
+            return Err(ApiError::cannot_delete().into());
+        }
+        let Some(seq) = self.entries(stream, cursor)?.first().map(|entry| entry.seq) else {
+            return Ok(json!({ "redriven": self.job().done }));
+        };
+        let letter = self.message(stream, seq, READ_AHEAD)?;
+        if let Some(subject) = Headers::decode(&letter.headers).value(DEAD_SUBJECT).and_then(literal)
+            && let Some(target) = self.route(subject.as_str()).filter(|target| *target != stream)
+        {
+            check_subject(&*operation.rights, &letter.subject)?;
+            if !operation.rights.may_write(subject) {
+                return Err(ApiError::not_permitted().into());
+            }
+            self.settle(target)?;
+            let headers = rewrite(&letter.headers, &[], &["Glocal-Dead-"]);
+            let message = Stored { subject: Arc::from(subject.as_str()), ns: self.clock.ns, headers, ..letter };
+            // The message is smaller than its letter, so the quota does not apply.
+            self.check_room(target, &message, u64::MAX)?;
+            self.prepare_removal(stream, seq)?;
+            self.append_copy(target, &message)?;
+            self.remove(stream, seq)?;
+            self.job().done += 1;
+        }
+        self.job().cursor = seq + 1;
+        Err(Stop::More)
+    }
+}

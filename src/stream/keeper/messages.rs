@@ -1,0 +1,167 @@
+//! Reading, appending and deleting of single messages. These functions keep index, usage and consumers consistent.
+
+use std::sync::Arc;
+
+use super::cache::READ_BYTES_PER_COST;
+use super::catalog::matches;
+use super::{Keeper, Stop};
+use crate::config::Retention;
+use crate::error::ApiError;
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, INDEX_BLOCK, StateRow, Stored};
+
+/// Number of messages that a reader in sequence asks the store for.
+pub(super) const READ_AHEAD: u64 = 256;
+
+impl Keeper {
+    pub(super) fn state(&self, stream: u32) -> Result<StateRow, ApiError> {
+        Ok(self.catalog.stream(stream)?.state)
+    }
+
+    /// Returns the state of a stream for a change that the next commit stores.
+    pub(super) fn state_mut(&mut self, stream: u32) -> Result<&mut StateRow, ApiError> {
+        self.cache.touch(Key::new(Kind::State, stream, 0, 0));
+        Ok(&mut self.catalog.streams.get_mut(&stream).ok_or_else(ApiError::stream_not_found)?.state)
+    }
+
+    /// Returns the index entry of a message, or `None` if there is no such message.
+    pub(super) fn entry(&self, stream: u32, seq: u64) -> Result<Option<&Entry>, Stop> {
+        let state = self.state(stream)?;
+        let block = if (state.first..=state.last).contains(&seq) { self.cache.block(stream, seq)? } else { &[] };
+        Ok(block.iter().find(|entry| entry.seq == seq))
+    }
+
+    /// Returns the entries of the next messages from a sequence on, at most one block. The result is empty at the end.
+    pub(super) fn entries(&self, stream: u32, from: u64) -> Result<&[Entry], Stop> {
+        let state = self.state(stream)?;
+        self.cache.entries(stream, from.max(state.first), state.last)
+    }
+
+    /// Returns a message that is in the index. If it is not in memory, `ahead` messages are read.
+    pub(super) fn message(&mut self, stream: u32, seq: u64, ahead: u64) -> Result<Stored, Stop> {
+        let [key, end] = [seq, seq + ahead].map(|seq| Key::new(Kind::Message, stream, seq, 0));
+        let message = self.cache.value(key, end)?.and_then(Stored::decode).ok_or_else(ApiError::damaged)?;
+        self.cache.cost += message.size() / READ_BYTES_PER_COST;
+        Ok(message)
+    }
+
+    /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
+    pub(super) fn append(&mut self, stream: u32, message: &Stored, marks: Entry) -> Result<u64, Stop> {
+        let (seq, ns, bytes) = (self.state(stream)?.last + 1, message.ns, message.size());
+        if seq % INDEX_BLOCK != 0 {
+            self.cache.block(stream, seq)?;
+        }
+        let state = self.state_mut(stream)?;
+        if state.messages == 0 {
+            state.first_ns = ns;
+        }
+        (state.last, state.last_ns, state.messages, state.bytes) = (seq, ns, state.messages + 1, state.bytes + bytes);
+        let tenant = &mut self.catalog.tenant;
+        (tenant.messages, tenant.bytes) = (tenant.messages + 1, tenant.bytes + bytes);
+        self.cache.put(Key::new(Kind::Message, stream, seq, 0), Some(message.encode()));
+        self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
+        for consumer in self.catalog.consumers_of_mut(stream) {
+            self.cache.visit(1 + consumer.filters.len());
+            if seq > consumer.position.looked && matches(&consumer.filters, &message.subject) {
+                consumer.position_mut(&mut self.cache).pending += 1;
+                if !consumer.pulls.queue.is_empty() {
+                    self.agenda.wake(consumer.place, self.now);
+                }
+            }
+        }
+        if self.catalog.stream(stream)?.row.config.retention == Retention::Interest {
+            self.check_from(stream, seq)?;
+        }
+        self.agenda.unsettled.insert((stream, 0));
+        Ok(seq)
+    }
+
+    /// Stores a copy of a message that no operation has paid for.
+    pub(super) fn append_copy(&mut self, stream: u32, message: &Stored) -> Result<(), Stop> {
+        self.cache.cost += message.size();
+        self.append(stream, message, Entry::default()).map(drop)
+    }
+
+    /// Writes an index entry, and the row of its schedule.
+    pub(super) fn index(&mut self, stream: u32, entry: Entry) -> Result<(), ApiError> {
+        if entry.due_ns != 0 {
+            self.cache.put(Key::new(Kind::Schedule, stream, entry.due_ns, entry.seq), Some(vec![0]));
+            lower(&mut self.state_mut(stream)?.schedule_ns, entry.due_ns);
+        }
+        self.cache.put_entry(stream, entry.seq, Some(entry));
+        Ok(())
+    }
+
+    /// Reads all rows that [`Self::remove`] needs. A step calls this first if it makes other changes before the removal.
+    pub(super) fn prepare_removal(&self, stream: u32, seq: u64) -> Result<Option<Entry>, Stop> {
+        let (state, Some(entry)) = (self.state(stream)?, self.entry(stream, seq)?) else { return Ok(None) };
+        if seq == state.first {
+            self.entries(stream, seq + 1)?;
+        }
+        if seq < state.unrecorded {
+            self.subject(stream, &entry.subject)?;
+        }
+        Ok(Some(entry.clone()))
+    }
+
+    /// Deletes a message, for all consumers too. Returns false if there is no such message.
+    pub(super) fn remove(&mut self, stream: u32, seq: u64) -> Result<bool, Stop> {
+        let (mut state, Some(entry)) = (self.state(stream)?, self.prepare_removal(stream, seq)?) else {
+            return Ok(false);
+        };
+        if seq == state.first {
+            let next = self.entries(stream, seq + 1)?.first();
+            (state.first, state.first_ns) = next.map_or((state.last + 1, 0), |next| (next.seq, next.ns));
+        }
+        *self.state_mut(stream)? = StateRow { messages: state.messages - 1, bytes: state.bytes - entry.bytes, ..state };
+        let tenant = &mut self.catalog.tenant;
+        (tenant.messages, tenant.bytes) = (tenant.messages - 1, tenant.bytes - entry.bytes);
+        if seq < state.unrecorded {
+            self.unrecord(stream, &entry)?;
+        }
+        self.erase(stream, &entry);
+        for consumer in self.catalog.consumers_of_mut(stream) {
+            self.cache.visit(1 + consumer.filters.len());
+            if seq > consumer.position.looked && matches(&consumer.filters, &entry.subject) {
+                consumer.position_mut(&mut self.cache).pending -= 1;
+            } else if consumer.open().contains_key(&seq) {
+                consumer.set(seq, None, &mut self.cache);
+                self.agenda.wake(consumer.place, self.now);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Deletes the rows of a message.
+    pub(super) fn erase(&mut self, stream: u32, entry: &Entry) {
+        self.cache.cost += entry.bytes / READ_BYTES_PER_COST;
+        self.cache.put_entry(stream, entry.seq, None);
+        self.cache.put(Key::new(Kind::Message, stream, entry.seq, 0), None);
+        if entry.due_ns != 0 {
+            self.cache.put(Key::new(Kind::Schedule, stream, entry.due_ns, entry.seq), None);
+        }
+    }
+
+    /// Deletes all messages at once. Later steps delete their rows. Rows of subjects do not change.
+    pub(super) fn remove_all(&mut self, stream: u32) -> Result<(), ApiError> {
+        let state = self.state_mut(stream)?;
+        let old = *state;
+        *state = StateRow { first: old.last + 1, first_ns: 0, messages: 0, bytes: 0, ..old };
+        lower(&mut state.unswept, old.first);
+        let tenant = &mut self.catalog.tenant;
+        (tenant.messages, tenant.bytes) = (tenant.messages - old.messages, tenant.bytes - old.bytes);
+        for consumer in self.catalog.consumers_of_mut(stream) {
+            consumer.restart(old.last.max(consumer.position.looked), 0, &mut self.cache);
+            self.agenda.wake(consumer.place, self.now);
+        }
+        self.agenda.wake((stream, 0), self.now);
+        Ok(())
+    }
+}
+
+/// Lowers a bound to `value`. A bound of 0 is not set.
+pub(super) const fn lower(bound: &mut u64, value: u64) {
+    if *bound == 0 || value < *bound {
+        *bound = value;
+    }
+}

@@ -1,0 +1,190 @@
+//! Conversion between the keeper's state and stored rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
+
+use super::cache::READ_BYTES_PER_COST;
+use super::catalog::Stream;
+use super::consumer::Consumer;
+use super::pull::{MOVED, Pulls};
+use super::{Answer, Keeper, Place, STEP_COST, Target};
+use crate::Now;
+use crate::clock::Clock;
+use crate::key::{Key, Kind};
+use crate::rows::{ConsumerRow, OPEN_BLOCK, PositionRow, StateRow, StreamRow, TenantRow, decode_open, encode_open};
+use crate::store::{KeyRange, ReadError, Row, Rows};
+
+const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
+
+/// Progress of a keeper that reads its catalog and its message ids.
+#[derive(Debug)]
+pub(super) struct Opening {
+    pub(super) rest: KeyRange,
+    /// Pulls that have waited since before a failed commit.
+    pulls: BTreeMap<Place, Pulls>,
+}
+
+impl Default for Opening {
+    fn default() -> Self {
+        Self { rest: KeyRange::new(TENANT_KEY, Key::new(Kind::Index, 0, 0, 0)), pulls: BTreeMap::new() }
+    }
+}
+
+impl Keeper {
+    /// Returns true if the keeper has read its catalog.
+    pub(crate) const fn is_open(&self) -> bool {
+        self.opening.is_none()
+    }
+
+    /// Takes the result of reading the range `asked`. After an error the caller must call [`Self::reset`].
+    pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
+        let Rows { rows, rest } = match result {
+            Err(ReadError::Damaged(key)) if self.is_open() && self.cache.give_damaged(key) => return Ok(()),
+            result => result?,
+        };
+        self.cache.cost += rows.iter().map(|row| STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST).sum::<u64>();
+        if self.is_open() {
+            self.cache.give(KeyRange::new(asked.start, rest.first().map_or(asked.end, |rest| rest.start)), rows);
+            return Ok(());
+        }
+        for row in &rows {
+            self.load(row).ok_or(ReadError::Damaged(row.key))?;
+        }
+        match (&mut self.opening, rest.first()) {
+            (Some(opening), Some(rest)) => opening.rest = *rest,
+            _ => self.open(),
+        }
+        Ok(())
+    }
+
+    fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
+        let place = || Some((key.stream, u32::try_from(key.a).ok()?));
+        match key.kind {
+            Kind::Tenant => {
+                self.catalog.tenant = TenantRow::decode(value)?;
+                let ns = self.clock.ns.max(self.catalog.tenant.clock_ns);
+                self.clock = Clock::restore(ns, Now { time: self.now, unix_ns: ns });
+            }
+            // Without the row of the tenant, numbers would be used twice.
+            Kind::Stream if key.stream <= self.catalog.tenant.number => {
+                let row: StreamRow = serde_json::from_slice(value).ok()?;
+                let filters = row.config.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
+                let filters = filters.collect::<Option<_>>()?;
+                self.catalog.insert_stream(key.stream, Stream { row, filters, state: StateRow::default() });
+                self.agenda.unsettled.insert((key.stream, 0));
+            }
+            Kind::Consumer => {
+                let row: ConsumerRow = serde_json::from_slice(value).ok()?;
+                let filters = row.config.filters().ok()?;
+                self.catalog.insert_consumer(Consumer::new(place()?, row, filters, self.now));
+                self.agenda.wake(place()?, self.now);
+            }
+            Kind::State => self.catalog.streams.get_mut(&key.stream)?.state = StateRow::decode(value)?,
+            Kind::Position => self.catalog.consumers.get_mut(&place()?)?.position = PositionRow::decode(value)?,
+            Kind::Open => {
+                let consumer = self.catalog.consumers.get_mut(&place()?)?;
+                for (seq, open) in decode_open(value, &self.clock, |count| consumer.lease_end(count, self.now))? {
+                    consumer.replace(seq, Some(open));
+                }
+            }
+            Kind::Ids => self.ids.load(*key, value)?,
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn open(&mut self) {
+        // Delivery numbers never repeat, even if the rows come from a backup.
+        self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
+        self.output.filters_changed = true;
+        for (place, pulls) in self.opening.take().unwrap_or_default().pulls {
+            match self.catalog.consumer_mut(place) {
+                Ok(consumer) => consumer.pulls = pulls,
+                Err(_) => self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(MOVED))),
+            }
+        }
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        self.cache.has_changes()
+    }
+
+    /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next call.
+    pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
+        self.catalog.tenant.clock_ns = self.clock.ns;
+        self.cache.touch(TENANT_KEY);
+        let (mut deleted, mut written) = (Vec::<KeyRange>::new(), Vec::new());
+        for key in self.cache.begin_commit() {
+            if let Some(value) = self.value(key) {
+                // The step that stored a message has paid for it. The size of other rows is known only now.
+                self.cache.cost += if key.kind == Kind::Message { 0 } else { value.len() as u64 };
+                written.push(Row { key, value });
+                continue;
+            }
+            let end = if key.kind == Kind::Message { Key { a: key.a + 1, ..key } } else { key.next() };
+            match deleted.last_mut().filter(|last| last.end == key) {
+                Some(last) => last.end = end,
+                None => deleted.push(KeyRange::new(key, end)),
+            }
+        }
+        (deleted, written)
+    }
+
+    /// Returns the present value of a row, or `None` if it is deleted.
+    fn value(&self, key: Key) -> Option<Bytes> {
+        let stream = || self.catalog.streams.get(&key.stream);
+        let consumer = || self.catalog.consumers.get(&(key.stream, u32::try_from(key.a).ok()?));
+        let value = match key.kind {
+            Kind::Tenant => self.catalog.tenant.encode(),
+            Kind::Stream => serde_json::to_vec(&stream()?.row).ok()?,
+            Kind::State => stream()?.state.encode(),
+            Kind::Consumer => serde_json::to_vec(&consumer()?.row).ok()?,
+            Kind::Position => consumer()?.position.encode(),
+            Kind::Open => {
+                encode_open(consumer()?.open().range(key.b * OPEN_BLOCK..(key.b + 1) * OPEN_BLOCK), &self.clock)
+            }
+            Kind::Ids => self.ids.encode(key)?,
+            _ => return self.cache.encoded(key),
+        };
+        (!value.is_empty()).then(|| value.into())
+    }
+
+    /// Notes that the last changes are stored.
+    pub(crate) const fn committed(&mut self) {
+        self.cache.committed();
+    }
+
+    /// Forgets everything except waiting pulls, so that the next steps begin with the stored rows.
+    ///
+    /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It ends with a
+    /// status after which clients pull again. Returns these statuses.
+    pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
+        let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
+        (self.clock, self.congested, self.gone, self.requests) = (old.clock, old.congested, old.gone, old.requests);
+        let mut ended = BTreeSet::new();
+        for answer in lost.into_iter().chain(old.output.answers).filter(|answer| answer.is_delivery) {
+            if let Target::Requester { to, .. } = answer.target {
+                ended.insert(to);
+            }
+        }
+        let of_consumers = old.catalog.consumers.into_iter().map(|(place, consumer)| (place, consumer.pulls));
+        let mut pulls = old.opening.map_or_else(|| of_consumers.collect(), |opening| opening.pulls);
+        for pulls in pulls.values_mut() {
+            pulls.queue.retain(|pull| !ended.contains(&pull.to));
+            pulls.wakes_at = Some(Time::default());
+        }
+        self.opening.get_or_insert_default().pulls = pulls;
+        ended.into_iter().map(|to| Answer::status(to, MOVED)).collect()
+    }
+
+    /// Resets the keeper, and ends all pulls. Returns their statuses.
+    pub(crate) fn close(&mut self) -> Vec<Answer> {
+        let mut statuses = self.reset(Vec::new());
+        let pulls = std::mem::take(&mut self.opening.get_or_insert_default().pulls);
+        statuses.extend(pulls.values().flat_map(|pulls| &pulls.queue).map(|pull| pull.end(MOVED)));
+        statuses
+    }
+}

@@ -1,0 +1,142 @@
+//! Scheduled messages.
+//!
+//! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its subject. When it
+//! is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels the schedule.
+
+use std::sync::Arc;
+
+use glocal_core::headers::Headers;
+use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
+
+use super::answers::rewrite;
+use super::publish::value;
+use super::{Keeper, Operation, Stop};
+use crate::clock;
+use crate::config::literal;
+use crate::error::ApiError;
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, Stored};
+
+/// Beginnings of the headers that the copy does not get.
+const DROPPED: [&str; 4] = ["Nats-Schedule", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
+
+/// Value of `Nats-Schedule`, in nanoseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pattern {
+    At(u64),
+    Every(u64),
+}
+
+impl Keeper {
+    /// Checks the schedule of a publish. Returns its first time, or 0 if the publish has no schedule.
+    pub(super) fn check_schedule(
+        &mut self,
+        stream: u32,
+        headers: &Headers,
+        operation: &Operation,
+    ) -> Result<u64, Stop> {
+        let (pattern, target) = (value(headers, "Nats-Schedule"), value(headers, "Nats-Schedule-Target"));
+        if pattern.is_none() && target.is_none() {
+            return Ok(0);
+        }
+        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+            return Err(ApiError::no_schedules().into());
+        }
+        let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
+        let target = target.filter(|target| **target != *operation.subject && self.route(target) == Some(stream));
+        let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;
+        if value(headers, "Nats-Rollup") == Some("all") {
+            return Err(ApiError::schedule_rollup().into());
+        }
+        // A schedule would outlive the grant of its sender.
+        if !operation.rights.is_own() || !operation.rights.may_write(target) {
+            return Err(ApiError::not_permitted().into());
+        }
+        let (due_ns, next_ns) = match pattern {
+            Pattern::At(ns) => (ns.max(1), None),
+            Pattern::Every(ns) => (self.clock.ns.saturating_add(ns), Some(u64::MAX)),
+        };
+        let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
+        let message = Stored { subject, ns: self.clock.ns, headers: operation.headers.clone(), payload };
+        self.check_room(stream, &copy_of(message, target.as_str(), next_ns), u64::MAX)?;
+        Ok(due_ns)
+    }
+
+    /// Publishes the first scheduled message if it is due. Otherwise notes its time.
+    pub(super) fn run_schedule(&mut self, stream: u32) -> Result<(), Stop> {
+        let (state, ns) = (self.state(stream)?, self.clock.ns);
+        let first = self.cache.first_key(Key::new(Kind::Schedule, stream, state.schedule_ns, 0))?;
+        let Some(key) = first.filter(|key| key.a <= ns) else {
+            self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);
+            return Ok(());
+        };
+        let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
+        let message = Stored { ns, ..self.message(stream, key.b, 1)? };
+        let headers = Headers::decode(&message.headers);
+        let next_ns = match headers.value("Nats-Schedule").and_then(Pattern::parse) {
+            // Periods in which the home was down are skipped.
+            Some(Pattern::Every(period_ns)) => Some(ns.saturating_add(period_ns - (ns - key.a) % period_ns)),
+            _ => None,
+        };
+        let copy = copy_of(message, headers.value("Nats-Schedule-Target").ok_or_else(ApiError::damaged)?, next_ns);
+        // The only copy of a message replaces it, so the quota does not apply.
+        let due_ns = match (self.check_room(stream, &copy, if next_ns.is_none() { u64::MAX } else { 0 }), next_ns) {
+            (Ok(()), None) => {
+                self.cache.block(stream, state.last)?;
+                self.remove(stream, entry.seq)?;
+                return self.append_copy(stream, &copy);
+            }
+            (Ok(()), Some(next_ns)) => self.append_copy(stream, &copy).map(|()| next_ns)?,
+            (Err(Stop::Refused(_)), _) => next_ns.unwrap_or(ns + STREAM_RETRY_MS * 1_000_000),
+            (Err(stop), _) => return Err(stop),
+        };
+        self.cache.put(key, None);
+        Ok(self.index(stream, Entry { due_ns, ..entry })?)
+    }
+}
+
+/// Returns the message that a schedule publishes.
+fn copy_of(message: Stored, target: &str, next_ns: Option<u64>) -> Stored {
+    let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
+    let facts = [("Nats-Scheduler", &*message.subject), ("Nats-Schedule-Next", &next)];
+    Stored { subject: Arc::from(target), headers: rewrite(&message.headers, &facts, &DROPPED), ..message }
+}
+
+impl Pattern {
+    fn parse(text: &str) -> Option<Self> {
+        match text.split_once(' ')? {
+            ("@at", time) => clock::parse(time).map(Self::At),
+            ("@every", period) => duration_ns(period).filter(|ns| *ns >= SCHEDULE_PERIOD_NS_MIN).map(Self::Every),
+            _ => None,
+        }
+    }
+}
+
+/// Parses a duration as Go writes it, such as `1h30m` or `1.5s`.
+fn duration_ns(mut text: &str) -> Option<u64> {
+    const UNITS: [(&str, f64); 7] =
+        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    let mut seconds = 0.0;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
+        (seconds, text) = (seconds + number.parse::<f64>().ok()? * unit, rest);
+    }
+    std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_are_times_or_periods_of_at_least_a_second() {
+        assert_eq!(Pattern::parse("@at 1970-01-01T00:00:02Z"), Some(Pattern::At(2_000_000_000)));
+        assert_eq!(Pattern::parse("@every 1h1m1.5s"), Some(Pattern::Every(3_661_500_000_000)));
+        for text in
+            ["@every 999ms", "@every 5", "@every -5s", "@every ", "@every 9999999999h", "@at noon", "* * * * * *"]
+        {
+            assert_eq!(Pattern::parse(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Searches in the index that take several steps, and the requests for single messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use glocal_core::name::RawFilter;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::answers::{merged, rewrite};
+use super::catalog::matches;
+use super::{Answer, Keeper, Operation, Rights, Stop};
+use crate::clock::text_of;
+use crate::config::read_json;
+use crate::error::ApiError;
+use crate::rows::{Entry, Stored};
+
+/// Number of comparisons in one step of a search.
+const STEP_COMPARISONS: usize = 1024;
+
+/// Progress of an operation that takes several steps.
+///
+/// Each step runs the operation from its beginning. Its n-th search continues the n-th search of the step before.
+#[derive(Debug, Default)]
+pub(super) struct Job {
+    searches: Vec<Search>,
+    used: usize,
+    /// Next sequence to change.
+    pub(super) cursor: u64,
+    /// Number of items that are done.
+    pub(super) done: usize,
+    /// Items of the answer so far.
+    pub(super) items: Vec<Value>,
+}
+
+impl Job {
+    pub(super) const fn rewind(&mut self) {
+        self.used = 0;
+    }
+
+    /// Adds an item to the answer. The next item has searches of its own.
+    pub(super) fn push(&mut self, item: Value) {
+        self.items.push(item);
+        (self.searches, self.used) = (Vec::new(), 0);
+    }
+}
+
+/// Position and results of one search.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    next: u64,
+    is_over: bool,
+    pub(super) count: u64,
+    pub(super) found: Option<u64>,
+    pub(super) subjects: BTreeMap<Arc<str>, u64>,
+    pub(super) sequences: Vec<u64>,
+}
+
+/// Choice of a message.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct Which {
+    seq: u64,
+    last_by_subj: String,
+    next_by_subj: String,
+}
+
+impl Keeper {
+    /// Visits the messages from a sequence on that match the filters, until `visit` returns false.
+    pub(super) fn search(
+        &mut self,
+        (stream, from): (u32, u64),
+        filters: &[RawFilter],
+        mut visit: impl FnMut(&mut Search, &Entry) -> bool,
+    ) -> Result<&mut Search, Stop> {
+        let (state, job) = (self.state(stream)?, self.job.get_or_insert_default());
+        if job.used == job.searches.len() {
+            job.searches.push(Search { next: from.max(state.first), ..Search::default() });
+        }
+        let search = job.searches.get_mut(job.used).ok_or_else(ApiError::bad_request)?;
+        job.used += 1;
+        let mut compared = 0;
+        while !search.is_over {
+            let entries = match self.cache.entries(stream, search.next, state.last) {
+                Ok(entries) if compared < STEP_COMPARISONS => entries,
+                Err(stop) if compared == 0 => return Err(stop),
+                // The cache is emptied only after a step that ends without missing rows.
+                _ => return Err(Stop::More),
+            };
+            let mut matching = entries.iter().filter(|entry| matches(filters, &entry.subject));
+            search.is_over = entries.is_empty() || matching.any(|entry| !visit(search, entry));
+            search.next = entries.last().map_or(0, |last| last.seq + 1);
+            let count = entries.len() * (1 + filters.len());
+            self.cache.visit(count);
+            compared += count;
+        }
+        Ok(search)
+    }
+
+    /// Returns the first matching message that was stored at `from_ns` or later.
+    pub(super) fn find_first(
+        &mut self,
+        start: (u32, u64),
+        filters: &[RawFilter],
+        from_ns: u64,
+    ) -> Result<Option<u64>, Stop> {
+        let search = self.search(start, filters, |search, entry| {
+            search.found = (entry.ns >= from_ns).then_some(entry.seq);
+            search.found.is_none()
+        })?;
+        Ok(search.found)
+    }
+
+    /// Returns the last matching message. Searches ever longer parts at the end of the stream.
+    pub(super) fn find_last(&mut self, stream: u32, filters: &[RawFilter]) -> Result<Option<u64>, Stop> {
+        let (state, mut length) = (self.state(stream)?, 1_u64);
+        loop {
+            length = length.saturating_mul(16);
+            let from = state.last.saturating_sub(length);
+            let search = self.search((stream, from), filters, |search, entry| {
+                search.found = Some(entry.seq);
+                true
+            })?;
+            if search.found.is_some() || from <= state.first {
+                return Ok(search.found);
+            }
+        }
+    }
+
+    /// Returns the number of matching messages after the sequence `looked`.
+    pub(super) fn count_after(&mut self, stream: u32, looked: u64, filters: &[RawFilter]) -> Result<u64, Stop> {
+        let state = self.state(stream)?;
+        if filters.is_empty() && looked < state.first {
+            return Ok(state.messages);
+        }
+        let search = self.search((stream, looked + 1), filters, |search, _| {
+            search.count += 1;
+            true
+        })?;
+        Ok(search.count)
+    }
+
+    pub(super) fn get_message(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
+        let (seq, message) = self.choose(name, &read_json(&operation.payload)?, operation)?;
+        if (message.headers.len() + message.payload.len()) / 3 * 4 > self.quota.payload_bytes as usize {
+            return Err(ApiError::message_too_large().into());
+        }
+        let encoded = |bytes: &[u8]| (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
+        let facts = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
+        let contents = json!({ "data": encoded(&message.payload), "hdrs": encoded(&message.headers) });
+        Ok(json!({ "message": merged(facts, contents) }))
+    }
+
+    /// Answers with the stored message itself. `request` is the name of the stream, and perhaps a subject after it.
+    pub(super) fn get_directly(&mut self, request: &str, operation: &Operation) -> Result<(), Stop> {
+        let Some(to) = operation.reply.clone() else { return Ok(()) };
+        let (name, which) = match request.split_once('.') {
+            Some(_) if !operation.payload.is_empty() => return Err(ApiError::bad_request().into()),
+            Some((name, subject)) => (name, Which { last_by_subj: subject.to_owned(), ..Which::default() }),
+            None => (request, read_json(&operation.payload)?),
+        };
+        if which == Which::default() {
+            self.output.answers.push(Answer::status(to, "408 Empty Request").unordered());
+            return Ok(());
+        }
+        let (seq, message) = self.choose(name, &which, operation)?;
+        let facts = [
+            ("Nats-Stream", name),
+            ("Nats-Subject", &message.subject),
+            ("Nats-Sequence", &seq.to_string()),
+            ("Nats-Time-Stamp", &text_of(message.ns)),
+        ];
+        let headers = rewrite(&message.headers, &facts, &[]);
+        if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
+            return Err(ApiError::message_too_large().into());
+        }
+        self.output.answers.push(Answer { headers, ..Answer::plain(to, message.payload) });
+        Ok(())
+    }
+
+    /// Finds a message that the sender of a request may read.
+    fn choose(&mut self, name: &str, which: &Which, operation: &Operation) -> Result<(u64, Stored), Stop> {
+        let stream = self.catalog.number(name)?;
+        let seq = match (which.seq, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
+            (seq @ 1.., "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
+            (0, last, "") => self.last_of(stream, last, self.catalog.stream(stream)?.row.config.allow_direct)?,
+            (seq, "", next) => self.find_first((stream, seq), &optional_filter(next)?, 0)?,
+            _ => return Err(ApiError::bad_request().into()),
+        };
+        let seq = seq.ok_or_else(ApiError::no_message)?;
+        let message = self.message(stream, seq, 1)?;
+        check_subject(&*operation.rights, &message.subject)?;
+        Ok((seq, message))
+    }
+}
+
+/// Parses the filter in a request. An empty text gives no filter, which matches everything.
+pub(super) fn optional_filter(text: &str) -> Result<Vec<RawFilter>, ApiError> {
+    let filter = (!text.is_empty()).then(|| RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request()));
+    filter.into_iter().collect()
+}
+
+/// Checks that an agent may read all messages that the filters match.
+pub(super) fn check_filters(rights: &dyn Rights, filters: &[RawFilter]) -> Result<(), ApiError> {
+    if filters.iter().all(|filter| rights.may_read(filter)) { Ok(()) } else { Err(ApiError::not_permitted()) }
+}
+
+/// Checks that an agent may read the messages of a subject.
+pub(super) fn check_subject(rights: &dyn Rights, subject: &str) -> Result<(), ApiError> {
+    check_filters(rights, &[RawFilter::parse(subject.as_bytes()).map_err(|_| ApiError::not_permitted())?])
+}

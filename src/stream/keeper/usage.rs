@@ -1,0 +1,151 @@
+//! Usage of a tenant: its limit for memory, and the figures that the tenant and the operator can read.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::catalog::config_bytes;
+use super::{Keeper, Place, Stop};
+use crate::error::ApiError;
+
+/// Estimated memory of one open message, in bytes.
+const OPEN_BYTES: u64 = 128;
+/// Estimated memory of one waiting pull, in bytes.
+const PULL_BYTES: u64 = 512;
+/// Number of streams and consumers on a page of metrics.
+const METRICS_PAGE: usize = 256;
+
+/// Usage of some tenants together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Totals {
+    /// Number of streams.
+    pub streams: u64,
+    /// Number of consumers.
+    pub consumers: u64,
+    /// Number of stored messages.
+    pub messages: u64,
+    /// Size of the stored messages in bytes.
+    pub bytes: u64,
+    /// Number of publishes that were ever stored.
+    pub published: u64,
+    /// Number of deliveries ever.
+    pub delivered: u64,
+    /// Number of messages that were ever acknowledged.
+    pub acknowledged: u64,
+    /// Number of messages that were ever given up.
+    pub dead: u64,
+    /// Number of invalid acknowledgements. It is not stored.
+    pub stale_acknowledgements: u64,
+    /// Estimated memory of configurations, message ids, open messages and waiting pulls, in bytes.
+    pub memory_bytes: u64,
+}
+
+impl Keeper {
+    /// Adds the tenant's usage to a sum.
+    pub(crate) fn add_to(&self, sum: Totals) -> Totals {
+        let (catalog, tenant) = (&self.catalog, &self.catalog.tenant);
+        Totals {
+            streams: sum.streams + catalog.stream_count() as u64,
+            consumers: sum.consumers + catalog.consumers.len() as u64,
+            messages: sum.messages + tenant.messages,
+            bytes: sum.bytes + tenant.bytes,
+            published: sum.published + tenant.published,
+            delivered: sum.delivered + tenant.delivered,
+            acknowledged: sum.acknowledged + tenant.acknowledged,
+            dead: sum.dead + tenant.dead,
+            stale_acknowledgements: sum.stale_acknowledgements + catalog.stale_acknowledgements,
+            memory_bytes: sum.memory_bytes + self.memory_bytes(),
+        }
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        let catalog = &self.catalog;
+        catalog.config_bytes + self.ids.bytes() + catalog.open as u64 * OPEN_BYTES + catalog.pulls as u64 * PULL_BYTES
+    }
+
+    /// Returns true if there is memory for more pulls and leases.
+    pub(super) fn has_memory(&self) -> bool {
+        self.memory_bytes() < self.quota.memory_bytes
+    }
+
+    /// Checks that there is memory for a configuration or a message id. These leave a quarter to pulls and leases.
+    pub(super) fn check_memory(&self, bytes: u64) -> Result<(), ApiError> {
+        if self.memory_bytes() + bytes < self.quota.memory_bytes / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
+    }
+
+    /// Checks that a configuration fits into memory in place of `old_bytes`, and into an answer.
+    pub(super) fn check_config(&self, config: &impl Serialize, old_bytes: u64) -> Result<(), ApiError> {
+        if serde_json::to_vec(config).is_ok_and(|json| json.len() > self.page_bytes()) {
+            return Err(ApiError::message_too_large());
+        }
+        match config_bytes(config).saturating_sub(old_bytes) {
+            0 => Ok(()),
+            more => self.check_memory(more),
+        }
+    }
+
+    pub(super) fn account_info(&self) -> Value {
+        let (usage, quota) = (self.add_to(Totals::default()), &self.quota);
+        json!({
+            "memory": 0, "storage": usage.bytes, "reserved_memory": 0, "reserved_storage": 0,
+            "streams": usage.streams, "consumers": usage.consumers,
+            "limits": {
+                "max_memory": quota.bytes, "max_storage": quota.bytes, "max_streams": quota.streams,
+                "max_consumers": quota.consumers, "max_ack_pending": -1, "memory_max_stream_bytes": -1,
+                "storage_max_stream_bytes": -1, "max_bytes_required": false,
+            },
+            "api": { "total": self.requests.0, "errors": self.requests.1 },
+        })
+    }
+
+    pub(super) fn usage(&self) -> Value {
+        let super::Quota { bytes, streams, consumers, memory_bytes, .. } = self.quota;
+        let limits =
+            json!({ "bytes": bytes, "streams": streams, "consumers": consumers, "memory_bytes": memory_bytes });
+        super::answers::merged(json!(self.add_to(Totals::default())), json!({ "limits": limits }))
+    }
+
+    /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
+    pub(super) fn metrics(&mut self, offset: usize) -> Result<Value, Stop> {
+        let (done, catalog) = (self.job().items.len(), &self.catalog);
+        let total = catalog.stream_count() + catalog.consumers.len();
+        let streams = catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).map(|(number, _)| *number);
+        let places =
+            |stream| [(stream, 0)].into_iter().chain(catalog.consumers_of(stream).map(|consumer| consumer.place));
+        let index = offset.min(total) + done;
+        let next = streams.flat_map(places).nth(index).filter(|_| done < METRICS_PAGE);
+        self.cache.visit(index / 2);
+        let Some(place) = next else {
+            let items = std::mem::take(&mut self.job().items);
+            return Ok(self.page("metrics", (total, offset, METRICS_PAGE), items.into_iter()));
+        };
+        let item = self.figures(place)?;
+        self.job().push(item);
+        Err(Stop::More)
+    }
+
+    fn figures(&mut self, place: Place) -> Result<Value, Stop> {
+        let (stream, now_ns) = (self.catalog.stream(place.0)?, self.clock.ns);
+        let (name, state) = (stream.row.config.name.clone(), stream.state);
+        let age = |ns: u64| if ns == 0 { 0 } else { now_ns.saturating_sub(ns) };
+        let Ok(consumer) = self.catalog.consumer(place) else {
+            return Ok(
+                json!({ "stream": name, "messages": state.messages, "bytes": state.bytes, "oldest_age": age(state.first_ns) }),
+            );
+        };
+        let oldest = match consumer.floor() {
+            None if consumer.position.pending > 0 => {
+                self.find_first((place.0, consumer.position.looked + 1), &Arc::clone(&consumer.filters), 0)?
+            }
+            floor => floor.map(|(seq, _)| *seq),
+        };
+        let oldest_ns = self.entry(place.0, oldest.unwrap_or(0))?.map_or(0, |entry| entry.ns);
+        let consumer = self.catalog.consumer(place)?;
+        Ok(json!({
+            "stream": name, "consumer": consumer.row.config.name,
+            "pending": consumer.pending(), "oldest_age": age(oldest_ns), "open": consumer.unacknowledged(),
+            "held": consumer.phases.held.len(), "redelivered": consumer.phases.redelivered, "dead": consumer.phases.dead.len(),
+        }))
+    }
+}
