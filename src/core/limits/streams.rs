@@ -18,6 +18,8 @@ pub const SUBJECT_LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const FIRST_SEQUENCE_MAX: u64 = 1 << 52;
 /// Shortest time between two heartbeats of a pull, in milliseconds: one request must not cause a flood.
 pub const HEARTBEAT_MS_MIN: u64 = 100;
+/// Shortest lease, in milliseconds: a shorter one would end before its commit begins.
+pub const LEASE_MS_MIN: u64 = 10;
 /// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
 pub const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
 /// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the quota.
@@ -53,7 +55,7 @@ pub const COMMIT_OPERATIONS_MAX: usize = 512;
 /// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
 pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.
-pub const HOME_QUEUE_BYTES_MAX: u64 = 256 * 1024;
+pub const UNDECIDED_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the rows that a home reads at once, in bytes. The home decodes them in one step.
 pub const STREAM_READ_BYTES: usize = 64 * 1024;
 /// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.

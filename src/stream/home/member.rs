@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use glocal_core::limits::{COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, HOME_QUEUE_BYTES_MAX};
+use glocal_core::limits::{COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, UNDECIDED_BYTES_MAX};
 use glocal_core::time::Time;
 
 use crate::Now;
@@ -67,7 +67,7 @@ impl Member {
 
     pub(super) fn has_room(&self) -> bool {
         self.queue.len() < 2
-            || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < HOME_QUEUE_BYTES_MAX)
+            || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
 
     pub(super) fn step(&mut self, now: Now) -> Step {
@@ -101,7 +101,7 @@ impl Member {
         self.queue_bytes = 0;
         for operation in std::mem::take(&mut self.queue) {
             let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
-                && self.queue_bytes + operation.bytes() < HOME_QUEUE_BYTES_MAX;
+                && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
             if std::mem::take(&mut has_begun) || (fits && !refuses(&operation)) {
                 self.push(operation);
             } else {
