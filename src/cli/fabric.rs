@@ -205,6 +205,8 @@ fn print_plan(out: &mut Out, plan: &Plan) -> anyhow::Result<()> {
             ports += &port.map_or_else(String::new, |port| format!(", {name} {port}"));
         }
         out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
+        let resigner = if plan.resigner.as_ref() == Some(&node.id) { "; re-signer of the bundle" } else { "" };
+        out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
     }
     for edge in &plan.edges {
         let tenants = join(edge.tenants.iter());
@@ -247,7 +249,7 @@ fn run_apply(file: &Path, directory: &Path, above: Above, json: bool) -> anyhow:
     applied.notes.iter().for_each(|note| output::complain("note", note));
     if json {
         out.json(&document(&plan, &applied, &events))?;
-    } else if applied.is_unchanged() {
+    } else if applied.is_unchanged() && applied.notes.is_empty() {
         out.line(&format!("nothing to do: all {} files are up to date", applied.kept))?;
     } else {
         out.line(&format!("{} made, {} updated, {} kept", applied.made, applied.updated, applied.kept))?;
@@ -269,6 +271,7 @@ fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
         "made": applied.made,
         "updated": applied.updated,
         "kept": applied.kept,
+        "notes": applied.notes,
         "bundle": {
             "epoch": applied.bundle_epoch,
             "version": applied.bundle_version,

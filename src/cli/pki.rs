@@ -61,7 +61,7 @@ Examples:
   glocal pki issue --region-ca certs/demo/regions/region-a --tenant tenantA --agent broker-a \\
          --dedicated --out certs/demo/nodes/region-a-broker-a/tenantA
 
-The signed bundle decides what a CA may issue: try 'glocal pki verify --explain' on the result.")]
+The command looks for the root and the signed bundle near the CA, and writes no certificate that brokers would refuse.")]
 struct IssueArgs {
     /// Directory of the region's CA, with ca.pem and ca.key.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "ca_key"], required_unless_present = "ca")]
@@ -97,6 +97,9 @@ struct IssueArgs {
     /// Directory for <agent>@<region>.pem and .key.
     #[arg(long, value_name = "DIR", value_parser = new_path)]
     out: PathBuf,
+    /// Issues the certificate even if the bundle does not allow it yet.
+    #[arg(long)]
+    no_check: bool,
     /// Prints one JSON document.
     #[arg(long)]
     json: bool,
@@ -161,7 +164,13 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     let is_node = args.node || args.dedicated;
     let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
-    let issued = issue::issue(&certificate, &key, &request, &args.out)?;
+    let root = beside(&certificate, "root.pem", "root/root.pem");
+    let bundle = beside(&certificate, "bundle.glocal", "bundle/bundle.glocal");
+    let trust = root.as_deref().zip(bundle.as_deref()).filter(|_| !args.no_check);
+    let issued = issue::issue(&certificate, &key, &request, &args.out, trust)?;
+    if trust.is_none() && !args.no_check {
+        output::complain("note", "no root and bundle are near the CA; check the certificate with 'glocal pki verify'");
+    }
     let shown = inspect(&issued.der)?;
     let (certificate, key) = (issued.certificate.display().to_string(), issued.key.display().to_string());
     let value = json!({
@@ -386,7 +395,15 @@ mod tests {
             {
                 let line = ["issue", "--tenant", tenant, "--agent", name, "--json", "--region-ca"];
                 let paths = [ca.to_str().unwrap(), "--out", place.to_str().unwrap()];
-                run(parse(&[&line[..], &paths, kind.as_slice()].concat()).unwrap()).unwrap();
+                let issue = |more: &[&str]| run(parse(&[&line[..], &paths, kind.as_slice(), more].concat()).unwrap());
+                if tenant == "other" {
+                    let error = issue(&[]).unwrap_err().to_string();
+                    assert!(error.contains("bundle.glocal: brokers would refuse the certificate"), "{error}");
+                    // This would fail if the refusal had left a file.
+                    issue(&["--no-check"]).unwrap();
+                } else {
+                    issue(&[]).unwrap();
+                }
                 // The command finds root and bundle in directories above the file.
                 let file = place.join(format!("{name}@r.pem"));
                 let answer = run(parse(&["verify", "--explain", file.to_str().unwrap()]).unwrap()).unwrap();

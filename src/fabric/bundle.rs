@@ -279,7 +279,7 @@ pub fn narrow(envelope: &Envelope, tenants: &[TenantId], node: Option<String>) -
     Ok(Envelope { sections, node, ..envelope.clone() })
 }
 
-fn decode_sections(envelope: &Envelope) -> Result<Vec<(SectionDigest, Section)>, BundleCodecError> {
+pub(crate) fn decode_sections(envelope: &Envelope) -> Result<Vec<(SectionDigest, Section)>, BundleCodecError> {
     envelope.sections.iter().map(|bytes| Ok((glocal_pki::sha256(bytes), decode_section(bytes)?))).collect()
 }
 

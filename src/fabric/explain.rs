@@ -62,6 +62,32 @@ impl Explanation {
 /// Explains the decision of a broker with `roots` and the bundle `envelope` about a presented chain, leaf first.
 #[must_use]
 pub fn explain(presented: &[CertificateDer<'_>], roots: &Roots, envelope: &Envelope, now: UnixTime) -> Explanation {
+    decide(presented, roots, bundle::verify(envelope, roots, now), now)
+}
+
+/// Works as [`explain`], but ignores the expiry of a bundle with a re-signer, which renews only the copies of brokers.
+pub(crate) fn explain_renewed(
+    presented: &[CertificateDer<'_>],
+    roots: &Roots,
+    envelope: &Envelope,
+    now: UnixTime,
+) -> Explanation {
+    let renewed = bundle::verify(envelope, roots, now).and_then(|checked| {
+        let mut head = checked.head().clone();
+        if head.resigner.is_some() {
+            head.expires = head.expires.max(UnixTime(now.0.saturating_add(1)));
+        }
+        Ok(Bundle::assemble(head, bundle::decode_sections(envelope)?)?)
+    });
+    decide(presented, roots, renewed, now)
+}
+
+fn decide(
+    presented: &[CertificateDer<'_>],
+    roots: &Roots,
+    checked: Result<Bundle, bundle::BundleFileError>,
+    now: UnixTime,
+) -> Explanation {
     let mut answer = Explanation { steps: Vec::new(), principal: None };
     let Some((leaf, others)) = presented.split_first() else {
         return answer.fail("file", "it holds no certificate", Some(Deny::NoCertificate));
@@ -74,7 +100,6 @@ pub fn explain(presented: &[CertificateDer<'_>], roots: &Roots, envelope: &Envel
         subject.subject.iter().map(|a| format!("{}={} ({})", a.name, a.value, a.string_type)).collect();
     let parts = if parts.is_empty() { "an empty subject".to_owned() } else { parts.join(" · ") };
     answer.pass("file", format!("{} certificate(s); the leaf's subject is {parts}", presented.len()));
-    let checked = bundle::verify(envelope, roots, now);
     // A broker uses only the roots in its bundle.
     let listed = checked.as_ref().ok().and_then(|bundle| roots.listed_in(&bundle.head().roots));
     let names = leaf_name(leaf);

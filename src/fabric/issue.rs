@@ -1,7 +1,6 @@
 //! Issuing a single leaf without a plan, into new files.
 //!
-//! Existing files are never overwritten. The bundle is not consulted; `glocal pki verify --explain` checks a leaf
-//! against it.
+//! Existing files are never overwritten. A leaf that the given bundle refuses is not written.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +12,8 @@ use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
 
 use crate::apply::now;
+use crate::bundle;
+use crate::explain::explain_renewed;
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::pki::{self, Ca, LeafRequest, PkiError};
 
@@ -71,11 +72,18 @@ pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), Fi
     Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?, region))
 }
 
-/// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`.
+/// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`. `trust` has the files of
+/// the root and of the bundle that must admit the leaf.
 ///
 /// # Errors
-/// [`FileError`] if the CA is of another region, a file exists, or writing fails.
-pub fn issue(certificate: &Path, key: &Path, request: &LeafRequest, out: &Path) -> Result<Issued, FileError> {
+/// [`FileError`] if the CA is of another region, the bundle refuses the leaf, a file exists, or writing fails.
+pub fn issue(
+    certificate: &Path,
+    key: &Path,
+    request: &LeafRequest,
+    out: &Path,
+    trust: Option<(&Path, &Path)>,
+) -> Result<Issued, FileError> {
     let (ca, region) = open_ca(certificate, key)?;
     if region.as_ref() != Some(&request.region) {
         let found = pki::common_name(ca.der()).unwrap_or_default();
@@ -87,6 +95,17 @@ pub fn issue(certificate: &Path, key: &Path, request: &LeafRequest, out: &Path) 
     }
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
     let der = pki::issue(&ca, request, &leaf_key, now()).map_err(FileError::at(certificate))?;
+    if let Some((root, file)) = trust {
+        let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, &bundle::read(file)?, now());
+        if let Some(step) = answer.steps.iter().find(|step| !step.passed) {
+            let code = step.deny.map_or("bundle", |deny| deny.code());
+            return Err(FileError::at(file)(format!(
+                "brokers would refuse the certificate, so it was not written: {code}: {}; correct the names, apply a \
+                 plan that allows them, or pass --no-check",
+                step.text
+            )));
+        }
+    }
     let stem = format!("{}@{}", request.agent, request.region);
     let (pem_path, key_path) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
     if let Some(path) = [&pem_path, &key_path].into_iter().find(|path| path.exists()) {
@@ -120,15 +139,15 @@ mod tests {
         let mut request =
             LeafRequest { tenant: tenant("acme"), region, agent: label("alice"), kind: LeafKind::Agent, days: 7 };
         let out = path("out");
-        let issued = issue(&path("ca.pem"), &path("ca.key"), &request, &out).unwrap();
+        let issued = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap();
         assert_eq!(issued.certificate, out.join("alice@r.pem"));
         let chain = read_certificates(&issued.certificate).unwrap();
         assert_eq!(chain.len(), 2);
         assert_eq!(leaf_name(&chain[0]).unwrap().tenant.as_str(), "acme");
-        let again = issue(&path("ca.pem"), &path("ca.key"), &request, &out).unwrap_err().to_string();
+        let again = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap_err().to_string();
         assert!(again.ends_with("alice@r.pem: exists and is not overwritten"), "{again}");
         request.region = label("other");
-        let text = issue(&path("ca.pem"), &path("ca.key"), &request, &out).unwrap_err().to_string();
+        let text = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap_err().to_string();
         assert!(
             text.ends_with("belongs to 'r CA', not to region 'other': brokers would refuse its certificates"),
             "{text}"

@@ -24,6 +24,29 @@ pub fn is_as_written(text: &str) -> bool {
     marked.is_some_and(|(mark, body)| mark == hash(body))
 }
 
+/// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned` one.
+pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
+    /// Keys that a change of the plan can remove.
+    const OPTIONAL: [&str; 5] =
+        ["nats_port", "nats_ws_port", "bundle_signing_certificate", "bundle_signing_key_file", "edges"];
+    let mark = planned.lines().next()?.strip_prefix(MARK)?;
+    if edited.contains(mark) {
+        return None;
+    }
+    let [edited, planned] = [edited, planned].map(|text| text.parse::<toml::Table>().unwrap_or_default());
+    let changed = planned.iter().filter(|(key, value)| edited.get(*key) != Some(value));
+    let changed =
+        changed.map(|(key, value)| if value.is_array() { format!("[[{key}]]") } else { format!("{key} = {value}") });
+    let removed = OPTIONAL.into_iter().filter(|key| edited.contains_key(*key) && !planned.contains_key(*key));
+    let list = crate::diff::join(changed.chain(removed.map(|key| format!("no {key}"))));
+    (!list.is_empty()).then(|| {
+        format!(
+            "was edited by hand, and keeps out these settings of the plan: {list}. Change the file, or move it away \
+             and apply again. If the differences are intended, add the comment '# {mark}' to the file"
+        )
+    })
+}
+
 fn hash(body: &str) -> String {
     glocal_pki::sha256(body.as_bytes()).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }

@@ -31,8 +31,8 @@ pub const BROKER_PORT_DEFAULT: u16 = 32010;
 pub const QUIC_PORT_DEFAULT: u16 = 32011;
 /// Default port of bridges, UDP.
 pub const BRIDGE_PORT_DEFAULT: u16 = 32010;
-/// Default address of metrics and health.
-pub const OPS_LISTEN_DEFAULT: &str = "127.0.0.1:0";
+/// Default port of metrics and health, for a broker with [`BROKER_PORT_DEFAULT`].
+pub const OPS_PORT_DEFAULT: u16 = 32080;
 
 /// A valid plan.
 #[derive(Clone, Debug)]
@@ -51,6 +51,8 @@ pub struct Plan {
     pub bundle_days: u32,
     /// Broker that renews the bundle's signature by itself.
     pub resigner: Option<NodeId>,
+    /// True if the plan has no key `resigner`.
+    pub resigner_is_default: bool,
     /// Regions. Each has its own CA.
     pub regions: Vec<Label>,
     /// Brokers.
@@ -69,8 +71,8 @@ pub struct Plan {
     pub revocations: Vec<RevocationPlan>,
 }
 
-/// Level of a broker in the hierarchy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Level of a broker in the hierarchy, highest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeRole {
     /// Connects regions.
     Global,
@@ -124,11 +126,16 @@ impl NodePlan {
         format!("{}-{}", self.id.region(), self.id.agent())
     }
 
+    /// Returns the first of `hosts` that other machines can dial, otherwise the first one.
+    fn host(&self) -> Option<&String> {
+        self.hosts.iter().min_by_key(|host| topology::loopback(host).is_some())
+    }
+
     /// Returns the address at which clients reach one of its ports. The host is the listen address if the certificate
-    /// contains it, otherwise the first of `hosts`. Returns `None` if the port is not fixed.
+    /// contains it, otherwise [`Self::host`]. Returns `None` if the port is not fixed.
     pub(crate) fn client_address(&self, port: Option<u16>) -> Option<HostPort> {
         let listen = self.listen.to_string();
-        let host = self.hosts.iter().find(|host| **host == listen).or_else(|| self.hosts.first())?;
+        let host = self.hosts.iter().find(|host| **host == listen).or_else(|| self.host())?;
         HostPort::new(host, port?).ok()
     }
 }

@@ -222,6 +222,8 @@ impl Work<'_> {
         if existing.as_ref().is_none_or(is_ours) {
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
+            let note = node_config::kept_out(&String::from_utf8_lossy(&existing.unwrap_or_default()), &text);
+            self.notes.extend(note.map(|note| format!("{}: {note}", self.out.join(&path).display())));
             self.keep(path, format!("{what}, changed by hand"));
         }
         Ok(())

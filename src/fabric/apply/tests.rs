@@ -15,6 +15,7 @@ use crate::testing::{Forge, Forged, Oddity};
 use crate::{bundle, inspect, pki};
 
 mod administrators;
+mod defaults;
 mod homes;
 
 const PLAN: &str = include_str!("tests/two-region.toml");
@@ -505,8 +506,8 @@ fn a_named_re_signer_gets_a_key_of_its_own_and_the_head_names_it() {
     let config = String::from_utf8(fabric.read("nodes/region-a-broker-a/node.toml")).unwrap();
     assert!(config.contains("bundle_signing_key_file = \"bundle-signing.key\""), "{config}");
     assert!(config.contains("bundle_signing_certificate = \"bundle-signing.pem\""), "{config}");
+    assert!(!fabric.out().join("nodes/region-b-broker-b/bundle-signing.key").exists());
     for other in ["nodes/region-b-broker-b", "nodes/global-broker-g"] {
-        assert!(!fabric.out().join(other).join("bundle-signing.key").exists());
         assert!(!String::from_utf8(fabric.read(&format!("{other}/node.toml"))).unwrap().contains("bundle_signing"));
     }
     assert!(fabric.apply(&named).unwrap().0.is_unchanged());
@@ -561,6 +562,11 @@ fn ready_configurations_agree_with_their_plans() {
         let mut table: toml::Table = text.parse().unwrap();
         for path in ["fabric_root", "bundle", "node_certificate", "node_key_file", "state_dir"] {
             assert!(table.remove(path).is_some(), "{path}");
+        }
+        for path in ["bundle_signing_certificate", "bundle_signing_key_file"] {
+            if let Some(value) = table.get_mut(path) {
+                *value = "path".into();
+            }
         }
         for flag in ["is_global", "is_region", "is_agent"] {
             table.entry(flag).or_insert(toml::Value::Boolean(false));

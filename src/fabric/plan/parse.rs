@@ -67,7 +67,11 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     for id in &superusers {
         known_tenant(id, &known);
     }
-    let resigner = text(root, "resigner", false).and_then(|t| t.parse(|t| node_name(t)));
+    let resigner = match root.string("resigner") {
+        None => nodes.iter().min_by_key(|node| node.role),
+        Some(text) if text.value == "off" => None,
+        Some(text) => text.parse(|t| node_name(t)).and_then(|at| known_node(&at, &nodes)),
+    };
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
     let days = |key, default| root.number(key, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
     let mut plan = Plan {
@@ -78,7 +82,8 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
             .unwrap_or(MAX_PAYLOAD_BYTES_DEFAULT),
         leaf_days: days("leaf_days", LEAF_DAYS_DEFAULT),
         bundle_days: days("bundle_days", BUNDLE_DAYS_DEFAULT),
-        resigner: resigner.and_then(|at| known_node(&at, &nodes).map(|node| node.id.clone())),
+        resigner: resigner.map(|node| node.id.clone()),
+        resigner_is_default: root.value("resigner").is_none(),
         agents: read_agents(root, &regions, &known),
         edges: read_edges(root, &nodes, &tenants),
         grants: read_grants(root, &known),
@@ -95,7 +100,10 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     let served = plan.resigner.as_ref().map(|resigner| tenants_of(&plan, resigner));
     let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
     for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !is_served(&tenant.id)) {
-        let text = format!("has neither agents nor edges of tenant '{}', which has administrators", tenant.id);
+        let text = format!(
+            "has neither agents nor edges of tenant '{}', which has administrators; name a node that has",
+            tenant.id
+        );
         root.at.report_key("resigner", text);
     }
     check_homes(&mut plan, &homes);
@@ -257,7 +265,7 @@ fn read_tenants<'a>(
             at.report(format!("region '{}' is not among the regions of this tenant", at.value.region()));
         }
         if let Some(first) = administrators.first() {
-            if root.value("resigner").is_none() {
+            if root.value("resigner").is_some_and(|at| at.value.text() == Some("off")) {
                 first.report("needs a resigner, the broker that signs their changes");
             }
             // Its section also revokes brokers.

@@ -4,6 +4,8 @@ use glocal_core::identity::KeyId;
 use super::*;
 use crate::fixtures;
 
+mod reference;
+
 /// A valid plan with every kind of entry.
 const GOOD: &str = r#"fabric = "demo"
 operator = "fabric-ops"
@@ -367,11 +369,6 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     ),
     (
         "weight = 3",
-        "administrators = [\"region-a/alice\"]",
-        "20: tenant[0].administrators[0]: needs a resigner, the broker that signs their changes",
-    ),
-    (
-        "weight = 3",
         "administrators = [\"alice\"]",
         "20: tenant[0].administrators[0]: 'alice' is not <region>/<agent>, each of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}",
     ),
@@ -401,7 +398,10 @@ fn every_mistake_has_its_line_key_and_text() {
 
 #[test]
 fn the_re_signer_is_a_broker_of_the_plan() {
-    assert_eq!(Plan::parse(GOOD, "p").unwrap().resigner, None);
+    assert_eq!(Plan::parse(GOOD, "p").unwrap().resigner, Some(fixtures::node("global/broker-g")));
+    let off = format!("resigner = 'off'\n{GOOD}").replace("weight = 3", "administrators = ['region-a/alice']");
+    let expected = "p:21: tenant[0].administrators[0]: needs a resigner, the broker that signs their changes";
+    assert_eq!(Plan::parse(&off, "p").unwrap_err().to_string(), expected);
     let named = |name: &str| Plan::parse(&format!("resigner = \"{name}\"\n{GOOD}"), "p");
     assert_eq!(named("region-a/broker-a").unwrap().resigner, NodeId::parse("region-a/broker-a").ok());
     let error = named("region-a/nobody").unwrap_err().to_string();

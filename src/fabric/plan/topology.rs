@@ -1,7 +1,7 @@
 //! Brokers and edges of a plan: each broker has its own ports and directory, and each edge can be dialled.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use glocal_core::limits::{EDGES_MAX, NODES_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
@@ -10,7 +10,7 @@ use rustls_pki_types::ServerName;
 use super::parse::{distinct, each, is_new, label, listed, word};
 use super::read::{At, Reader};
 use super::{
-    BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_LISTEN_DEFAULT, QUIC_PORT_DEFAULT,
+    BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, QUIC_PORT_DEFAULT,
     TenantPlan,
 };
 
@@ -38,7 +38,7 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
     let mut seen = BTreeSet::new();
     let mut directories: BTreeMap<String, NodeId> = BTreeMap::new();
     let mut ports = Ports::default();
-    each(root, "node", NODES_MAX, |table| {
+    let mut nodes = each(root, "node", NODES_MAX, |table| {
         let (id, node) = read_node(table, regions)?;
         if !is_new(&id, &mut seen, "node") {
             return None;
@@ -49,21 +49,66 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
         }
         ports.check(&node, &table.at);
         Some(node)
-    })
+    });
+    choose_ops_ports(&mut nodes);
+    nodes
+}
+
+/// Sets each `ops_listen` that is still empty. The port follows `broker_port`, so that it differs between brokers on one machine,
+/// and does not depend on their order in the plan. Ports that the plan already uses are skipped.
+fn choose_ops_ports(nodes: &mut [NodePlan]) {
+    const UNPRIVILEGED: u16 = 1024;
+    let tcp_ports = |node: &NodePlan| {
+        let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
+        [Some(node.broker_port), node.nats_port, node.nats_ws_port, ops]
+    };
+    let mut taken: BTreeSet<u16> = nodes.iter().flat_map(tcp_ports).flatten().collect();
+    // Brokers with the same address and port are on different machines, and get the same default.
+    let mut chosen = BTreeMap::new();
+    for node in nodes.iter_mut().filter(|node| node.ops_listen.is_empty()) {
+        let port = chosen.entry((node.listen, node.broker_port)).or_insert_with(|| {
+            if node.broker_port == 0 {
+                return 0;
+            }
+            let first = node.broker_port.checked_add(OPS_PORT_DEFAULT - BROKER_PORT_DEFAULT);
+            let first = first.filter(|port| *port >= UNPRIVILEGED).unwrap_or(OPS_PORT_DEFAULT);
+            (first..=u16::MAX).find(|port| taken.insert(*port)).unwrap_or(0)
+        });
+        node.ops_listen = format!("127.0.0.1:{port}");
+    }
+}
+
+/// Returns the address of a loopback host. All names under `localhost` are loopback (RFC 6761).
+pub(super) fn loopback(host: &str) -> Option<IpAddr> {
+    let domain = host.trim_end_matches('.').rsplit('.').next()?;
+    if domain.eq_ignore_ascii_case("localhost") {
+        return Some(Ipv4Addr::LOCALHOST.into());
+    }
+    host.parse().ok().filter(IpAddr::is_loopback)
+}
+
+/// Returns a loopback address if all hosts are loopback, otherwise all addresses of both families.
+fn default_listen(hosts: &[At<'_, String>]) -> IpAddr {
+    // `None` is less than any address, and IPv4 less than IPv6.
+    match hosts.iter().map(|host| loopback(&host.value)).min() {
+        Some(Some(address)) => address,
+        Some(None) => Ipv6Addr::UNSPECIFIED.into(),
+        None => Ipv4Addr::LOCALHOST.into(),
+    }
 }
 
 fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId>, NodePlan)> {
     let id = node_id(table, "name");
     let roles = [NodeRole::Global, NodeRole::Region, NodeRole::Agent].map(|role| (role.as_str(), role));
     let role = word(table, "role", &roles);
+    let hosts = table.strings("hosts");
     let listen = match table.string("listen") {
         // An invalid address becomes the unspecified one, which conflicts with no other node.
         Some(text) => text
             .parse(|t| t.parse().map_err(|_| "is not an IP address"))
             .map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |at| at.value),
-        None => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        None => default_listen(hosts.as_deref().unwrap_or_default()),
     };
-    let hosts = table.strings("hosts");
     let ops_listen = table.string("ops_listen").and_then(|t| {
         t.parse(|t| match t.parse::<SocketAddr>() {
             Err(_) if t != "off" => Err("is neither <address>:<port> nor \"off\""),
@@ -81,7 +126,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         bridge_port: port("bridge_port").unwrap_or(BRIDGE_PORT_DEFAULT),
         nats_port: port("nats_port"),
         nats_ws_port: port("nats_ws_port"),
-        ops_listen: ops_listen.map_or_else(|| OPS_LISTEN_DEFAULT.to_owned(), |t| t.value),
+        ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
         id: id.as_ref()?.value.clone(),
     };
     if !regions.contains(node.id.region()) {
@@ -103,10 +148,10 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     Some((id?, node))
 }
 
-/// Ports in use, per broker and per loopback address. Brokers with the same loopback address are on one machine.
+/// Ports in use, per broker and per machine. Brokers with the same loopback address or host are on one machine.
 #[derive(Default)]
 struct Ports {
-    taken: BTreeMap<(bool, IpAddr, u16), (NodeId, &'static str)>,
+    taken: BTreeMap<(bool, String, u16), (NodeId, &'static str)>,
 }
 
 impl Ports {
@@ -127,14 +172,19 @@ impl Ports {
                 table.report_key(name, format!("{transport} port {port} is also this node's {other}"));
                 continue;
             }
-            if !node.listen.is_loopback() {
-                continue;
-            }
-            if let Some((other, theirs)) = self.taken.get(&(udp, node.listen, port)) {
-                let text = format!("port {port} on {} is also {theirs} of node '{other}'", node.listen);
+            let machine = match node.host() {
+                _ if node.listen.is_loopback() => node.listen.to_string(),
+                // Several machines may share one of several names.
+                Some(host) if node.listen.is_unspecified() && node.hosts.len() == 1 && loopback(host).is_none() => {
+                    host.clone()
+                }
+                _ => continue,
+            };
+            if let Some((other, theirs)) = self.taken.get(&(udp, machine.clone(), port)) {
+                let text = format!("port {port} on {machine} is also {theirs} of node '{other}'");
                 table.report_key(name, text);
             } else {
-                self.taken.insert((udp, node.listen, port), (node.id.clone(), name));
+                self.taken.insert((udp, machine, port), (node.id.clone(), name));
             }
         }
     }
@@ -187,8 +237,8 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
 
 /// Returns the default address for dialling a node: its listen address, or its first host.
 fn default_address(node: &NodePlan) -> Option<String> {
-    let host = if node.listen.is_unspecified() { node.hosts.first()?.clone() } else { node.listen.to_string() };
-    let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
+    let host = if node.listen.is_unspecified() { node.host()?.clone() } else { node.listen.to_string() };
+    let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     Some(format!("{host}:{}", node.bridge_port))
 }
 

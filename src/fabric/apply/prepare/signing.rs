@@ -19,6 +19,9 @@ use crate::pki;
 
 /// Length of the salt for section nonces, in bytes.
 const SALT_BYTES: usize = 32;
+/// Note for an apply after half of the bundle's validity.
+const RENEWED: &str = "the re-signer has probably renewed the bundle, and brokers would then refuse this version; \
+                       apply again with --above and the version that 'glocal status' shows";
 
 impl Work<'_> {
     /// Keeps or signs the bundle, and records its homes.
@@ -85,15 +88,11 @@ impl Work<'_> {
                 self.keep(path, format!("signed bundle, version {}", head.version));
                 return Ok(Some(envelope));
             }
-            let is_kept = |id: &&TenantId| {
-                self.plan.tenants.iter().any(|tenant| tenant.id == **id && !tenant.administrators.is_empty())
-            };
-            let tenant = administered(&bundle).find(is_kept);
-            if matches!(self.above, Above::Version(_))
-                && version > head.version
-                && let Some(tenant) = tenant
-            {
-                return self.refuse(&path, lacks_changes(tenant));
+            if let Some(text) = self.objection(&bundle, version) {
+                return self.refuse(&path, text);
+            }
+            if version == 0 && head.resigner.is_some() && bundle.state(self.now) != BundleState::Fresh {
+                self.notes.push(RENEWED.to_owned());
             }
             version = version.max(head.version);
         }
@@ -105,6 +104,25 @@ impl Work<'_> {
         let bytes = envelope.encode().map_err(BundleFileError::from)?;
         self.put(path, format!("signed bundle, version {version}"), existing, bytes, SECRET);
         Ok(Some(envelope))
+    }
+
+    /// Returns the reason why the plan must not replace the directory's bundle while `version` is in force.
+    fn objection(&self, bundle: &Bundle, version: u64) -> Option<String> {
+        let head = bundle.head();
+        // A bundle key cannot be taken back, so no further broker gets one by default.
+        if let (Some(old), Some(new)) = (&head.resigner, &self.plan.resigner)
+            && old != new
+            && self.plan.resigner_is_default
+        {
+            let text =
+                format!("the re-signer would change to {new}; set resigner = \"{old}\" in the plan, or name another");
+            return Some(text);
+        }
+        let is_kept = |id: &&TenantId| {
+            self.plan.tenants.iter().any(|tenant| tenant.id == **id && !tenant.administrators.is_empty())
+        };
+        let is_behind = matches!(self.above, Above::Version(_)) && version > head.version;
+        administered(bundle).find(is_kept).filter(|_| is_behind).map(lacks_changes)
     }
 
     /// Reads or makes a bundle key and its certificate in these two files.

@@ -1,0 +1,180 @@
+//! The table of all keys of a plan, from which `docs/PLAN.md` is made. Tests compare its keys, defaults and ranges with the parser.
+
+use std::fmt::Write as _;
+
+use super::Plan;
+
+/// Name, value, default and meaning of a key. A default in backticks is TOML.
+type Key = [&'static str; 4];
+
+const REQUIRED: &str = "required";
+/// Values for which the document takes the range from the parser.
+const NUMBER: &str = "number";
+const BROKER: &str = "name of a `[[node]]`";
+
+/// Name, purpose and keys of each table.
+#[rustfmt::skip]
+const TABLES: &[(&str, &str, &[Key])] = &[
+    ("", "These keys come before the first table.", &[
+        ["fabric", "name", REQUIRED, "Name of the fabric, in its root certificate and its bundle."],
+        ["operator", "name", REQUIRED, "Organisation (`O=`) in the certificates of brokers."],
+        ["superusers", "list of tenants", "`[]`", "Tenants whose agents may read and write for every tenant."],
+        ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message."],
+        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and agents."],
+        ["bundle_days", NUMBER, "`30`", "Validity of the bundle."],
+        ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
+         "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule."],
+    ]),
+    ("region", "A site or group of sites with a CA of its own.", &[
+        ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
+    ]),
+    ("node", "A broker. Port 0 lets the system choose. Brokers on one machine, or with the same single host, need different ports.", &[
+        ["name", "`<region>/<name>`", REQUIRED, "Name of the broker. Its directory is `nodes/<region>-<name>`."],
+        ["role", "`global`, `region` or `agent`", REQUIRED, "Level: between regions, in a region, or below a region's broker."],
+        ["hosts", "list of host names and IP addresses", "`[\"localhost\", \"127.0.0.1\"]`",
+         "Names in the certificate. Clients can dial only these. Required if `listen` is not a loopback address."],
+        ["listen", "IP address", "loopback if all `hosts` are loopback, otherwise `\"::\"`",
+         "Address of all ports except `ops_listen`. `::` means all addresses of IPv4 and IPv6."],
+        ["broker_port", NUMBER, "`32010`", "TCP port of native clients."],
+        ["quic_port", NUMBER, "`32011`", "UDP port of native clients."],
+        ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
+        ["nats_port", NUMBER, "no listener", "TCP port of NATS clients, which expect 4222."],
+        ["nats_ws_port", NUMBER, "no listener", "TCP port of NATS clients over WebSocket."],
+        ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
+         "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
+          leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
+    ]),
+    ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[
+        ["id", "name", REQUIRED, "`O=` in the certificates of its agents. `tn-shared`, without `regions`, stands for shared names."],
+        ["regions", "list of regions", REQUIRED, "Regions whose CAs may issue its agents."],
+        ["administrators", "list of `<region>/<agent>`", "`[]`",
+         "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
+        ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
+        ["home", BROKER, "the only broker; with several brokers, no streams",
+         "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant."],
+        ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
+        ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
+        ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],
+        ["sessions_max", NUMBER, "`0`", "Maximum number of sessions on one broker; 0 means the broker's limit."],
+        ["memory_bytes", NUMBER, "the broker's limit", "Maximum memory on one broker."],
+        ["messages_per_s", NUMBER, "no limit", "Rate of messages of all its sessions on one broker."],
+        ["bytes_per_s", NUMBER, "no limit", "Rate of bytes of all its sessions on one broker."],
+        ["burst_ms", NUMBER, "`1000`", "Longest time for which an idle tenant saves up these rates."],
+        ["live_percent", NUMBER, "`100`", "Largest share of these rates for the class `live`."],
+        ["ctrl_percent", NUMBER, "`100`", "Largest share of these rates for the class `ctrl`."],
+        ["session_messages_per_s", NUMBER, "no limit", "Rate of messages of each session."],
+        ["session_bytes_per_s", NUMBER, "no limit", "Rate of bytes of each session."],
+        ["weight", NUMBER, "`1`", "Share of a full edge."],
+        ["class_weights", "table of integers by class", "`{ live = 4, ctrl = 4, tele = 2, bulk = 1 }`",
+         "Shares of its classes within its own share."],
+        ["edge_bytes_per_s", NUMBER, "no limit", "Cap on each edge."],
+        ["edge_class_bytes_per_s", "table of sizes by class", "`{}`", "Caps of single classes on each edge."],
+    ]),
+    ("agent", "A program that gets a certificate and a key, `agents/<tenant>/<name>@<region>.pem` and `.key`.", &[
+        ["name", "name", REQUIRED, "`CN=` in its certificate."],
+        ["region", "region", REQUIRED, "One of the `regions` of its tenant."],
+        ["tenant", "tenant", REQUIRED, "Its organisation."],
+    ]),
+    ("edge", "A connection between two brokers. Messages cross it in both directions.", &[
+        ["name", "name", REQUIRED, "Name in logs and metrics."],
+        ["dial", BROKER, REQUIRED, "Broker that opens the connection."],
+        ["accept", BROKER, REQUIRED, "Broker that accepts the connection."],
+        ["address", "`<host>:<port>`", "the accepting broker's `listen` or host, and its `bridge_port`", "Address to dial."],
+        ["tenants", "list of tenants", REQUIRED, "Tenants that may cross the edge. `*` at the end of an entry matches any text."],
+    ]),
+    ("grant", "A right of one tenant on names of another.", &[
+        ["name", "name", REQUIRED, "Name in logs."],
+        ["from", "tenant", REQUIRED, "Owner of the names."],
+        ["to", "tenant", REQUIRED, "Tenant that gets the right."],
+        ["access", "`read`, `write` or `any`", REQUIRED, "Subscribing, publishing, or both."],
+        ["filter", "filter", REQUIRED, "Names, such as `weather.>`."],
+        ["expires", "date, such as `\"2026-05-01\"`", "never", "The grant ends when this day begins, in UTC."],
+    ]),
+    ("rule", "A rule for a tenant's own agents. Deny wins. An agent with allow rules for an access needs one that matches.", &[
+        ["tenant", "tenant", REQUIRED, "Tenant of the agents."],
+        ["region", "region", "all", "Region of the agents."],
+        ["agent", "name", "all", "Name of the agent."],
+        ["effect", "`allow` or `deny`", REQUIRED, "Result for matching names."],
+        ["access", "`read` or `write`", REQUIRED, "Subscribing or publishing."],
+        ["filter", "filter", REQUIRED, "Names, such as `orders.*`."],
+    ]),
+    ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`.", &[
+        ["tenant", "tenant", REQUIRED, "Tenant of the agents, or the `operator` for brokers."],
+        ["region", "region", REQUIRED, "Region of the issuing CA."],
+        ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it."],
+        ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none", "Revokes the certificates that were issued before."],
+        ["agent", "name", "all", "Restricts `before` to one agent."],
+    ]),
+];
+
+const INTRODUCTION: &str = "\
+# The plan
+
+<!-- Made from the table in src/fabric/plan/tests/reference.rs.
+     After a change there: UPDATE_DOCS=1 cargo test -p glocal-fabric reference -->
+
+The plan is a TOML file that describes a whole fabric. `glocal fabric apply` makes the certificates, the signed bundle and
+each broker's [configuration](CONFIG.md) from it. `glocal fabric plan FILE` only checks it, and prints all errors at once.
+Unknown and duplicate keys are errors. [INSTALL.md](INSTALL.md#make-a-fabric) has a small plan to start from.
+
+A *name* has up to 63 letters, digits, `_` and `-`, and begins with a letter or digit. A *size* is a number of bytes, or a
+text with `KiB`, `MiB` or `GiB`, such as `\"512 KiB\"`.
+";
+
+/// Returns the errors of a plan that has only this line in one table.
+fn errors(table: &str, line: &str) -> String {
+    let header = if table.is_empty() { String::new() } else { format!("[[{table}]]\n") };
+    Plan::parse(&(header + line), "p").unwrap_err().to_string()
+}
+
+fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
+    text.split_once(before).unwrap().1.split(after).next().unwrap()
+}
+
+#[test]
+fn the_document_is_made_from_the_table() {
+    let mut text = INTRODUCTION.to_owned();
+    for (table, purpose, keys) in TABLES {
+        let title = if table.is_empty() { "The fabric".to_owned() } else { format!("`[[{table}]]`") };
+        writeln!(text, "\n## {title}\n\n{purpose}\n\n| key | value | default | meaning |\n| --- | --- | --- | --- |")
+            .unwrap();
+        for [key, value, default, meaning] in *keys {
+            let errors = errors(table, &format!("{key} = true"));
+            let value = if *value == NUMBER { between(&errors, "expected ", ',') } else { value };
+            writeln!(text, "| `{key}` | {value} | {default} | {meaning} |").unwrap();
+        }
+    }
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/PLAN.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(file, &text).unwrap();
+    }
+    assert!(std::fs::read_to_string(file).unwrap() == text, "docs/PLAN.md is out of date; run with UPDATE_DOCS=1");
+}
+
+#[test]
+fn the_table_has_the_keys_of_the_parser() {
+    for (table, _, keys) in TABLES {
+        let errors = errors(table, "zzzzzzzzzzzz = 1");
+        let mut names: Vec<_> = keys.iter().map(|key| key[0]).collect();
+        names.extend(TABLES[1..].iter().map(|table| table.0).filter(|_| table.is_empty()));
+        names.sort_unstable();
+        assert_eq!(between(&errors, "the keys here are: ", '\n'), names.join(", "));
+        for [key, _, default, _] in *keys {
+            assert_eq!(errors.contains(&format!("{key}: missing")), *default == REQUIRED, "{table}.{key}");
+        }
+    }
+}
+
+#[test]
+fn the_table_has_the_defaults_of_the_parser() {
+    let plan = "#.\nfabric = 'f'\noperator = 'o'\n[[region]]\nname = 'r'\n\
+                [[node]]\n#node.\nname = 'r/n'\nrole = 'region'\n[[tenant]]\n#tenant.\nid = 't'\nregions = ['r']";
+    let parsed = |text: &str| format!("{:?}", Plan::parse(text, "p").unwrap());
+    for (table, _, keys) in TABLES {
+        for [key, _, default, _] in keys.iter().filter(|key| key[2].starts_with('`')) {
+            let explicit = plan.replace(&format!("#{table}."), &format!("{key} = {}", default.trim_matches('`')));
+            assert_ne!(explicit, plan);
+            assert_eq!(parsed(&explicit), parsed(plan), "{table}.{key}");
+        }
+    }
+}
