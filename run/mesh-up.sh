@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Starts a mesh on this machine: its certificates and signed bundle when they are missing, then one process per broker.
 set -euo pipefail
+CHOSEN_BIN=${MESH_BIN:-}
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+if [ -z "$CHOSEN_BIN" ] && [ ! -x "$MESH_BIN" ]; then MESH_BIN=$TARGET_DIR/debug/glocal; fi
 
 usage() {
     cat <<'END'
@@ -13,7 +15,8 @@ usage: run/mesh-up.sh [two-region|single] [--dir DIR] [--plan FILE] [--dynamic]
   --plan FILE  another plan than mesh-configs/two-region/fabric.toml
   --dynamic    free ports instead of the plan's
 
-MESH_BIN names another binary than target/release/glocal. run/mesh-down.sh ends the mesh.
+MESH_BIN names another binary than target/release/glocal or, without it, target/debug/glocal.
+run/mesh-down.sh ends the mesh.
 END
 }
 

@@ -23,7 +23,7 @@ Runs, in this order, and stops at the first failure:
 
 Needs cargo with rustfmt and clippy, and a C compiler. With cargo-nextest it is faster. The mesh tests with NATS clients
 need python3 with venv, Node.js 20 with npm, nats-server and chromium besides, and fetch the clients in pinned versions.
-shellcheck, valgrind, nats-server and chromium are installed by apt-get when this runs as root on Debian; otherwise it
+shellcheck, systemd, valgrind, nats-server and chromium are installed by apt-get when this runs as root on Debian; otherwise it
 says so.
 END
 }
@@ -72,6 +72,7 @@ require_tools() {
     command -v cc >/dev/null || command -v gcc >/dev/null || die 'a C compiler is missing' 'apt-get install gcc'
     command -v git >/dev/null || printf 'note: without git, the test of what lies in the repository looks at all files\n'
     need_tool shellcheck
+    need_tool systemd-analyze systemd
 }
 
 # Tests are not retried: one that fails now and then has found something.
@@ -98,7 +99,7 @@ release() {
 scripts() {
     local files
     mapfile -t files < <(find run -name '*.sh' -not -path 'run/.state/*' | sort)
-    shellcheck --external-sources .ci/run "${files[@]}"
+    shellcheck --external-sources .ci/run run/package/post* "${files[@]}"
 }
 
 mesh() {

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use glocal_node::config::{self, Config};
+use glocal_node::service::ServiceManager;
 use glocal_node::{Node, descriptors, telemetry};
 
 use super::check::key_value;
@@ -69,8 +71,14 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.enable_all().build()?;
+    let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
+    let manager = manager.transpose().context("NOTIFY_SOCKET")?;
     runtime.block_on(async {
         let node = Node::start(prepared).await?;
+        if let Some(manager) = manager.clone() {
+            let context = node.context().clone();
+            tokio::spawn(async move { manager.serve(&context, watchdog()).await });
+        }
         loop {
             tokio::select! {
                 request = signals.next() => match request {
@@ -85,6 +93,9 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
                 () = node.broken() => anyhow::bail!("the node has failed; see its log"),
             }
         }
+        if let Some(manager) = manager {
+            manager.notify("STOPPING=1");
+        }
         tokio::select! {
             () = node.leave() => {}
             () = signals.leave() => tracing::warn!("second signal: stopping at once"),
@@ -93,6 +104,13 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     })?;
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the time limit of the service manager's watchdog for this process, as in sd_watchdog_enabled(3).
+fn watchdog() -> Option<Duration> {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+    number("WATCHDOG_USEC").filter(|micros| is_ours && *micros > 0).map(Duration::from_micros)
 }
 
 /// Switches off the guards that a test names. Exists only in test builds.

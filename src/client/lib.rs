@@ -64,6 +64,7 @@ pub use error::{
     ConnectError, Denied, FlushError, PublishError, RequestError, ServerError, StreamError, SubscribeError,
 };
 pub use glocal_core::headers::{HeaderError, Headers};
+pub use glocal_core::name::Class;
 pub use message::{Message, Publish, Published};
 pub use options::{
     Address, AddressError, Buffering, ConnectOptions, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Identity, Overflow,

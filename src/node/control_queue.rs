@@ -81,6 +81,12 @@ impl ControlHandle {
         outcomes.await.unwrap_or_default()
     }
 
+    /// Waits until the control task has finished a round. Returns false if the task has ended.
+    pub(crate) async fn answers(&self) -> bool {
+        let (job, outcomes) = Job::new(Vec::new());
+        self.fabric.send(Request::Apply(job)).await.is_ok() && outcomes.await.is_ok()
+    }
+
     /// Returns a snapshot of the control task's state.
     pub async fn inspect(&self) -> Inspection {
         let (done, inspection) = oneshot::channel();

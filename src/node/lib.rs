@@ -31,6 +31,7 @@ mod reasons;
 mod reliable_task;
 pub mod reload;
 mod reports;
+pub mod service;
 mod session;
 mod sockets;
 pub mod start;

@@ -1,0 +1,60 @@
+//! Notifications for a service manager such as systemd, as in sd_notify(3).
+//!
+//! The watchdog gets a notification only after the control task, which runs on the threads of sessions, and the threads of bridges
+//! have both answered. The manager therefore restarts a broker that hangs. Edges and disks do not count, because a restart does not
+//! repair them.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use crate::context::Context;
+
+/// Number of notifications within the watchdog's time limit, so that a late one does not cause a restart.
+const PINGS: u32 = 4;
+
+/// Socket of the service manager. It is opened at the start, because clients may later use all file descriptors.
+#[derive(Debug)]
+pub struct ServiceManager {
+    socket: UnixDatagram,
+    address: SocketAddr,
+}
+
+impl ServiceManager {
+    /// Opens a socket for the address in `NOTIFY_SOCKET`: a path, or an abstract name after `@`.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn open(address: &OsStr) -> io::Result<Self> {
+        let address = match address.as_encoded_bytes() {
+            #[cfg(target_os = "linux")]
+            [b'@', name @ ..] => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
+            _ => SocketAddr::from_pathname(address)?,
+        };
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        Ok(Self { socket, address })
+    }
+
+    /// Sends a state such as `STOPPING=1`. Never blocks. Logs a failure and returns false.
+    pub fn notify(&self, state: &str) -> bool {
+        let sent = self.socket.send_to_addr(state.as_bytes(), &self.address);
+        sent.inspect_err(|error| tracing::warn!("NOTIFY_SOCKET: {state} was not sent: {error}")).is_ok()
+    }
+
+    /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.
+    pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
+        // The manager's queue may be full while many services start.
+        let mut pause = Duration::from_millis(100);
+        while !self.notify("READY=1") {
+            tokio::time::sleep(pause).await;
+            pause = pause.saturating_mul(2);
+        }
+        let Some(limit) = watchdog else { return };
+        while context.control.answers().await && context.bridge_threads.spawn(async {}).await.is_ok() {
+            self.notify("WATCHDOG=1");
+            tokio::time::sleep(limit / PINGS).await;
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The broker as a service: the unit of the Debian package, and the notifications for systemd.
+
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::Stdio;
+use std::time::Duration;
+
+use glocal_node::service::ServiceManager;
+use tokio::process::Command;
+
+use crate::support::fabric::Fabric;
+use crate::support::node::{GLOBAL, Local, ask};
+use crate::support::{PATIENCE, soon};
+
+/// Returns the unit with paths of this test.
+fn unit(fabric: &Fabric) -> String {
+    include_str!("../../run/package/glocal.service")
+        .replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"))
+        .replace("/etc/glocal", fabric.node_dir(GLOBAL).to_str().unwrap())
+        .replace("/var/lib/glocal", fabric.path().join("lib").to_str().unwrap())
+}
+
+fn command(unit: &str, key: &str) -> Command {
+    let mut words = unit.lines().find_map(|line| line.strip_prefix(key)).unwrap().split(' ');
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words).env_clear().stdout(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+fn next(socket: &UnixDatagram, patience: Duration) -> Option<String> {
+    let mut bytes = [0; 64];
+    socket.set_read_timeout(Some(patience)).unwrap();
+    loop {
+        match socket.recv(&mut bytes) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            length => return Some(String::from_utf8_lossy(&bytes[..length.ok()?]).into_owned()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
+    let fabric = Fabric::new();
+    let file = fabric.path().join("glocal.service");
+    std::fs::write(&file, unit(&fabric)).unwrap();
+    for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", "--threshold=15"]]
+    {
+        let output = Command::new("systemd-analyze").args(arguments).arg(&file).output().await;
+        let output = output.expect("systemd-analyze is needed: apt-get install systemd");
+        // Unknown keys and wrong values are only warnings.
+        let has_warning = String::from_utf8_lossy(&output.stderr).contains("glocal.service");
+        assert!(output.status.success() && !has_warning, "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
+    let fabric = Fabric::new();
+    let (unit, path) = (unit(&fabric), fabric.path().join("notify"));
+    let socket = UnixDatagram::bind(&path).unwrap();
+    let mut start = command(&unit, "ExecStart=");
+    let mut broker = start.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "1000000").spawn().unwrap();
+    assert_eq!(next(&socket, PATIENCE).unwrap(), "READY=1");
+    assert!(ask(&fabric.path().join("lib/glocal.sock"), "status").is_some());
+    assert!(command(&unit, "ExecReload=").status().await.unwrap().success());
+    // Makes room in the socket's queue.
+    while next(&socket, Duration::from_millis(1)).is_some() {}
+    for _ in 0..2 {
+        assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
+    }
+    Command::new("kill").arg(broker.id().unwrap().to_string()).status().await.unwrap();
+    let other = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100).find(|state| state != "WATCHDOG=1");
+    assert_eq!(other.unwrap(), "STOPPING=1");
+    assert!(soon("the broker to end", broker.wait()).await.unwrap().success());
+}
+
+#[test]
+fn the_watchdog_gets_nothing_while_sessions_or_bridges_hang() {
+    let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (fabric, sessions, watchdog) = (Fabric::new(), runtime(), runtime());
+    let broker = sessions.block_on(Local::start_with(&fabric, GLOBAL, &[("bridge_threads", "1")]));
+    for (name, threads) in [("sessions", sessions.handle()), ("bridges", &broker.0.context().bridge_threads)] {
+        let name = format!("{}/{name}", fabric.path().display());
+        let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        let (hang, hangs) = std::sync::mpsc::sync_channel(0);
+        threads.spawn(async move { hangs.iter().count() });
+        hang.send(()).unwrap();
+        let manager = ServiceManager::open(format!("@{name}").as_ref()).unwrap();
+        let context = broker.0.context().clone();
+        watchdog.spawn(async move { manager.serve(&context, Some(Duration::from_millis(100))).await });
+        assert_eq!(next(&socket, PATIENCE).unwrap(), "READY=1");
+        assert_eq!(next(&socket, Duration::from_millis(300)), None, "{name}");
+        drop(hang);
+        assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
+    }
+}
