@@ -108,6 +108,8 @@ pub struct Config {
     pub memory_bytes: Option<usize>,
     /// `tenant_memory_bytes`: memory for one tenant's queued messages; by default, a part of `memory_bytes`.
     pub tenant_memory_bytes: Option<usize>,
+    /// `stream_key_file`: master keys of stored streams; by default, a file in `state_dir`.
+    pub stream_key_file: Option<PathBuf>,
     /// `ready_file`: written when all listeners are bound.
     pub ready_file: Option<PathBuf>,
     /// `runtime_threads`: worker threads; 0 means one per core.

@@ -22,6 +22,7 @@ use crate::incarnation::LaterIncarnation;
 use crate::live::Live;
 use crate::reload::Reloader;
 use crate::session::BusyPolls;
+use crate::streams::Streams;
 use crate::trust::{ServerCertificates, Trust};
 use crate::turns::Turns;
 
@@ -40,6 +41,8 @@ pub struct Context {
     pub control: ControlHandle,
     /// Sender of advisories to the tenants.
     pub advisor: Arc<Advisor>,
+    /// Home of streams.
+    pub streams: Arc<Streams>,
     /// State of the edges.
     pub edges: Arc<EdgeStatuses>,
     /// Reloader of bundle and configuration.

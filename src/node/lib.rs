@@ -36,6 +36,7 @@ mod session;
 mod sockets;
 pub mod start;
 pub mod state;
+pub mod streams;
 pub mod telemetry;
 pub mod trust;
 mod turns;

@@ -9,6 +9,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::link::EdgeLanes;
+use glocal_stream::keeper::Totals;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -24,16 +25,16 @@ use crate::telemetry;
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context) -> Result<String, fmt::Error> {
+pub(crate) fn render(context: &Context, streams: Totals) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
-    registry.register_collector(Box::new(NodeCollector(context.clone())));
+    registry.register_collector(Box::new(NodeCollector(context.clone(), streams)));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
 }
 
 #[derive(Debug)]
-struct NodeCollector(Context);
+struct NodeCollector(Context, Totals);
 
 type Labels = Vec<(&'static str, String)>;
 type Samples = Vec<(Labels, u64)>;
@@ -62,6 +63,7 @@ impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.node(&mut encoder)?;
         self.edges(&mut encoder)?;
+        self.streams(&mut encoder)?;
         self.tenants(&mut encoder)
     }
 }
@@ -113,6 +115,29 @@ impl NodeCollector {
         let refusals = trust.refusals();
         let refused = Deny::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], refusals.count(*r)));
         counters(e, "handshakes_refused", "Refused certificates", happened(refused))
+    }
+
+    /// Adds the sums over all tenants whose home this broker is.
+    fn streams(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let (streams, totals) = (&self.0.streams, &self.1);
+        gauges(e, "streams", "Stored streams", one(totals.streams))?;
+        gauges(e, "stream_consumers", "Consumers of streams", one(totals.consumers))?;
+        gauges(e, "stream_messages", "Stored messages", one(totals.messages))?;
+        gauges(e, "stream_bytes", "Size of the stored messages", one(totals.bytes))?;
+        gauges(e, "stream_memory_bytes", "Estimated memory of streams and consumers", one(totals.memory_bytes))?;
+        gauges(
+            e,
+            "stream_disk_full",
+            "1 if the disk is too full for new messages, else 0",
+            one(streams.store().is_full().into()),
+        )?;
+        counters(e, "stream_published", "Messages that were stored", one(totals.published))?;
+        counters(e, "stream_delivered", "Deliveries of stored messages", one(totals.delivered))?;
+        counters(e, "stream_acknowledged", "Stored messages that were acknowledged", one(totals.acknowledged))?;
+        counters(e, "stream_dead", "Stored messages that were given up", one(totals.dead))?;
+        counters(e, "stream_stale_acknowledgements", "Invalid acknowledgements", one(totals.stale_acknowledgements))?;
+        counters(e, "stream_commits", "Commits of the store", one(streams.commits.value()))?;
+        counters(e, "stream_commits_failed", "Commits that failed", one(streams.failed_commits.value()))
     }
 
     fn resigner(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

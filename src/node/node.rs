@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use glocal_core::limits::UDP_BUFFER_BYTES;
 use glocal_engine::advisory::Advisor;
+use glocal_engine::driver::Driver;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -17,7 +19,7 @@ use crate::bridge;
 use crate::bridge_runtime::BridgeRuntime;
 use crate::config::Config;
 use crate::context::{Changes, Context, NodeCounters};
-use crate::control_queue::control_queue;
+use crate::control_queue::{ControlQueue, control_queue};
 use crate::control_task;
 use crate::descriptors::OwnDescriptors;
 use crate::edge_status::EdgeStatuses;
@@ -33,6 +35,7 @@ use crate::reload;
 use crate::sockets;
 use crate::start::{Listening, Prepared, StartError};
 use crate::state::{StateLock, write_atomically};
+use crate::streams::{self, Streams};
 use crate::trust::{ServerCertificates, Trust, tls};
 use crate::turns::Turns;
 
@@ -88,7 +91,7 @@ impl Node {
             source,
         })?;
         let mut traces = Traces { socket: socket_path.clone(), ready_file: None };
-        let (control, queue) = control_queue();
+        let ((control, queue), (streams, requests)) = (control_queue(), Streams::new(&config));
         let context = Context {
             edges: Arc::new(EdgeStatuses::new(shared.links().iter().map(|l| Arc::clone(l.edge())))),
             config: Live::new(config),
@@ -100,6 +103,7 @@ impl Node {
             bridge_certificates,
             advisor: Arc::new(Advisor::new(Arc::clone(&shared))),
             shared,
+            streams,
             later_incarnation: Arc::default(),
             clock,
             control,
@@ -124,12 +128,11 @@ impl Node {
             socket: socket_path,
         };
         let tls = tls::native_tcp_server_config(&context.trust)?;
+        let broken = start_owners(&context, driver, queue, requests).await;
         // This is the last step that can fail. Until the tasks below run, connections wait in the queues of the ports.
-        announce(&context, &listening)?;
+        announce(&context, &listening).inspect_err(|_| context.stop.cancel())?;
         traces.ready_file.clone_from(&context.config().ready_file);
-        // The control half must outlive all other tasks, because they send commands to it while they end.
-        let broken = CancellationToken::new();
-        tokio::spawn(watch(control_task::run(driver, queue, clock, CancellationToken::new()), broken.clone()));
+
         let handshakes = Handshakes::new(clock);
         context.tasks.spawn(listener::serve_tcp(context.clone(), tcp, tls, handshakes.clone()));
         serve_nats(&context, nats_listener, nats_ws_listener, &handshakes)?;
@@ -155,7 +158,7 @@ impl Node {
         &self.context
     }
 
-    /// Returns when the node must end because its control half has failed. Otherwise it never returns.
+    /// Returns when the node must end because its control half or its home has failed. Otherwise it never returns.
     pub async fn broken(&self) {
         self.broken.cancelled().await;
     }
@@ -179,6 +182,23 @@ impl Node {
         drop(self);
         tracing::info!("stopped");
     }
+}
+
+/// Starts the control half and the home, and waits until the home has subscribed to its streams. Returns a token that is cancelled
+/// if one of them fails.
+async fn start_owners(
+    context: &Context,
+    driver: Driver,
+    queue: ControlQueue,
+    requests: mpsc::Receiver<streams::Request>,
+) -> CancellationToken {
+    let broken = CancellationToken::new();
+    // The control half must outlive all other tasks, because they send commands to it while they end.
+    let control = control_task::run(driver, queue, context.clock, CancellationToken::new());
+    tokio::spawn(watch("the control half", control, broken.clone()));
+    context.tasks.spawn(watch("the home of streams", streams::run(context.clone(), requests), broken.clone()));
+    context.streams.started().await;
+    broken
 }
 
 /// Starts the tasks that maintain edges, acknowledged messages, files and the incarnation.
@@ -227,10 +247,10 @@ fn serve_nats(
     Ok(())
 }
 
-/// Runs the control half. If it panics, the node must end, because it cannot route any more.
-async fn watch(control: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
-    if let Err(error) = tokio::spawn(control).await {
-        tracing::error!("the control half has failed, so the node stops: {error}");
+/// Runs a task without which the node cannot work. If it panics, the node must end.
+async fn watch(name: &'static str, task: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
+    if let Err(error) = tokio::spawn(task).await {
+        tracing::error!("{name} has failed, so the node stops: {error}");
         broken.cancel();
     }
 }

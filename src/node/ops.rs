@@ -54,7 +54,7 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 }
 
 async fn metrics_page(State(context): State<Context>) -> Response {
-    match metrics::render(&context) {
+    match metrics::render(&context, context.streams.totals().await) {
         Ok(text) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -62,9 +62,14 @@ async fn metrics_page(State(context): State<Context>) -> Response {
 
 /// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
 /// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
+/// A home that refuses the streams of a tenant is not ready.
 async fn ready(State(context): State<Context>) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
+    }
+    let refusals = context.streams.refusals().await;
+    if !refusals.is_empty() {
+        return (StatusCode::SERVICE_UNAVAILABLE, refusals.join("\n") + "\n").into_response();
     }
     let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
     let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();

@@ -365,6 +365,7 @@ fn assemble(
         },
         memory_bytes: table.integer("memory_bytes"),
         tenant_memory_bytes: table.integer("tenant_memory_bytes"),
+        stream_key_file: table.get("stream_key_file"),
         ready_file: table.get("ready_file"),
         runtime_threads: table.integer("runtime_threads")?,
         bridge_threads: table.integer("bridge_threads")?,

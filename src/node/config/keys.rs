@@ -277,6 +277,13 @@ pub const KEYS: &[Key] = &[
         Presence::Default("state"),
         "Directory of the operators' socket and of data that must survive a restart.",
     ),
+    Key::new(
+        "stream_key_file",
+        Kind::Path,
+        Presence::Absent("`stream-key` in `state_dir`"),
+        "Master key that encrypts stored streams. The home creates it with mode 0600 before it stores the first \
+         stream. Keep a copy, apart from backups: nothing can be read without it.",
+    ),
     Key::new("fabric_root", Kind::Path, Presence::Default("root.pem"), "PEM file of the trusted root certificates."),
     Key::new(
         "bundle",

@@ -168,6 +168,7 @@ const FIXED: &[Compared] = &[
     }),
     Compared(&["log_format"], |old, new| old.log_format != new.log_format),
     Compared(&["log_level"], |old, new| old.log_level != new.log_level),
+    Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
     Compared(&["ready_file"], |old, new| old.ready_file != new.ready_file),
     Compared(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
     Compared(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),

@@ -1,0 +1,242 @@
+//! Task of the home: it serves the streams of all tenants whose section names this broker.
+//!
+//! [`Home`] makes the decisions. This task gives it the messages from the mesh, carries out its actions on the store, and sends its
+//! answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further input.
+//!
+//! A tenant is opened at the start if it has stored rows, and otherwise by its first request. So an idle tenant costs nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use glocal_core::count::Counter;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{ADMIN_REQUESTS_MAX, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS, HOME_START_MS_MAX};
+use glocal_core::time::Time;
+use glocal_engine::batch::Batch;
+use glocal_store::Local;
+use glocal_stream::Now;
+use glocal_stream::home::Home;
+use glocal_stream::keeper::Totals;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{JoinError, JoinSet};
+
+use crate::config::Config;
+use crate::context::Context;
+use crate::state::unix_ns;
+
+mod jobs;
+mod messages;
+mod tenants;
+
+use jobs::Done;
+use tenants::Served;
+
+/// Handle of the home's task.
+#[derive(Debug)]
+pub struct Streams {
+    store: Arc<Local>,
+    requests: mpsc::Sender<Request>,
+    /// Commits that have succeeded.
+    pub(crate) commits: Counter,
+    /// Commits that have failed, or whose outcome is unknown.
+    pub(crate) failed_commits: Counter,
+}
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// Answered when the subjects of all stored streams have their subscriptions.
+    Started(oneshot::Sender<()>),
+    Reopen(TenantKey, oneshot::Sender<()>),
+    Totals(oneshot::Sender<Totals>),
+    Refusals(oneshot::Sender<Vec<String>>),
+}
+
+impl Streams {
+    /// Returns the handle, and the requests for [`run`]. It does no I/O.
+    pub(crate) fn new(config: &Config) -> (Arc<Self>, mpsc::Receiver<Request>) {
+        let key_file = config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"));
+        let store = Arc::new(Local::new(&config.state_dir, key_file));
+        let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
+        (Arc::new(Self { store, requests, commits: Counter::default(), failed_commits: Counter::default() }), received)
+    }
+
+    /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
+    #[must_use]
+    pub const fn store(&self) -> &Arc<Local> {
+        &self.store
+    }
+
+    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
+    /// have their subscriptions, or after [`HOME_START_MS_MAX`].
+    pub async fn reopen(&self, tenant: TenantKey) {
+        self.ask(|done| Request::Reopen(tenant, done)).await;
+    }
+
+    /// Waits until the subjects of all stored streams have their subscriptions, at most [`HOME_START_MS_MAX`].
+    pub(crate) async fn started(&self) {
+        self.ask(Request::Started).await;
+    }
+
+    /// Returns the usage of all tenants together.
+    pub(crate) async fn totals(&self) -> Totals {
+        self.ask(Request::Totals).await
+    }
+
+    /// Returns a line for each tenant whose streams are not available.
+    pub(crate) async fn refusals(&self) -> Vec<String> {
+        self.ask(Request::Refusals).await
+    }
+
+    async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+        let (done, answer) = oneshot::channel();
+        let answer = async {
+            self.requests.send(request(done)).await.ok()?;
+            answer.await.ok()
+        };
+        tokio::time::timeout(Duration::from_millis(HOME_START_MS_MAX), answer).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+struct Task {
+    context: Arc<Context>,
+    home: Home,
+    served: BTreeMap<TenantKey, Box<Served>>,
+    /// Tenants with messages in the queues of the mesh.
+    backlog: BTreeSet<TenantKey>,
+    /// Tenants with answers that wait for room.
+    congested: BTreeSet<TenantKey>,
+    /// Time of the next attempt to send these answers.
+    retry_at: Time,
+    /// Tenants whose subjects are being read or subscribed to.
+    opening: BTreeSet<TenantKey>,
+    /// Number of running jobs that list the tenants of the store.
+    listings: usize,
+    /// Callers that wait until no tenant is being opened.
+    waiters: Vec<oneshot::Sender<()>>,
+    jobs: JoinSet<Done>,
+    batch: Batch,
+    /// Time by which the commit of the last operation has begun.
+    settles_at: Time,
+}
+
+/// Runs until the node ends and the operations that the home has taken are stored.
+pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>) {
+    let context = Arc::new(context);
+    let mut changes = context.changes.subscribe();
+    let mut task = Task::new(Arc::clone(&context));
+    task.follow_bundle();
+    let mut epoch = context.shared.policy().epoch();
+    loop {
+        let is_stopping = context.stop.is_cancelled();
+        let began = context.clock.now();
+        let wakes_at = task.turn();
+        if is_stopping && task.jobs.is_empty() && began >= task.settles_at {
+            return;
+        }
+        let settles_at = Some(task.settles_at).filter(|at| is_stopping && began < *at);
+        let timer = async {
+            match wakes_at.into_iter().chain(settles_at).min() {
+                Some(at) if at <= context.clock.now() => {}
+                Some(at) => tokio::time::sleep_until(context.clock.instant(at)).await,
+                None => std::future::pending().await,
+            }
+        };
+        // The sessions that this turn has woken run first.
+        tokio::task::yield_now().await;
+        tokio::select! {
+            biased;
+            Ok(()) = changes.changed() => {
+                let current = context.shared.policy().epoch();
+                if std::mem::replace(&mut epoch, current) != current {
+                    task.follow_bundle();
+                }
+            }
+            Some(request) = requests.recv() => task.on_request(request),
+            Some(done) = task.jobs.join_next() => task.on_joined(done),
+            tenants = arrived(&context) => task.backlog.extend(tenants),
+            () = timer => {}
+            () = context.stop.cancelled(), if !is_stopping => {}
+        }
+    }
+}
+
+/// Waits for tenants that have new messages for the home.
+async fn arrived(context: &Context) -> Vec<TenantKey> {
+    poll_fn(|cx| context.shared.reliable.home.poll_tenants(cx)).await
+}
+
+impl Task {
+    fn new(context: Arc<Context>) -> Self {
+        Self {
+            context,
+            home: Home::default(),
+            served: BTreeMap::new(),
+            backlog: BTreeSet::new(),
+            congested: BTreeSet::new(),
+            retry_at: Time::default(),
+            opening: BTreeSet::new(),
+            listings: 0,
+            waiters: Vec::new(),
+            jobs: JoinSet::new(),
+            batch: Batch::default(),
+            settles_at: Time::default(),
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now { time: self.context.clock.now(), unix_ns: unix_ns() }
+    }
+
+    /// Does the work that is possible now. Returns the time of the next turn, unless there is input before.
+    fn turn(&mut self) -> Option<Time> {
+        while let Some(done) = self.jobs.try_join_next() {
+            self.on_joined(done);
+        }
+        let now = self.now();
+        self.backlog.extend(arrived(&self.context).now_or_never().unwrap_or_default());
+        if !self.backlog.is_empty() {
+            self.settles_at = now.time.plus_millis(COMMIT_DELAY_MS_MAX);
+            self.take_messages();
+        }
+        if now.time >= self.retry_at {
+            self.retry_at = now.time.plus_millis(HOME_RETRY_MS);
+            std::mem::take(&mut self.congested).into_iter().for_each(|tenant| self.retry(tenant));
+        }
+        self.act(now);
+        if self.opening.is_empty() && self.listings == 0 {
+            self.waiters.drain(..).for_each(|done| _ = done.send(()));
+        }
+        let takes = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
+        let retries = (!self.congested.is_empty()).then_some(self.retry_at);
+        self.home.wakes_at().into_iter().chain(takes).chain(retries).min()
+    }
+
+    fn on_joined(&mut self, done: Result<Done, JoinError>) {
+        match done.map_err(JoinError::try_into_panic) {
+            Ok(done) => self.on_done(done),
+            // The home would wait for the result for ever.
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_runtime_ends)) => {}
+        }
+    }
+
+    fn on_request(&mut self, request: Request) {
+        // A caller that has gone needs no answer.
+        self.waiters.retain(|done| !done.is_closed());
+        match request {
+            Request::Started(done) => self.waiters.push(done),
+            Request::Reopen(tenant, done) => {
+                self.reopen(tenant);
+                self.waiters.push(done);
+            }
+            Request::Totals(done) => _ = done.send(self.home.totals()),
+            Request::Refusals(done) => {
+                let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
+                _ = done.send(self.home.refusals().filter_map(line).collect());
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Actions of the home, and the jobs that carry them out on the store and in the control task.
+
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::name::TenantId;
+use glocal_engine::driver::Command;
+use glocal_engine::reliable;
+use glocal_stream::Now;
+use glocal_stream::home::{Action, Changes};
+use glocal_stream::keeper::Answer;
+use glocal_stream::store::{CommitError, OwnError, ReadError, Rows, Store as _, TenantChanges, Term};
+
+use super::Task;
+
+/// Result of a job.
+pub(super) enum Done {
+    Listed(Result<Vec<TenantId>, OwnError>),
+    Owned(TenantKey, Result<Term, OwnError>),
+    Read(TenantKey, Result<Rows, ReadError>),
+    Stored(Result<(), CommitError>),
+    /// The subscriptions that these answers need are in force on this broker.
+    Subscribed(TenantKey, Vec<Answer>),
+    /// Other brokers know them, too.
+    Announced(TenantKey, Vec<Answer>),
+    Nothing,
+}
+
+impl Task {
+    /// Lets the home decide, and carries out its actions.
+    pub(super) fn act(&mut self, now: Now) {
+        self.home.set_full(self.context.streams.store().is_full());
+        let mut actions = self.home.poll(now);
+        // The disk works while the answers are sent. Answers may also wait for new subscriptions.
+        actions.sort_by_key(|action| matches!(action, Action::Send(..)));
+        actions.into_iter().for_each(|action| self.carry_out(action));
+        reliable::flush(&mut self.batch, &self.context.shared, now.time);
+        let ended: Vec<_> = Command::end_finished(&mut self.batch).collect();
+        if !ended.is_empty() {
+            let control = self.context.control.clone();
+            self.jobs.spawn(async move {
+                control.apply(ended).await;
+                Done::Nothing
+            });
+        }
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        let store = Arc::clone(self.context.streams.store());
+        match action {
+            Action::Own(tenant) => {
+                let Some(id) = self.id(tenant) else { return };
+                self.jobs.spawn(async move { Done::Owned(tenant, store.own(&id).await) });
+            }
+            Action::Read(tenant, ranges) => {
+                let Some(id) = self.id(tenant) else { return };
+                self.jobs.spawn(async move { Done::Read(tenant, store.read(&id, &ranges, STREAM_READ_BYTES).await) });
+            }
+            Action::Commit(changes) => {
+                let named = |Changes { tenant, term, deleted, written }| {
+                    Some(TenantChanges { tenant: self.id(tenant)?, term, deleted, written })
+                };
+                // A tenant keeps its number until the node ends, so each has an id.
+                let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
+                self.jobs.spawn(async move { Done::Stored(store.commit(&changes).await) });
+            }
+            Action::Subscribe(tenant, filters) => self.subscribe(tenant, Some(filters)),
+            Action::Send(tenant, answers) => self.send(tenant, answers),
+            Action::Report(tenant, reason) => match tenant.and_then(|tenant| self.id(tenant)) {
+                Some(tenant) => tracing::error!(%tenant, "streams of '{tenant}': {reason}"),
+                None => tracing::error!("streams: {reason}"),
+            },
+        }
+    }
+
+    /// Applies commands at a tenant's expense. `done` follows when they have taken effect.
+    pub(super) fn command(&mut self, tenant: TenantKey, commands: Vec<Command>, done: Done) {
+        let control = self.context.control.clone();
+        self.jobs.spawn(async move {
+            control.apply_for(tenant, commands).await;
+            done
+        });
+    }
+
+    pub(super) fn on_done(&mut self, done: Done) {
+        match done {
+            Done::Listed(listed) => self.on_listed(listed),
+            Done::Owned(tenant, result) => {
+                if result.is_err() {
+                    self.subscribe(tenant, None);
+                }
+                self.home.owned(tenant, result, self.now());
+            }
+            Done::Read(tenant, rows) => {
+                if rows.is_err() {
+                    self.subscribe(tenant, None);
+                }
+                self.home.read(tenant, rows, self.now());
+            }
+            Done::Stored(result) => {
+                let streams = &self.context.streams;
+                if result.is_ok() { &streams.commits } else { &streams.failed_commits }.add(1);
+                self.home.stored(&result, self.now());
+            }
+            Done::Subscribed(tenant, answers) => {
+                self.await_interest(tenant, answers);
+                self.on_subscribed(tenant);
+            }
+            Done::Announced(tenant, answers) => self.send(tenant, answers),
+            Done::Nothing => {}
+        }
+    }
+}

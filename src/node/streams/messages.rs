@@ -1,0 +1,130 @@
+//! Passes messages from the mesh to the home, and its answers back.
+
+use std::sync::Arc;
+
+use glocal_core::deny::{Access, Deny};
+use glocal_core::keys::TenantKey;
+use glocal_core::name::{RawFilter, RawName};
+use glocal_core::routes::BrokerIndex;
+use glocal_engine::home::{self as mesh, Arrival, Caller, Report, Request};
+use glocal_stream::keeper::{Address, Answer, Operation, Rights, Target};
+
+use super::{Done, Task};
+use crate::context::Context;
+
+impl Task {
+    /// Returns true if a tenant's messages can be taken: the home has room for them, or they are dropped.
+    pub(super) fn has_room(&self, tenant: TenantKey) -> bool {
+        self.home.has_room(tenant) || !self.served.contains_key(&tenant)
+    }
+
+    /// Gives the home some messages of each tenant for which it has room.
+    pub(super) fn take_messages(&mut self) {
+        let mut backlog = std::mem::take(&mut self.backlog);
+        backlog.retain(|&tenant| {
+            if !self.has_room(tenant) {
+                return true;
+            }
+            let (arrivals, is_left) = self.context.shared.reliable.home.take(tenant);
+            // The tenant may have got another home since the messages were queued.
+            if self.served.contains_key(&tenant) || self.open(tenant) {
+                arrivals.for_each(|arrival| self.offer(tenant, arrival));
+            }
+            is_left
+        });
+        self.backlog = backlog;
+    }
+
+    fn offer(&mut self, tenant: TenantKey, arrival: Arrival) {
+        match arrival {
+            Arrival::Request(Request { subject, headers, payload, reply, caller }) => {
+                let rights =
+                    Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
+                self.home.offer(tenant, Operation { subject, headers, payload, reply: reply.map(address), rights });
+            }
+            Arrival::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
+        }
+    }
+
+    pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        let (shared, now) = (&self.context.shared, self.context.clock.now());
+        let mut commands = Vec::new();
+        for answer in answers {
+            match answer {
+                Answer { awaits_interest: true, .. } => served.held.push(answer),
+                Answer { target: Target::Requester { to, shown }, reply, headers, payload, is_delivery, .. } => {
+                    let to = mesh::Address { inbox: to.inbox, origin: BrokerIndex(to.origin), token: to.token };
+                    let answer = mesh::Answer { to, shown, reply, headers, payload, is_delivery };
+                    served.port.send(shared, answer, now, &mut self.batch);
+                }
+                Answer { target: Target::Subject(name), payload, .. } => {
+                    if let Some(tenant) = shared.tenants().by_key(tenant) {
+                        commands.extend(self.context.advisor.publish(tenant, &name, &payload, now));
+                    }
+                }
+            }
+        }
+        if !commands.is_empty() {
+            self.command(tenant, commands, Done::Nothing);
+        }
+        self.announce(tenant);
+        self.report(tenant);
+    }
+
+    /// Sends the answers of a tenant that have waited for room.
+    pub(super) fn retry(&mut self, tenant: TenantKey) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        served.port.retry(&self.context.shared, self.context.clock.now(), &mut self.batch);
+        self.report(tenant);
+    }
+
+    /// Tells the home about deliveries that wait or are lost.
+    fn report(&mut self, tenant: TenantKey) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        if served.port.is_waiting() {
+            self.congested.insert(tenant);
+        }
+        for report in served.port.take_reports() {
+            match report {
+                Report::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
+                Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin.0, is_congested),
+            }
+        }
+    }
+}
+
+fn address(mesh::Address { inbox, origin, token }: mesh::Address) -> Address {
+    Address { inbox, origin: origin.0, token }
+}
+
+/// Rights of the sender of one message. Each refusal is counted and logged.
+struct Checks {
+    context: Arc<Context>,
+    caller: Caller,
+    subject: Arc<str>,
+}
+
+impl Checks {
+    fn passes(&self, access: Access, name: &str, checked: Result<(), Deny>) -> bool {
+        let Err(reason) = checked else { return true };
+        if let Some(line) = self.caller.refuse(access, name, reason, self.context.clock.now()) {
+            tracing::warn!("{line}");
+        }
+        false
+    }
+}
+
+impl Rights for Checks {
+    fn is_own(&self) -> bool {
+        self.passes(Access::Write, &self.subject, self.caller.check_own())
+    }
+
+    fn may_read(&self, filter: &RawFilter) -> bool {
+        self.passes(Access::Read, filter.as_str(), self.caller.check_read(filter))
+    }
+
+    fn may_write(&self, name: RawName<'_>) -> bool {
+        self.passes(Access::Write, name.as_str(), self.caller.check_write(&self.context.shared, name))
+    }
+}

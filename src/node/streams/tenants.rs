@@ -1,0 +1,163 @@
+//! Tenants of the home, as the bundle names them, and their subscriptions.
+
+use std::sync::Arc;
+
+use glocal_core::bundle::StreamTerms;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::HOME_INTEREST_MS_MAX;
+use glocal_core::name::{RawFilter, TenantId};
+use glocal_core::tenant::Tenant;
+use glocal_engine::driver::Command;
+use glocal_engine::home::Port;
+use glocal_stream::keeper::{Answer, Quota};
+use glocal_stream::store::OwnError;
+
+use super::{Done, Task};
+use crate::random::rand_u64;
+
+/// Tenant that the home has opened.
+pub(super) struct Served {
+    pub(super) port: Port,
+    generation: u32,
+    /// True once the subjects of the tenant's streams were read.
+    knows_subjects: bool,
+    /// True while the control task changes the subscriptions.
+    is_subscribing: bool,
+    /// Next argument for [`Port::subscribe`].
+    wanted: Option<Option<Vec<RawFilter>>>,
+    /// Answers that wait until other brokers know the subscriptions.
+    pub(super) held: Vec<Answer>,
+}
+
+impl Task {
+    pub(super) fn id(&self, tenant: TenantKey) -> Option<TenantId> {
+        self.context.shared.policy().tenants().by_key(tenant).map(|tenant| tenant.id().clone())
+    }
+
+    /// Returns a tenant of the bundle with its terms, if this broker is its home.
+    fn terms(&self, key: TenantKey) -> Option<(Arc<Tenant>, StreamTerms)> {
+        let tenant = self.context.shared.tenant(self.id(key)?.as_str())?;
+        let terms = tenant.section().streams.clone().filter(|terms| terms.home == self.context.shared.node)?;
+        Some((tenant, terms))
+    }
+
+    /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
+    pub(super) fn follow_bundle(&mut self) {
+        let served: Vec<_> = self.served.keys().copied().collect();
+        let left: Vec<_> = served.into_iter().filter(|tenant| !self.open(*tenant)).collect();
+        left.iter().for_each(|tenant| self.home.remove(*tenant));
+        // Waiting pulls get their last status.
+        self.act(self.now());
+        for tenant in left {
+            self.opening.remove(&tenant);
+            let close = self.served.remove(&tenant).map(|served| served.port.close());
+            self.command(tenant, close.into_iter().collect(), Done::Nothing);
+        }
+        let mut is_home = false;
+        for tenant in self.context.shared.tenants().iter() {
+            if let Some(terms) =
+                tenant.section().streams.as_ref().filter(|terms| terms.home == self.context.shared.node)
+            {
+                is_home = true;
+                if terms.generation > 1 {
+                    self.open(tenant.key());
+                }
+            }
+        }
+        if is_home {
+            let store = Arc::clone(self.context.streams.store());
+            self.listings += 1;
+            self.jobs.spawn(async move { Done::Listed(store.tenants().await) });
+        }
+    }
+
+    /// Opens the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
+    pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
+        self.listings -= 1;
+        let tenants = self.context.shared.tenants();
+        let stored: Vec<_> = match listed {
+            Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).collect(),
+            Err(_) => tenants.iter().collect(),
+        };
+        stored.into_iter().for_each(|tenant| _ = self.open(tenant.key()));
+    }
+
+    /// Opens a tenant, or gives it its current terms. Returns false if this broker is not its home.
+    pub(super) fn open(&mut self, key: TenantKey) -> bool {
+        let Some((tenant, terms)) = self.terms(key) else { return false };
+        let (shared, generation) = (&self.context.shared, terms.generation);
+        let quota = Quota {
+            bytes: terms.stream_bytes,
+            streams: terms.streams_max,
+            consumers: terms.consumers_max,
+            payload_bytes: shared.max_payload_bytes,
+            memory_bytes: tenant.memory().max() as u64,
+        };
+        self.context.streams.store().set_generation(tenant.id(), generation);
+        self.home.set(key, quota, tenant.section().weight, u128::from(rand_u64()) << 64 | u128::from(rand_u64()));
+        let served = self.served.entry(key).or_insert_with(|| {
+            self.opening.insert(key);
+            let port = Port::open(shared, tenant);
+            Box::new(Served {
+                port,
+                generation,
+                knows_subjects: false,
+                is_subscribing: false,
+                wanted: None,
+                held: Vec::new(),
+            })
+        });
+        if std::mem::replace(&mut served.generation, generation) != generation {
+            self.reopen(key);
+        }
+        true
+    }
+
+    pub(super) fn reopen(&mut self, tenant: TenantKey) {
+        if self.served.contains_key(&tenant) {
+            self.opening.insert(tenant);
+            self.home.reopen(tenant);
+        } else {
+            self.open(tenant);
+        }
+    }
+
+    /// Subscribes to the subjects of a tenant's streams. `None` means that they cannot be read: then known ones stay.
+    pub(super) fn subscribe(&mut self, tenant: TenantKey, filters: Option<Vec<RawFilter>>) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        if filters.is_none() && served.knows_subjects {
+            self.opening.remove(&tenant);
+            return;
+        }
+        (served.knows_subjects, served.wanted) = (filters.is_some(), Some(filters));
+        self.announce(tenant);
+    }
+
+    pub(super) fn on_subscribed(&mut self, tenant: TenantKey) {
+        self.opening.remove(&tenant);
+        self.served.get_mut(&tenant).into_iter().for_each(|served| served.is_subscribing = false);
+        self.announce(tenant);
+    }
+
+    /// Begins the next change of a tenant's subscriptions. The held answers follow when other brokers know it.
+    pub(super) fn announce(&mut self, tenant: TenantKey) {
+        let Some(served) = self.served.get_mut(&tenant).filter(|served| !served.is_subscribing) else { return };
+        let held = std::mem::take(&mut served.held);
+        if let Some(filters) = served.wanted.take() {
+            served.is_subscribing = true;
+            let commands = served.port.subscribe(&self.context.shared, filters.as_deref());
+            self.command(tenant, commands, Done::Subscribed(tenant, held));
+        } else {
+            self.await_interest(tenant, held);
+        }
+    }
+
+    /// Sends answers when other brokers know the current subscriptions of a tenant.
+    pub(super) fn await_interest(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
+        if !answers.is_empty() {
+            answers.iter_mut().for_each(|answer| answer.awaits_interest = false);
+            let until = self.context.clock.now().plus_millis(HOME_INTEREST_MS_MAX);
+            self.command(tenant, vec![Command::AwaitInterest { tenant, until }], Done::Announced(tenant, answers));
+        }
+    }
+}
