@@ -127,8 +127,8 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
     let context = Arc::new(context);
     let mut changes = context.changes.subscribe();
     let mut task = Task::new(Arc::clone(&context));
-    task.follow_bundle();
     let mut epoch = context.shared.policy().epoch();
+    task.follow_bundle();
     loop {
         let is_stopping = context.stop.is_cancelled();
         let began = context.clock.now();
@@ -198,7 +198,8 @@ impl Task {
         let now = self.now();
         self.backlog.extend(arrived(&self.context).now_or_never().unwrap_or_default());
         if !self.backlog.is_empty() {
-            self.settles_at = now.time.plus_millis(COMMIT_DELAY_MS_MAX);
+            // An operation may wait for its turn before its change waits for a commit.
+            self.settles_at = now.time.plus_millis(2 * COMMIT_DELAY_MS_MAX);
             self.take_messages();
         }
         if now.time >= self.retry_at {

@@ -22,6 +22,7 @@ use crate::testing::{Client, EDGES, Got, NOW, Node, arrive, denied, encode, in_g
 
 mod fan_out;
 mod granted;
+mod home;
 mod hostile;
 mod largest;
 mod loss_report;

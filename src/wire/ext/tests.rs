@@ -257,3 +257,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_brokers_show_a_subject_and_it_is_a_name() {
+    let shown = |kind, text| {
+        let mut ext = ExtBuilder::new();
+        ExtBlock::parse(kind, ext.shown(Some(text)).bytes().unwrap()).map(|block| block.fields().shown == Some(text))
+    };
+    assert_eq!((shown(DataKind::Deliver, "a.b"), shown(DataKind::Relay, "")), (Ok(true), Ok(true)));
+    assert_eq!(shown(DataKind::Publish, "a.b"), Err(FrameError::MisplacedExt(SHOWN)));
+    for text in ["a 1 0\r\n", "T.other.live.a"] {
+        assert_eq!(shown(DataKind::Relay, text), Err(FrameError::BadExt(SHOWN)));
+    }
+}

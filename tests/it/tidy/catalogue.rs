@@ -8,10 +8,11 @@ use glocal_core::deny::Deny;
 use super::{report, root, scan};
 
 const DOCUMENT: &str = "docs/DENY-REASONS.md";
-const LIMITS: [&str; 7] = [
+const LIMITS: &[&str] = &[
     "src/core/limits.rs",
     "src/core/limits/administration.rs",
     "src/core/limits/client.rs",
+    "src/core/limits/home.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
     "src/core/limits/store.rs",
