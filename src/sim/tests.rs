@@ -3,6 +3,8 @@
 use crate::oracle::filter_matches;
 use crate::run::{Report, STEPS_DEFAULT, Stats, run};
 
+mod streams;
+
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.
 fn hold(seeds: std::ops::Range<u64>) {
     for seed in seeds {

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS, COMMIT_QUANTUM_BYTES,
-    COMMIT_SLOW_MS, STREAM_RETRY_MS,
+    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
+    COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, STREAM_RETRY_MS,
 };
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -85,6 +85,8 @@ struct Cycle {
     tenants: BTreeSet<TenantKey>,
     operations: usize,
     cost: u64,
+    /// Cost of the tenants that have joined the cycle when it was full, see [`Home::join_late`].
+    late: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
     due: Option<Time>,
 }
@@ -221,6 +223,7 @@ impl Home {
             self.woken.insert(tenant);
         }
         while let Some(tenant) = self.woken.pop_first() {
+            self.join_late(tenant, now);
             self.visit(tenant, now.time);
         }
         while !self.next.is_full()
@@ -274,13 +277,35 @@ impl Home {
         }
     }
 
+    /// Gives one quantum of a full cycle to a tenant that was idle and has little work, as fq_codel does (RFC 8290). A flood
+    /// fills each cycle at once. Without this rule, other tenants would lose one cycle for each row that they must read.
+    fn join_late(&mut self, tenant: TenantKey, now: Now) {
+        let late = &self.next.late;
+        let has_room =
+            late.get(&tenant).map_or(late.len() < COMMIT_LATE_TENANTS_MAX, |cost| *cost < COMMIT_QUANTUM_BYTES);
+        let is_sparse = || self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time));
+        if self.next.is_full()
+            && has_room
+            && !self.is_slow(now.time)
+            && is_sparse()
+            && let Some((weight, cost)) = self.turn(tenant, now)
+        {
+            *self.next.late.entry(tenant).or_default() += cost;
+            self.turns.charge((Some(tenant), weight), cost);
+        }
+    }
+
+    fn is_slow(&self, now: Time) -> bool {
+        !self.running.is_empty() && self.commit_began.plus_millis(COMMIT_SLOW_MS) <= now
+    }
+
     /// Lets a tenant make steps for one quantum. Returns its weight and the cost of the steps.
     fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<(u32, u64)> {
         let member = self.members.get_mut(&tenant)?;
         (member.has_turn, member.keeper.is_full) = (false, self.is_full);
         let Access::Owned(term) = member.access else { return None };
-        let began = self.next.cost;
-        while self.next.cost - began < COMMIT_QUANTUM_BYTES && !self.next.is_full() {
+        let (began, was_full) = (self.next.cost, self.next.is_full());
+        while self.next.cost - began < COMMIT_QUANTUM_BYTES && self.next.is_full() == was_full {
             let step = member.step(now);
             self.next.cost += member.keeper.take_cost();
             match step {
@@ -300,11 +325,11 @@ impl Home {
 
     /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
     fn visit(&mut self, tenant: TenantKey, now: Time) {
+        let (is_running, is_slow) = (self.running.contains_key(&tenant), self.is_slow(now));
         let Some(member) = self.members.get_mut(&tenant) else { return };
-        let is_running = self.running.contains_key(&tenant);
         if member.refusal.is_some() || member.stalls_at(now).is_some_and(|time| time <= now) {
             send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
-        } else if !self.running.is_empty() && self.commit_began.plus_millis(COMMIT_SLOW_MS) <= now {
+        } else if is_slow {
             send(&mut self.actions, tenant, member.shed(Operation::is_publish));
         }
         let keeper = &mut member.keeper;

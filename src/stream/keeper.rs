@@ -353,7 +353,10 @@ impl Keeper {
                 self.agenda.unsettled.remove(&place);
                 Some(self.now.plus_millis(STREAM_RETRY_MS))
             }
-            Err(missing) => return Err(missing),
+            Err(missing) => {
+                self.agenda.wake(place, self.now);
+                return Err(missing);
+            }
         };
         self.agenda.set(place, next);
         Ok(())

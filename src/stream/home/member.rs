@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
-use glocal_core::limits::{COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, UNDECIDED_BYTES_MAX};
+use glocal_core::limits::{
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, UNDECIDED_BYTES_MAX,
+};
 use glocal_core::time::Time;
 
 use crate::Now;
@@ -66,8 +68,12 @@ impl Member {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.queue.len() < 2
-            || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
+        self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
+    }
+
+    /// Returns true if the tenant has work, and no backlog.
+    pub(super) fn is_sparse(&self, now: Time) -> bool {
+        !self.has_turn && self.queue_bytes <= COMMIT_QUANTUM_BYTES && self.wakes_at().is_some_and(|time| time <= now)
     }
 
     pub(super) fn step(&mut self, now: Now) -> Step {

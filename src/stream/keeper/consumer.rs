@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use glocal_core::limits::DEAD_MESSAGES_MAX;
+use glocal_core::limits::{DEAD_MESSAGES_MAX, LEASE_MS_MIN};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
@@ -77,7 +77,7 @@ impl Consumer {
 
     /// Returns the end of a lease that begins now, for a message with this number of deliveries.
     pub(super) fn lease_end(&self, deliveries: u32, now: Time) -> Time {
-        now.plus_micros(self.row.config.lease_ns(deliveries) / 1000)
+        now.plus_micros((self.row.config.lease_ns(deliveries) / 1000).max(LEASE_MS_MIN * 1000))
     }
 
     /// Returns true if a lane has as many active messages as one subject may have.

@@ -104,12 +104,8 @@ impl Keeper {
         Ok(self.consumer_info(place)?)
     }
 
-    /// Checks the filters of a consumer against those of the stream's other consumers, one filter in each step.
+    /// Checks the filters of a consumer against those of the stream's other consumers.
     fn check_siblings(&mut self, place: Place, filters: &[RawFilter]) -> Result<(), Stop> {
-        let done = self.job().done;
-        if done >= filters.len().max(1) {
-            return Ok(());
-        }
         let others = || self.catalog.consumers_of(place.0).filter(|other| other.place != place);
         let count: usize = others().map(|other| other.filters.len().max(1)).sum();
         let config = &self.catalog.stream(place.0)?.row.config;
@@ -119,13 +115,16 @@ impl Keeper {
             return Err(ApiError::too_many_consumers().into());
         }
         if config.retention == Retention::WorkQueue && count > 0 {
-            let filter = filters.get(done).ok_or_else(ApiError::queue_not_unique)?;
-            if others().any(|other| other.filters.is_empty() || other.filters.iter().any(|one| one.overlaps(filter))) {
+            if filters.is_empty() {
+                return Err(ApiError::queue_not_unique().into());
+            }
+            let taken: Vec<_> = others().flat_map(|other| other.filters.iter()).collect();
+            let has_unfiltered = taken.len() < count;
+            if has_unfiltered || self.job.get_or_insert_default().overlap(filters, &taken, &mut self.cache)? {
                 return Err(ApiError::queue_filter_not_unique().into());
             }
         }
-        self.job().done += 1;
-        Err(Stop::More)
+        Ok(())
     }
 
     fn add_consumer(&mut self, stream: u32, config: ConsumerConfig, filters: Vec<RawFilter>) -> Result<Place, Stop> {

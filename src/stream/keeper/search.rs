@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::answers::{merged, rewrite};
 use super::catalog::matches;
-use super::{Answer, Keeper, Operation, Rights, Stop};
+use super::{Answer, Cache, Keeper, Operation, Rights, Stop};
 use crate::clock::text_of;
 use crate::config::read_json;
 use crate::error::ApiError;
@@ -38,6 +38,23 @@ pub(super) struct Job {
 impl Job {
     pub(super) const fn rewind(&mut self) {
         self.used = 0;
+    }
+
+    /// Returns true if one of `filters` overlaps one of `others`. Long lists take several steps.
+    pub(super) fn overlap(
+        &mut self,
+        filters: &[RawFilter],
+        others: &[&RawFilter],
+        cache: &mut Cache,
+    ) -> Result<bool, Stop> {
+        for filter in filters.iter().skip(self.done).take(1 + 16 * STEP_COMPARISONS / (1 + others.len())) {
+            cache.visit(others.len());
+            if others.iter().any(|other| other.overlaps(filter)) {
+                return Ok(true);
+            }
+            self.done += 1;
+        }
+        if self.done < filters.len() { Err(Stop::More) } else { Ok(false) }
     }
 
     /// Adds an item to the answer. The next item has searches of its own.

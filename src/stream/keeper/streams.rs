@@ -133,20 +133,19 @@ impl Keeper {
         Err(Stop::More)
     }
 
-    /// Checks that the subjects of a stream overlap those of no other stream, one subject in each step.
+    /// Checks that the subjects of a stream overlap those of no other stream.
     fn check_subjects(&mut self, stream: u32, filters: &[RawFilter]) -> Result<(), Stop> {
-        let Some(filter) = filters.get(self.job().done) else { return Ok(()) };
-        let mut others = self.catalog.routes.iter().filter(|route| route.stream != stream);
-        self.cache.visit(self.catalog.routes.len() + filters.len() * filters.len());
+        let others: Vec<_> =
+            self.catalog.routes.iter().filter(|route| route.stream != stream).map(|route| &route.filter).collect();
+        self.cache.visit(filters.len() * filters.len());
         let max = (self.quota.streams as usize * FILTERS_PER_STREAM).max(CONFIG_FILTERS_MAX);
-        if others.clone().count() + filters.len() > max {
+        if others.len() + filters.len() > max {
             return Err(ApiError::stream_config(format!("all streams together have at most {max} subjects")).into());
         }
-        if others.any(|route| route.filter.overlaps(filter)) {
+        if self.job.get_or_insert_default().overlap(filters, &others, &mut self.cache)? {
             return Err(ApiError::subjects_overlap().into());
         }
-        self.job().done += 1;
-        if self.job().done < filters.len() { Err(Stop::More) } else { Ok(()) }
+        Ok(())
     }
 
     fn put_stream(&mut self, number: u32, stream: Stream) {

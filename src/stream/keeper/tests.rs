@@ -10,8 +10,11 @@ use crate::key::{Key, Kind};
 use crate::store::{ReadError, Row, Rows};
 
 mod api;
+mod hostile;
+mod log_model;
 mod model;
 mod queues;
+mod schedules;
 
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;

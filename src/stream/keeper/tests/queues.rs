@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn queue(config: Value) -> Home {
+pub(super) fn queue(config: Value) -> Home {
     let mut home = Home::new();
     home.create("Q", json!({ "subjects": ["q", "q.>"], "retention": "workqueue" }));
     home.create("DEAD", json!({ "subjects": ["dead"] }));
@@ -14,7 +14,7 @@ fn queue(config: Value) -> Home {
     home
 }
 
-fn info(home: &mut Home) -> Value {
+pub(super) fn info(home: &mut Home) -> Value {
     home.ask("CONSUMER.INFO.Q.w", &json!({}))
 }
 
@@ -208,4 +208,63 @@ fn unused_consumers_disappear_and_paused_ones_wait() {
     assert_eq!(home.ask("CONSUMER.NAMES.S", &json!({}))["total"], 1);
     home.pass(5000);
     assert_eq!(home.ask("CONSUMER.NAMES.S", &json!({}))["total"], 0);
+}
+
+#[test]
+fn a_terminated_message_is_done_unless_there_are_dead_letters() {
+    for (config, letters) in [(json!({}), 0), (json!({ "metadata": { "glocal.dead_letter": "dead" } }), 1)] {
+        let mut home = queue(config);
+        home.publish("q", "job");
+        let first = home.pull("Q", "w", 1);
+        assert!(!home.ack(&first[0], "+NONSENSE"));
+        assert!(home.ack(&first[0], &format!("+TERM a\r\nForged: {}", "x".repeat(9999))));
+        let usage = home.ask("USAGE", &json!({}));
+        assert_eq!([&usage["messages"], &usage["dead"], &usage["stale_acknowledgements"]], [letters, letters, 1]);
+        assert!(usage["bytes"].as_u64() < Some(600), "the reason is cut: {usage}");
+    }
+}
+
+#[test]
+fn a_delivery_that_no_client_received_does_not_count() {
+    let mut home = queue(json!({ "max_deliver": 1 }));
+    home.publish("q", "job");
+    let lost = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "5").remove(0);
+    let Target::Requester { to, .. } = &lost.target else { panic!("{lost:?}") };
+    home.keeper.undelivered(to, &lost.reply);
+    assert!(home.pass(1).is_empty() && !home.ack(&lost, ""));
+    home.keeper.set_congested(to.origin, true);
+    assert!(home.pull("Q", "w", 1).is_empty());
+    home.keeper.set_congested(to.origin, false);
+    assert!(home.pass(1)[0].reply.starts_with("$JS.ACK.Q.w.1.1."));
+}
+
+#[test]
+fn metrics_tell_the_state_of_each_stream_and_consumer() {
+    let mut home = queue(json!({ "max_ack_pending_per_subject": 1 }));
+    for subject in ["q.a", "q.a", "q.b", "q.c"] {
+        home.publish(subject, "x");
+        home.pass(1000);
+    }
+    home.pull("Q", "w", 2);
+    home.restart();
+    let expected = json!([
+        { "stream": "Q", "messages": 4, "bytes": 136, "oldest_age": 4_000_000_000_u64 },
+        { "stream": "Q", "consumer": "w", "pending": 2, "oldest_age": 4_000_000_000_u64, "open": 2, "held": 1, "redelivered": 0, "dead": 0 },
+        { "stream": "DEAD", "messages": 0, "bytes": 0, "oldest_age": 0 },
+    ]);
+    assert_eq!(home.ask("METRICS", &json!({}))["metrics"], expected);
+    assert_eq!(home.ask("METRICS", &json!({ "offset": 2 }))["metrics"][0], expected[2]);
+}
+
+#[test]
+fn a_damaged_message_is_an_error_for_its_reader_and_is_never_skipped() {
+    let mut home = queue(json!({}));
+    ["one", "two", "three"].into_iter().for_each(|payload| _ = home.publish("q", payload));
+    home.restart();
+    home.damaged = Some(Key::new(Kind::Message, 1, 2, 0));
+    let answers = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "3");
+    assert_eq!(payloads(&answers), ["one", ""]);
+    assert!(answers[1].headers.starts_with(b"NATS/1.0 500 a stored value is damaged"));
+    assert_eq!(home.ask("STREAM.MSG.DELETE.Q", &json!({ "seq": 2 }))["success"], true);
+    assert_eq!(payloads(&home.pull("Q", "w", 3)), ["three"]);
 }

@@ -1,0 +1,275 @@
+//! Simulation of a home of streams: many tenants, a store with delays and faults, crashes, and a wall clock that jumps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::name::{RawFilter, RawName};
+use glocal_core::time::Time;
+use glocal_stream::Now;
+use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::key::Key;
+use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
+use serde_json::{Value, json};
+
+use crate::random::Random;
+
+mod cycles;
+mod guarantees;
+
+const QUOTA: Quota =
+    Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20, memory_bytes: 1 << 28 };
+
+/// Event in the store, or arrival of its result at the home.
+enum Event {
+    Own(TenantKey),
+    Read(TenantKey, KeyRange),
+    Rows(TenantKey, Result<Rows, ReadError>),
+    Apply(Vec<Changes>),
+    Stored(Result<(), CommitError>),
+}
+
+/// Message that a client has received.
+struct Received {
+    tenant: TenantKey,
+    /// Number of the request.
+    token: u64,
+    /// Number of commits that had ended before.
+    commits: u64,
+    answer: Answer,
+}
+
+struct World {
+    random: Random,
+    home: Home,
+    tenants: u32,
+    time: Time,
+    start_ns: u64,
+    rows: BTreeMap<(TenantKey, Key), Bytes>,
+    terms: BTreeMap<TenantKey, u64>,
+    events: BTreeMap<(Time, u64), Event>,
+    numbers: u64,
+    commits: u64,
+    received: Vec<Received>,
+    /// Share of the store's actions that fail, in percent. With faults, all delays are random.
+    faults: usize,
+    commit_ms: u64,
+    /// Tenant with reads that take ten seconds.
+    slow_reader: Option<TenantKey>,
+    /// Tenant that the store refuses.
+    keyless: Option<TenantKey>,
+}
+
+struct Owner;
+
+impl Rights for Owner {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+}
+
+impl World {
+    /// Returns a home in which each tenant has the work queue `Q` on `q.*`, with the consumer `w`.
+    fn new(seed: u64, tenants: u32, consumer: &Value) -> Self {
+        let (home, time, rows, terms, events, received) = Default::default();
+        let (random, start_ns) = (Random::new(seed), 1_800_000_000_000_000_000);
+        let mut world = Self {
+            random,
+            home,
+            tenants,
+            time,
+            start_ns,
+            rows,
+            terms,
+            events,
+            received,
+            numbers: 0,
+            commits: 0,
+            faults: 0,
+            commit_ms: 2,
+            slow_reader: None,
+            keyless: None,
+        };
+        world.crash();
+        (0..tenants).for_each(|tenant| world.create_queue(TenantKey(tenant), "Q", consumer.clone()));
+        world
+    }
+
+    fn create_queue(&mut self, tenant: TenantKey, name: &str, mut consumer: Value) {
+        let stream =
+            json!({ "name": name, "subjects": [format!("{}.*", name.to_lowercase())], "retention": "workqueue" });
+        assert_eq!(self.ask(tenant, &format!("STREAM.CREATE.{name}"), &stream)["did_create"], true);
+        (consumer["durable_name"], consumer["ack_policy"]) = (json!("w"), json!("explicit"));
+        assert_eq!(self.ask(tenant, &format!("CONSUMER.CREATE.{name}.w"), &json!({ "config": consumer }))["name"], "w");
+    }
+
+    /// Starts a new home. A commit of the old one may still reach the store.
+    fn crash(&mut self) {
+        self.events.retain(|_, event| matches!(event, Event::Apply(_)));
+        self.home = Home::default();
+        (0..self.tenants).for_each(|tenant| self.home.set(TenantKey(tenant), QUOTA, 1, self.random.bits().into()));
+    }
+
+    fn operation(&mut self, subject: &str, header: &str, payload: &str) -> Operation {
+        self.numbers += 1;
+        let headers = if header.is_empty() { String::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n") };
+        let reply = Some(Address { inbox: "_INBOX.a".into(), origin: 0, token: self.numbers });
+        let payload = payload.to_owned().into();
+        Operation { subject: subject.into(), headers: headers.into(), payload, reply, rights: Arc::new(Owner) }
+    }
+
+    /// Sends a request, and returns its number.
+    fn send(&mut self, tenant: TenantKey, subject: &str, header: &str, payload: &str) -> u64 {
+        let operation = self.operation(subject, header, payload);
+        self.home.offer(tenant, operation);
+        self.numbers
+    }
+
+    /// Takes the first answer to a request.
+    fn take(&mut self, token: u64) -> Option<Received> {
+        Some(self.received.remove(self.received.iter().position(|received| received.token == token)?))
+    }
+
+    fn ask(&mut self, tenant: TenantKey, request: &str, body: &Value) -> Value {
+        let token = self.send(tenant, &format!("$JS.API.{request}"), "", &body.to_string());
+        self.pass(50);
+        self.take(token).unwrap_or_else(|| panic!("no answer to {request}")).json()
+    }
+
+    fn now(&self) -> Now {
+        Now { time: self.time, unix_ns: self.start_ns + self.time.0 * 1000 }
+    }
+
+    /// Lets time pass. The home is called only when it has asked for that.
+    fn pass(&mut self, millis: u64) {
+        let end = self.time.plus_millis(millis);
+        for _ in 0..1_000_000 {
+            let event = self.events.keys().next().map(|(time, _)| *time);
+            let Some(next) = event.into_iter().chain(self.home.wakes_at()).min().filter(|next| *next <= end) else {
+                self.time = end;
+                return;
+            };
+            self.time = self.time.max(next);
+            if event == Some(next) {
+                let (_, event) = self.events.pop_first().unwrap();
+                self.happen(event);
+            } else {
+                self.home.poll(self.now()).into_iter().for_each(|action| self.act(action));
+            }
+        }
+        panic!("the home never rests");
+    }
+
+    /// Adds an event some time after `from`, and returns its time.
+    fn later(&mut self, from: Time, event: Event) -> Time {
+        let longest = if self.random.chance(1) { 1_500_000 } else { 10_000 };
+        let time = from.plus_micros(if self.faults == 0 { 50 } else { self.random.below(longest) as u64 });
+        self.numbers += 1;
+        self.events.insert((time, self.numbers), event);
+        time
+    }
+
+    fn act(&mut self, action: Action) {
+        let now = self.time;
+        match action {
+            Action::Own(tenant) => _ = self.later(now, Event::Own(tenant)),
+            Action::Read(tenant, ranges) => {
+                let millis = if self.slow_reader == Some(tenant) { 10_000 } else { 0 };
+                self.later(now.plus_millis(millis), Event::Read(tenant, ranges[0]));
+            }
+            Action::Commit(changes) if changes.iter().any(|changes| Some(changes.tenant) == self.keyless) => {
+                self.later(now, Event::Stored(Err(CommitError::Deposed(Vec::new()))));
+            }
+            Action::Commit(changes) if self.random.chance(self.faults) => {
+                let error = match self.random.below(5) {
+                    0 => CommitError::Full,
+                    1 => CommitError::Refused(String::new()),
+                    2 => CommitError::Deposed(Vec::new()),
+                    _ => {
+                        // The commit may arrive after the next term has begun.
+                        let millis = self.random.below(120) as u64;
+                        self.later(now.plus_millis(millis), Event::Apply(changes));
+                        CommitError::Unknown(String::new())
+                    }
+                };
+                self.later(now, Event::Stored(Err(error)));
+            }
+            Action::Commit(changes) => {
+                let applied = self.later(now.plus_millis(self.commit_ms), Event::Apply(changes));
+                self.later(applied, Event::Stored(Ok(())));
+            }
+            Action::Send(tenant, answers) => {
+                for answer in answers {
+                    let Target::Requester { to, .. } = &answer.target else { continue };
+                    self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
+                }
+            }
+            Action::Subscribe(..) | Action::Report(..) => {}
+        }
+    }
+
+    fn happen(&mut self, event: Event) {
+        let (now, fails) = (self.now(), self.random.chance(self.faults / 3));
+        match event {
+            Event::Own(tenant) if fails || self.keyless == Some(tenant) => {
+                self.home.owned(tenant, Err(OwnError::NoKey("no key".to_owned())), now);
+            }
+            Event::Own(tenant) => {
+                let term = self.terms.entry(tenant).and_modify(|term| *term += 1).or_default();
+                self.home.owned(tenant, Ok(Term(*term)), now);
+            }
+            Event::Read(tenant, range) => {
+                let result =
+                    if fails { Err(ReadError::Unavailable(String::new())) } else { Ok(self.read(tenant, range)) };
+                self.later(now.time, Event::Rows(tenant, result));
+            }
+            Event::Rows(tenant, result) => self.home.read(tenant, result, now),
+            Event::Apply(changes) if changes.iter().any(|changes| changes.term.0 != self.terms[&changes.tenant]) => {}
+            Event::Apply(changes) => {
+                for Changes { tenant, deleted, written, .. } in changes {
+                    let rows =
+                        deleted.iter().flat_map(|range| self.rows.range((tenant, range.start)..(tenant, range.end)));
+                    for key in rows.map(|(key, _)| *key).collect::<Vec<_>>() {
+                        self.rows.remove(&key);
+                    }
+                    self.rows.extend(written.into_iter().map(|row| ((tenant, row.key), row.value)));
+                }
+            }
+            Event::Stored(result) => {
+                self.commits += 1;
+                self.home.stored(&result, now);
+            }
+        }
+    }
+
+    fn read(&mut self, tenant: TenantKey, range: KeyRange) -> Rows {
+        let mut left = if self.random.chance(10 * self.faults) { 1 } else { STREAM_READ_BYTES };
+        let mut rows = Rows::default();
+        for (&(_, key), value) in self.rows.range((tenant, range.start)..(tenant, range.end)) {
+            if left == 0 {
+                rows.rest.push(KeyRange::new(key, range.end));
+                break;
+            }
+            left = left.saturating_sub(value.len());
+            rows.rows.push(Row { key, value: value.clone() });
+        }
+        rows
+    }
+}
+
+impl Received {
+    fn json(&self) -> Value {
+        serde_json::from_slice(&self.answer.payload).unwrap()
+    }
+}

@@ -1,0 +1,120 @@
+//! Timing and fairness of commit cycles.
+
+use super::*;
+
+const FIRST: TenantKey = TenantKey(0);
+const SECOND: TenantKey = TenantKey(1);
+const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.Q.w";
+
+/// Returns the highest number of commits that end while a publish of an honest tenant waits. `flood` is a subject and a payload.
+fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
+    let mut world = World::new(1, 6, &json!({}));
+    (0..2000).for_each(|number| _ = world.send(FIRST, &format!("q.{number}"), "", ""));
+    world.pass(1000);
+    let mut sent = Vec::new();
+    for round in 0..100 {
+        // An honest tenant publishes once in five rounds. The flood keeps its queue full, however fast the home takes it.
+        while let Some((subject, payload)) = flood.filter(|_| world.home.has_room(FIRST)) {
+            world.send(FIRST, subject, "", payload);
+            world.send(FIRST, "q.a", "", "");
+        }
+        sent.push((world.send(TenantKey(1 + round % 5), "q.a", "", "honest"), world.commits));
+        world.pass(1);
+    }
+    world.pass(20);
+    sent.into_iter().map(|(token, commits)| world.take(token).unwrap().commits - commits).max().unwrap()
+}
+
+#[test]
+fn a_flood_delays_other_tenants_by_at_most_one_commit() {
+    let (alone, large) = (longest_wait(None), "x".repeat(500_000));
+    for flood in [("q.a", &large[..256]), ("q.a", &large), ("$JS.API.STREAM.INFO.Q", ""), (NEXT, "100")] {
+        let beside = longest_wait(Some(flood));
+        println!("{} of {} bytes: {beside} commits, {alone} without the flood", flood.0, flood.1.len());
+        assert!(beside <= alone + 1);
+    }
+}
+
+#[test]
+fn busy_tenants_share_the_commits_by_weight() {
+    let mut world = World::new(1, 2, &json!({}));
+    world.home.set(SECOND, QUOTA, 3, 0);
+    for round in 0..60 {
+        if round == 10 {
+            // The first tenant has had the home to itself while the second one read its rows.
+            world.received.clear();
+        }
+        for tenant in [FIRST, SECOND] {
+            while world.home.has_room(tenant) {
+                world.send(tenant, "q.a", "", &"x".repeat(256));
+            }
+        }
+        world.pass(1);
+    }
+    let [one, three] = [FIRST, SECOND].map(|tenant| world.received.iter().filter(|got| got.tenant == tenant).count());
+    assert!((285..=315).contains(&(100 * three / one)), "{one} and {three}");
+}
+
+#[test]
+fn an_acknowledgement_without_reply_subject_is_stored_within_100_ms() {
+    let mut world = World::new(1, 1, &json!({}));
+    let (pull, publish) = (world.send(FIRST, NEXT, "", ""), world.send(FIRST, "q.a", "", "job"));
+    world.pass(20);
+    let (delivery, confirmation) = (world.take(pull).unwrap(), world.take(publish).unwrap());
+    assert_eq!(delivery.commits, confirmation.commits, "one commit stores and leases the message");
+    let acknowledgement = Operation { reply: None, ..world.operation(&delivery.answer.reply, "", "") };
+    world.home.offer(FIRST, acknowledgement);
+    world.pass(100);
+    world.crash();
+    assert_eq!(world.ask(FIRST, "USAGE", &json!({}))["acknowledged"], 1);
+    world.pass(5000);
+    assert_eq!(world.home.wakes_at(), None, "an idle home has no timer");
+}
+
+#[test]
+fn during_a_slow_commit_new_publishes_are_refused_and_heartbeats_continue() {
+    let mut world = World::new(1, 2, &json!({ "filter_subject": "q.none" }));
+    let pull = world.send(FIRST, NEXT, "", r#"{"expires":60000000000,"idle_heartbeat":1000000000}"#);
+    world.commit_ms = 10_000;
+    let early = world.send(FIRST, "q.a", "", "");
+    world.pass(1100);
+    let late = world.send(FIRST, "q.a", "", "");
+    assert_eq!(world.ask(SECOND, "USAGE", &json!({}))["streams"], 1);
+    assert_eq!(world.take(late).unwrap().json()["error"]["err_code"], 10008);
+    assert!(world.take(pull).is_some() && world.take(early).is_none());
+    world.pass(9000);
+    assert_eq!(world.take(early).unwrap().json()["seq"], 1);
+    assert_eq!(world.home.totals().messages, 1);
+}
+
+#[test]
+fn a_tenant_with_slow_reads_delays_no_other_and_its_queue_keeps_moving() {
+    let mut world = World::new(1, 2, &json!({}));
+    world.slow_reader = Some(FIRST);
+    while world.home.has_room(FIRST) {
+        world.send(FIRST, "q.a", "", "");
+    }
+    let other = world.send(SECOND, "q.a", "", "");
+    world.pass(15);
+    assert_eq!(world.take(other).unwrap().json()["seq"], 1);
+    world.pass(2000);
+    assert!(world.home.has_room(FIRST));
+    assert!(world.received.iter().all(|received| received.json()["error"]["err_code"] == 10008));
+}
+
+#[test]
+fn a_tenant_that_loses_its_key_fails_alone_and_recovers() {
+    let mut world = World::new(1, 2, &json!({}));
+    let pull = world.send(FIRST, NEXT, "", "");
+    world.pass(20);
+    world.keyless = Some(FIRST);
+    let [refused, stored] = [FIRST, SECOND].map(|tenant| world.send(tenant, "q.a", "", ""));
+    world.pass(200);
+    assert_eq!(world.take(refused).unwrap().json()["error"]["err_code"], 10008);
+    assert!(world.take(pull).unwrap().answer.headers.starts_with(b"NATS/1.0 409 Leadership Change"));
+    assert_eq!(world.take(stored).unwrap().json()["seq"], 1);
+    assert!(world.home.refusals().eq([(FIRST, "no key")]));
+    world.keyless = None;
+    world.pass(1100);
+    assert_eq!((world.home.refusals().count(), world.home.totals().streams), (0, 2));
+}
