@@ -224,7 +224,7 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
         let Some(entry) = lock(&inner.state).entries.get(&sid).cloned() else { continue };
         if !entry.is_for_replies {
             deliver(inner, &entry, delivery.clone()).await;
-        } else if let Some(queue) = inner.request_of(&delivery)
+        } else if let Some(queue) = inner.request_of(frame.name)
             && let Offer::Dropped { .. } = queue.offer(delivery.clone(), false)
         {
             count(&inner.counters.dropped);

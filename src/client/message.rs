@@ -70,15 +70,14 @@ impl Delivery {
     /// Copies a frame out of the read buffer, so that a small message never keeps a large buffer alive. Returns `None`
     /// if the subject or the reply subject is not UTF-8.
     pub(crate) fn from_frame(frame: &DataFrame<'_>) -> Option<Self> {
-        std::str::from_utf8(frame.name).ok()?;
         std::str::from_utf8(frame.reply).ok()?;
         let fields = frame.ext.fields();
+        // A pulled message travels to an inbox, but shows the subject under which it is stored.
+        let subject = fields.shown.unwrap_or(std::str::from_utf8(frame.name).ok()?);
         let sender = fields.sender_text.unwrap_or_default().as_bytes();
-        let mut body = Vec::with_capacity(frame.tail().len() + sender.len());
-        body.extend_from_slice(frame.tail());
-        body.extend_from_slice(sender);
         let lengths = frame.tail_lengths();
-        let reply_at = u32::try_from(lengths.name).ok()?;
+        let body = [subject.as_bytes(), frame.tail().get(lengths.name..)?, sender].concat();
+        let reply_at = u32::try_from(subject.len()).ok()?;
         let headers_at = reply_at.checked_add(u32::try_from(lengths.reply).ok()?)?;
         let payload_at = headers_at.checked_add(u32::try_from(lengths.headers).ok()?)?;
         let sender_at = payload_at.checked_add(u32::try_from(lengths.payload).ok()?)?;

@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backlog::{Backlog, End};
 use crate::error::{Denied, PublishError};
-use crate::message::Delivery;
 use crate::options::{Address, ConnectOptions};
 use crate::outbox::Outbox;
 use crate::sync::lock;
@@ -340,9 +339,9 @@ impl Inner {
         self.emit(Event::Denied(denied));
     }
 
-    /// Returns the request to which a reply belongs.
-    pub(crate) fn request_of(&self, reply: &Delivery) -> Option<Arc<Backlog>> {
-        let number = number_of(reply.subject())?;
+    /// Returns the request to which a reply subject belongs.
+    pub(crate) fn request_of(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
+        let number = number_of(std::str::from_utf8(inbox).ok()?)?;
         lock(&self.state).requests.get(&number).cloned()
     }
 }
