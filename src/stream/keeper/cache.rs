@@ -223,3 +223,23 @@ impl Cache {
 const fn block_key(stream: u32, seq: u64) -> Key {
     Key::new(Kind::Index, stream, seq / INDEX_BLOCK, 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_read_does_not_undo_changes_that_are_not_stored_yet() {
+        let [deleted, replaced, end] = [1, 2, 3].map(|seq| Key::new(Kind::Message, 1, seq, 0));
+        let mut cache = Cache::default();
+        cache.put(deleted, None);
+        cache.put(replaced, Some(b"new".to_vec()));
+        cache.begin_commit();
+        cache.evict();
+        cache.give(KeyRange::new(deleted, end), [deleted, replaced].map(|key| Row { key, value: "old".into() }).into());
+        assert_eq!([deleted, replaced].map(|key| cache.value(key, end).unwrap().cloned()), [None, Some("new".into())]);
+        cache.committed();
+        cache.evict();
+        assert!(cache.is_empty());
+    }
+}

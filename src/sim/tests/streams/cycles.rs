@@ -72,6 +72,19 @@ fn an_acknowledgement_without_reply_subject_is_stored_within_100_ms() {
 }
 
 #[test]
+fn an_answer_without_changes_waits_for_the_running_commit() {
+    let mut world = World::new(1, 1, &json!({}));
+    world.commit_ms = 100;
+    world.send(FIRST, "q.a", "Nats-Msg-Id: 1", "");
+    world.pass(20);
+    let repeated = world.send(FIRST, "q.a", "Nats-Msg-Id: 1", "");
+    world.pass(20);
+    assert!(world.received.is_empty());
+    world.pass(80);
+    assert_eq!(world.take(repeated).unwrap().json()["duplicate"], true);
+}
+
+#[test]
 fn during_a_slow_commit_new_publishes_are_refused_and_heartbeats_continue() {
     let mut world = World::new(1, 2, &json!({ "filter_subject": "q.none" }));
     let pull = world.send(FIRST, NEXT, "", r#"{"expires":60000000000,"idle_heartbeat":1000000000}"#);

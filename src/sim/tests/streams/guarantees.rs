@@ -59,7 +59,8 @@ impl Clients {
                 self.publish(world, self.jobs.len() - 1);
             }
             80..90 => {
-                let index = world.random.below(self.jobs.len());
+                let age = if world.random.chance(70) { 0 } else { world.random.below(self.jobs.len()) };
+                let index = self.jobs.len().saturating_sub(1 + age);
                 if self.jobs.get(index).is_some_and(|job| job.has_id) {
                     self.publish(world, index);
                 }
