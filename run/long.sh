@@ -19,10 +19,11 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
+  models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories (10 min)
 END
 }
 
-PARTS=(failover turns timing modes matrix)
+PARTS=(failover turns timing modes matrix models)
 
 # Parts are called by their names.
 # shellcheck disable=SC2329
@@ -57,6 +58,12 @@ part_modes() {
 
 # shellcheck disable=SC2329
 part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
+
+# shellcheck disable=SC2329
+part_models() {
+    GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
+        PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
+}
 
 WANTED=()
 for argument in "$@"; do

@@ -9,12 +9,14 @@
 //! - After a failed commit, its tenants begin again with their stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
     COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, STREAM_RETRY_MS,
 };
+use glocal_core::memory::{Account, Reserved};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use glocal_core::turns::Turns;
@@ -117,8 +119,11 @@ impl Default for Home {
 
 impl Home {
     /// Adds a tenant, or changes its quota and weight. `secret` is a random number for a tenant without rows.
-    pub fn set(&mut self, tenant: TenantKey, quota: Quota, weight: u32, secret: u128) {
-        let member = self.members.entry(tenant).or_insert_with(|| Box::new(Member::new(Keeper::new(quota, secret))));
+    pub fn set(&mut self, tenant: TenantKey, quota: Quota, weight: u32, memory: &Arc<Account>, secret: u128) {
+        let member = self
+            .members
+            .entry(tenant)
+            .or_insert_with(|| Box::new(Member::new(Keeper::new(quota, secret), Reserved::new(Arc::clone(memory)))));
         (member.keeper.quota, member.weight) = (quota, weight);
         self.woken.insert(tenant);
     }
@@ -332,6 +337,7 @@ impl Home {
         } else if is_slow {
             send(&mut self.actions, tenant, member.shed(Operation::is_publish));
         }
+        member.account();
         let keeper = &mut member.keeper;
         send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
         if std::mem::take(&mut keeper.output.filters_changed) {

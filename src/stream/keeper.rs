@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{ROW_CACHE_MS, STREAM_RETRY_MS};
+use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
@@ -194,8 +194,6 @@ pub struct Quota {
     pub consumers: u32,
     /// Maximum size of a message in bytes.
     pub payload_bytes: u32,
-    /// Maximum memory in bytes for configurations, message ids, open deliveries and waiting pulls.
-    pub memory_bytes: u64,
 }
 
 /// Reason why a step has not completed its work.
@@ -218,6 +216,8 @@ impl From<ApiError> for Stop {
 #[derive(Debug)]
 pub(crate) struct Keeper {
     pub(crate) quota: Quota,
+    /// Limit for [`Self::memory_bytes`]. Cached rows and finished deliveries may each take a part of this size in addition.
+    pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
     pub(crate) is_full: bool,
     pub(crate) output: Output,
@@ -246,6 +246,7 @@ impl Keeper {
     pub(crate) fn new(quota: Quota, secret: u128) -> Self {
         Self {
             quota,
+            memory_bytes_max: u64::MAX,
             is_full: false,
             output: Output::default(),
             catalog: Catalog::new(secret),
@@ -285,7 +286,7 @@ impl Keeper {
             return Step::Missing(range);
         }
         self.agenda.charge(due.is_some(), self.cache.cost - cost);
-        if self.cache.is_large() {
+        if self.cache.added_bytes > (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX) {
             self.cache.evict();
         }
         if !self.cache.is_empty() {

@@ -62,6 +62,8 @@ pub const UNDECIDED_BYTES_MAX: u64 = 256 * 1024;
 pub const STREAM_READ_BYTES: usize = 64 * 1024;
 /// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.
 pub const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The same limit for a tenant with little memory, in bytes: the rows of one read.
+pub const ROW_CACHE_BYTES_MIN: u64 = 256 * 1024;
 /// Time after which a tenant's cache of stored rows is emptied, in milliseconds: an idle tenant has no cache.
 pub const ROW_CACHE_MS: u64 = 1000;
 /// Pause before a home repeats work that has failed, in milliseconds.

@@ -86,6 +86,20 @@ impl Reserved {
         true
     }
 
+    /// Returns half of the memory that the tenant may reserve now, in bytes. An owner that stays below it leaves room for sessions.
+    #[must_use]
+    pub fn half_of_limit(&self) -> usize {
+        self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN) / 2
+    }
+
+    /// Changes the reservation to `bytes` even without room, for memory that is in use already.
+    pub fn force(&mut self, bytes: usize) {
+        if bytes != self.bytes && self.account.reserve_within(usize::MAX, bytes.saturating_sub(self.bytes)) {
+            self.account.release(self.bytes.saturating_sub(bytes));
+            self.bytes = bytes;
+        }
+    }
+
     /// Reserves `bytes` more for an optimization. Returns false and changes nothing if too little would be left for the
     /// tenant's sessions and subscriptions.
     #[must_use]

@@ -91,10 +91,15 @@ impl Task {
             streams: terms.streams_max,
             consumers: terms.consumers_max,
             payload_bytes: shared.max_payload_bytes,
-            memory_bytes: tenant.memory().max() as u64,
         };
         self.context.streams.store().set_generation(tenant.id(), generation);
-        self.home.set(key, quota, tenant.section().weight, u128::from(rand_u64()) << 64 | u128::from(rand_u64()));
+        self.home.set(
+            key,
+            quota,
+            tenant.section().weight,
+            tenant.memory(),
+            u128::from(rand_u64()) << 64 | u128::from(rand_u64()),
+        );
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
             let port = Port::open(shared, tenant);

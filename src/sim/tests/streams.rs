@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::memory::{MemoryBounds, Pool};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 use glocal_stream::Now;
@@ -20,8 +21,7 @@ use crate::random::Random;
 mod cycles;
 mod guarantees;
 
-const QUOTA: Quota =
-    Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20, memory_bytes: 1 << 28 };
+const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20 };
 
 /// Event in the store, or arrival of its result at the home.
 enum Event {
@@ -45,6 +45,7 @@ struct Received {
 struct World {
     random: Random,
     home: Home,
+    pool: Arc<Pool>,
     tenants: u32,
     time: Time,
     start_ns: u64,
@@ -82,11 +83,12 @@ impl Rights for Owner {
 impl World {
     /// Returns a home in which each tenant has the work queue `Q` on `q.*`, with the consumer `w`.
     fn new(seed: u64, tenants: u32, consumer: &Value) -> Self {
-        let (home, time, rows, terms, events, received) = Default::default();
+        let (home, pool, time, rows, terms, events, received) = Default::default();
         let (random, start_ns) = (Random::new(seed), 1_800_000_000_000_000_000);
         let mut world = Self {
             random,
             home,
+            pool,
             tenants,
             time,
             start_ns,
@@ -118,7 +120,9 @@ impl World {
     fn crash(&mut self) {
         self.events.retain(|_, event| matches!(event, Event::Apply(_)));
         self.home = Home::default();
-        (0..self.tenants).for_each(|tenant| self.home.set(TenantKey(tenant), QUOTA, 1, self.random.bits().into()));
+        (0..self.tenants).for_each(|tenant| {
+            self.home.set(TenantKey(tenant), QUOTA, 1, &self.pool.open(TenantKey(tenant)), self.random.bits().into());
+        });
     }
 
     fn operation(&mut self, subject: &str, header: &str, payload: &str) -> Operation {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, UNDECIDED_BYTES_MAX,
 };
+use glocal_core::memory::Reserved;
 use glocal_core::time::Time;
 
 use crate::Now;
@@ -27,6 +28,7 @@ pub(super) enum Access {
 pub(super) struct Member {
     pub(super) keeper: Keeper,
     pub(super) weight: u32,
+    memory: Reserved,
     pub(super) access: Access,
     /// Reason why the tenant's rows cannot be used.
     pub(super) refusal: Option<String>,
@@ -46,10 +48,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) const fn new(keeper: Keeper) -> Self {
+    pub(super) const fn new(keeper: Keeper, memory: Reserved) -> Self {
         Self {
             keeper,
             weight: 1,
+            memory,
             access: Access::Wanted(Time(0)),
             refusal: None,
             queue: VecDeque::new(),
@@ -74,6 +77,12 @@ impl Member {
     /// Returns true if the tenant has work, and no backlog.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
         !self.has_turn && self.queue_bytes <= COMMIT_QUANTUM_BYTES && self.wakes_at().is_some_and(|time| time <= now)
+    }
+
+    /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.
+    pub(super) fn account(&mut self) {
+        self.memory.force(usize::try_from(self.keeper.reserved_bytes()).unwrap_or(usize::MAX));
+        self.keeper.memory_bytes_max = self.memory.half_of_limit() as u64;
     }
 
     pub(super) fn step(&mut self, now: Now) -> Step {

@@ -111,7 +111,7 @@ impl Keeper {
     /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
     fn remember(&mut self, place: Place, number: u64) -> Result<(), Stop> {
         self.finished.insert(number, (place, self.catalog.consumer(place)?.lease_end(1, self.now)));
-        if self.finished.len() > FINISHED_DELIVERIES_MAX {
+        if self.finished.len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max / 8 {
             self.finished.pop_first();
         }
         self.agenda.wake(TENANT, self.now.plus_millis(ROW_CACHE_MS));

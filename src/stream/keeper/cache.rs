@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use glocal_core::limits::ROW_CACHE_BYTES_MAX;
 
 use super::{STEP_COST, Stop};
 use crate::error::ApiError;
@@ -40,7 +39,7 @@ pub(super) struct Cache {
     commits_begun: u64,
     commits_stored: u64,
     /// Memory that was added since the last eviction, in bytes.
-    added_bytes: u64,
+    pub(super) added_bytes: u64,
     /// Cost of the tenant's work, see [`super::Keeper::take_cost`].
     pub(super) cost: u64,
 }
@@ -201,10 +200,6 @@ impl Cache {
 
     pub(super) const fn committed(&mut self) {
         self.commits_stored = self.commits_begun;
-    }
-
-    pub(super) const fn is_large(&self) -> bool {
-        self.added_bytes > ROW_CACHE_BYTES_MAX
     }
 
     pub(super) fn is_empty(&self) -> bool {

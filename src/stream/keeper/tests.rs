@@ -58,7 +58,7 @@ const START_NS: u64 = 1_800_000_000_000_000_000;
 
 impl Home {
     pub(super) fn new() -> Self {
-        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20, memory_bytes: 1 << 28 };
+        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20 };
         let keeper = Keeper::new(quota, 7);
         Self {
             keeper,
@@ -141,7 +141,7 @@ impl Home {
             operation = operation.filter(|_| step != Step::Decided);
             match step {
                 Step::Missing(range) if self.keeper.opening.as_ref().is_none_or(|opening| opening.rest == range) => {
-                    self.read(range)
+                    self.read(range);
                 }
                 Step::Idle if self.keeper.is_open() => return answers,
                 _ if self.is_cold => self.keeper.cache.evict(),

@@ -11,6 +11,8 @@ use crate::error::ApiError;
 
 /// Estimated memory of one open message, in bytes.
 const OPEN_BYTES: u64 = 128;
+/// Estimated memory of one finished delivery, in bytes.
+const FINISHED_BYTES: u64 = 48;
 /// Estimated memory of one waiting pull, in bytes.
 const PULL_BYTES: u64 = 512;
 /// Number of streams and consumers on a page of metrics.
@@ -59,6 +61,16 @@ impl Keeper {
         }
     }
 
+    /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
+    pub(crate) fn reserved_bytes(&self) -> u64 {
+        self.memory_bytes() + self.finished_bytes() + self.cache.added_bytes.min(self.memory_bytes_max / 4)
+    }
+
+    pub(super) fn finished_bytes(&self) -> u64 {
+        self.finished.len() as u64 * FINISHED_BYTES
+    }
+
+    /// Returns the estimated memory that cannot be freed at will, see [`Totals::memory_bytes`].
     fn memory_bytes(&self) -> u64 {
         let catalog = &self.catalog;
         catalog.config_bytes + self.ids.bytes() + catalog.open as u64 * OPEN_BYTES + catalog.pulls as u64 * PULL_BYTES
@@ -66,12 +78,12 @@ impl Keeper {
 
     /// Returns true if there is memory for more pulls and leases.
     pub(super) fn has_memory(&self) -> bool {
-        self.memory_bytes() < self.quota.memory_bytes
+        self.memory_bytes() < self.memory_bytes_max
     }
 
     /// Checks that there is memory for a configuration or a message id. These leave a quarter to pulls and leases.
     pub(super) fn check_memory(&self, bytes: u64) -> Result<(), ApiError> {
-        if self.memory_bytes() + bytes < self.quota.memory_bytes / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
+        if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
     }
 
     /// Checks that a configuration fits into memory in place of `old_bytes`, and into an answer.
@@ -100,9 +112,8 @@ impl Keeper {
     }
 
     pub(super) fn usage(&self) -> Value {
-        let super::Quota { bytes, streams, consumers, memory_bytes, .. } = self.quota;
-        let limits =
-            json!({ "bytes": bytes, "streams": streams, "consumers": consumers, "memory_bytes": memory_bytes });
+        let super::Quota { bytes, streams, consumers, .. } = self.quota;
+        let limits = json!({ "bytes": bytes, "streams": streams, "consumers": consumers });
         super::answers::merged(json!(self.add_to(Totals::default())), json!({ "limits": limits }))
     }
 

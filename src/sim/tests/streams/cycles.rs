@@ -38,7 +38,7 @@ fn a_flood_delays_other_tenants_by_at_most_one_commit() {
 #[test]
 fn busy_tenants_share_the_commits_by_weight() {
     let mut world = World::new(1, 2, &json!({}));
-    world.home.set(SECOND, QUOTA, 3, 0);
+    world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
     for round in 0..60 {
         if round == 10 {
             // The first tenant has had the home to itself while the second one read its rows.
@@ -82,6 +82,22 @@ fn an_answer_without_changes_waits_for_the_running_commit() {
     assert!(world.received.is_empty());
     world.pass(80);
     assert_eq!(world.take(repeated).unwrap().json()["duplicate"], true);
+}
+
+#[test]
+fn the_ids_of_all_tenants_stay_within_the_memory_of_the_broker_and_leave_room_for_sessions() {
+    let mut world = World::new(1, 4, &json!({}));
+    world.pool.set(MemoryBounds::of_node(2 << 20));
+    let idle = world.pool.reserved();
+    for tenant in (0..4).map(TenantKey) {
+        (0..2500).for_each(|id| _ = world.send(tenant, "q.a", &format!("Nats-Msg-Id: {id}"), ""));
+        world.pass(2000);
+        assert_eq!(world.received.pop().unwrap().json()["error"]["err_code"], 10028);
+        assert!(glocal_core::memory::Reserved::new(world.pool.account(tenant).unwrap()).resize(64 * 1024));
+    }
+    assert!((1 << 19..1 << 20).contains(&world.pool.reserved()));
+    world.pass(130_000);
+    assert!(world.pool.reserved() <= idle);
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn no_agent_reads_or_writes_through_a_stream_against_its_rules() {
 #[test]
 fn without_memory_ids_are_refused_and_the_queue_still_drains() {
     let mut home = queue(json!({}));
-    home.keeper.quota.memory_bytes = 20_000;
+    home.keeper.memory_bytes_max = 20_000;
     let mut publish = |id: u32| home.publish_with("q", &format!("Nats-Msg-Id: {id}"), "");
     let stored = (0..999).take_while(|id| publish(*id)["error"].is_null()).count();
     assert_eq!((&publish(999)["error"]["err_code"], &publish(0)["duplicate"]), (&json!(10028), &json!(true)));

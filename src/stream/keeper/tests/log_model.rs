@@ -72,7 +72,7 @@ fn run(changes: Vec<Change>, is_cold: bool) {
             }
             Change::Delete(_) if list.is_empty() => {}
             Change::Delete(index) => {
-                _ = home.ask("STREAM.MSG.DELETE.S", &json!({ "seq": list.remove(index.index(list.len())).0 }))
+                home.ask("STREAM.MSG.DELETE.S", &json!({ "seq": list.remove(index.index(list.len())).0 }));
             }
             Change::Last(subject) => {
                 let answer = home.ask("STREAM.MSG.GET.S", &json!({ "last_by_subj": format!("s.{subject}") }));
