@@ -53,7 +53,7 @@ errors! {
     queue_deliver_all = 400 / 10101, "consumer must be deliver all on workqueue stream";
     sealed = 400 / 10109, "invalid operation on sealed stream";
     cannot_purge = 500 / 10110, "stream purge not permitted";
-    no_rollup = 400 / 10111, "rollup not permitted";
+    no_rollup = 500 / 10111, "rollup not permitted";
     backoff_too_long = 400 / 10116, "max deliver is required to be > length of backoff values";
     filter_differs = 400 / 10131, "Consumer create request did not match filtered subject from create subject";
     names_differ = 400 / 10132, "consumer name and durable name have to be equal if both are provided";

@@ -201,17 +201,16 @@ impl ConsumerConfig {
             return Err(ApiError::backoff_too_long());
         }
         let refuse = |reason: &str| Err(ApiError::consumer_config(reason));
-        match self.deliver_policy {
-            DeliverPolicy::ByStartSequence if self.opt_start_seq == 0 => {
-                return refuse(
-                    "consumer delivery policy is deliver by start sequence, but optional start sequence is not set",
-                );
+        for (policy, is_set, names) in [
+            (DeliverPolicy::ByStartSequence, self.opt_start_seq > 0, "'by_start_sequence' and 'opt_start_seq'"),
+            (DeliverPolicy::ByStartTime, self.start_ns().is_some(), "'by_start_time' and 'opt_start_time'"),
+        ] {
+            if (self.deliver_policy == policy) != is_set {
+                return Err(ApiError::new(400, 10094, format!("the deliver policy {names} must be set together")));
             }
-            DeliverPolicy::ByStartTime if self.start_ns().is_none() => {
-                return refuse("consumer delivery policy is deliver by start time, but optional start time is not set");
-            }
-            DeliverPolicy::LastPerSubject => return refuse("the deliver policy 'last_per_subject' is not supported"),
-            _ => {}
+        }
+        if self.deliver_policy == DeliverPolicy::LastPerSubject {
+            return refuse("the deliver policy 'last_per_subject' is not supported");
         }
         let is_time = |text: &String| clock::parse(text).is_some();
         if !self.pause_until.as_ref().is_none_or(is_time) {
@@ -335,7 +334,8 @@ mod tests {
             (r#""durable_name":"D""#, LOG, 10132),
             (r#""backoff":[1,2],"max_deliver":2"#, LOG, 10116),
             (r#""deliver_subject":"x""#, LOG, 10012),
-            (r#""deliver_policy":"by_start_sequence""#, LOG, 10012),
+            (r#""deliver_policy":"by_start_sequence""#, LOG, 10094),
+            (r#""opt_start_seq":2"#, LOG, 10094),
             (r#""metadata":{"glocal.dead_letter":"a b"}"#, LOG, 10012),
         ] {
             let error = read(&format!(r#"{{"name":"C",{settings}}}"#), stream).unwrap_err();

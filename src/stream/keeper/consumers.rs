@@ -164,7 +164,7 @@ impl Keeper {
             ),
         ];
         if let Some((_, reason)) = fixed.iter().find(|(differs, _)| *differs) {
-            return Err(ApiError::consumer_config(*reason).into());
+            return Err(ApiError::new(500, 10012, *reason).into());
         }
         self.check_config(&config, config_bytes(was))?;
         if *old.filters != *filters {
@@ -219,7 +219,7 @@ impl Keeper {
     /// Moves a consumer to a sequence. For 0, this is its first message that is not acknowledged.
     fn seek(&mut self, place: Place, seq: u64) -> Result<Value, Stop> {
         let (state, consumer) = (self.state(place.0)?, self.catalog.consumer(place)?);
-        if seq > state.last + 1 {
+        if seq > state.last + 1 || (1..consumer.row.config.opt_start_seq).contains(&seq) {
             return Err(ApiError::bad_reset().into());
         }
         let floor = consumer.open().keys().next().copied().unwrap_or(consumer.position.looked + 1);
