@@ -23,6 +23,7 @@ Runs, in this order, and stops at the first failure:
 
 Needs cargo with rustfmt and clippy, and a C compiler. With cargo-nextest it is faster. The mesh tests with NATS clients
 need python3 with venv, Node.js 20 with npm, nats-server and chromium besides, and fetch the clients in pinned versions.
+The C and Go clients are Debian's packages, which are unpacked and not installed.
 shellcheck, systemd, valgrind, nats-server and chromium are installed by apt-get when this runs as root on Debian; otherwise it
 says so.
 END

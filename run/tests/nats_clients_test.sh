@@ -10,7 +10,7 @@ need_binary
 CLIENTS=$REPO/tests/clients
 temporary_mesh clients
 
-"$CLIENTS/install.sh"
+"$CLIENTS/install.sh" python javascript rust nats-server
 
 NODE=region-a-broker
 ALICE=$MESH_DIR/agents/tenantA/alice@region-a

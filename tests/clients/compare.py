@@ -32,6 +32,14 @@ SUITES = {
     # No library: bytes, and the lines that come back.
     "raw": [sys.executable, HERE / "raw/suite.py"],
 }
+STREAM_SUITES = {
+    "nats-py": [HERE / "python/.venv/bin/python", HERE / "python/streams.py"],
+    "nats.js": ["node", HERE / "javascript/streams.js"],
+    "async-nats": [*SUITES["async-nats"], "--streams"],
+    "nats.c": [HERE / "c/.build/streams"],
+    "nats.go": [HERE / "go/.build/streams"],
+    "raw": [sys.executable, HERE / "raw/streams.py"],
+}
 # A suite ends itself before this many seconds; this is the backstop.
 SUITE_S = 180
 WITH_HARNESS = ("reconnect", "lame_duck")
@@ -43,10 +51,11 @@ def arguments():
     parser.add_argument("--nats-server", default=find_nats_server(), help="the binary of nats-server")
     parser.add_argument("--max-payload", type=int, default=1_048_576, help="of nats-server; set it to the other's")
     parser.add_argument("--no-reference", action="store_true", help="test the other server alone")
-    parser.add_argument("--client", action="append", choices=list(SUITES), help="only these; default: all")
+    parser.add_argument("--streams", action="store_true", help="run the suites for streams; needs nats-server 2.15")
+    parser.add_argument("--client", action="append", choices=list(STREAM_SUITES), help="only these; default: all")
     parser.add_argument("--scenario", default="all")
     parser.add_argument("--tls-first", action="store_true", help="all connections of the other server begin with TLS")
-    parser.add_argument("--differences", type=pathlib.Path, default=HERE / "differences.toml")
+    parser.add_argument("--differences", type=pathlib.Path, help="default: differences.toml or stream-differences.toml")
     parser.add_argument("--results", type=pathlib.Path, help="write every line of the suites to this file")
     parser.add_argument("--from-results", type=pathlib.Path, help="run nothing; judge what --results has written")
     parser.add_argument("--verbose", action="store_true", help="print the facts and notes too")
@@ -64,6 +73,10 @@ def arguments():
     other.add_argument("--other-settled", action="store_true", help=settled)
     other.add_argument("--other-lame-duck-signal", default="TERM")
     options = parser.parse_args()
+    options.suites = STREAM_SUITES if options.streams else SUITES
+    options.differences = options.differences or HERE / f"{'stream-' if options.streams else ''}differences.toml"
+    if not set(options.client or ()) <= set(options.suites):
+        parser.error("nats.c and nats.go need --streams")
     if options.other_url and not (options.other_ca and options.other_cert and options.other_key):
         parser.error("--other-url needs --other-ca, --other-cert and --other-key")
     if options.no_reference and not options.other_url:
@@ -102,7 +115,7 @@ def environment(server):
 
 def run_suite(client, server, options):
     """The scenarios' results by name, in order. The suite asks for restarts; this side carries them out."""
-    command = [*SUITES[client], "--url", server.url, *server.identity, "--json", "--scenario", options.scenario]
+    command = [*options.suites[client], "--url", server.url, *server.identity, "--json", "--scenario", options.scenario]
     if options.tls_first and server.name != "nats-server":
         command.append("--tls-first")
     pipe = subprocess.PIPE
@@ -164,7 +177,7 @@ def run_server(server, options):
     results = {}
     server.start()
     try:
-        for client in options.client or SUITES:
+        for client in options.client or options.suites:
             if options.other_settled and server.name != "nats-server":
                 settle(server)
             began = time.monotonic()
@@ -202,8 +215,8 @@ def listed(path):
     for entry in tomllib.loads(path.read_text()).get("difference", []):
         if not entry.get("reason") or not entry.get("scenario"):
             sys.exit(f"{path}: a difference needs a scenario and a reason: {entry}")
-        scenarios = entry["scenario"]
-        entries += [{**entry, "scenario": s} for s in ([scenarios] if isinstance(scenarios, str) else scenarios)]
+        scenarios, facts = ([x] if isinstance(x, str) else x for x in (entry["scenario"], entry.get("fact", "*")))
+        entries += [{**entry, "scenario": scenario, "fact": fact} for scenario in scenarios for fact in facts]
     return entries
 
 
@@ -211,7 +224,7 @@ def matches(entry, client, scenario, fact, ours, theirs):
     return (
         entry.get("client", client) == client
         and fnmatch.fnmatchcase(scenario, entry["scenario"])
-        and entry.get("fact", fact) == fact
+        and fnmatch.fnmatchcase(fact, entry["fact"])
         and entry.get("reference", ours) == ours
         and entry.get("other", theirs) == theirs
     )
@@ -246,11 +259,15 @@ def judge(results, reference, other, options):
     if reference and other:
         for client, name, fact, left, right in differences(results[reference], results[other]):
             known = [n for n, e in enumerate(entries) if matches(e, client, name, fact, left, right)]
+            printed = {entries[n]["reason"] for n in used}
             used.update(known)
             if known:
-                excused.add((client, name))
+                # The suites for streams expect only what holds for both servers.
+                if not options.streams:
+                    excused.add((client, name))
                 judged.setdefault((other, client, name), "intended")
-                print(f"intended  {client}, {name}: {entries[known[0]]['reason']}")
+                if entries[known[0]]["reason"] not in printed or options.verbose:
+                    print(f"intended  {client}, {name}: {entries[known[0]]['reason']}")
                 if options.verbose:
                     print(f"          {fact}: {left!r} → {right!r}")
             else:
@@ -269,8 +286,8 @@ def judge(results, reference, other, options):
 
 def check_installed(options):
     missing = []
-    for client in options.client or SUITES:
-        for part in SUITES[client]:
+    for client in options.client or options.suites:
+        for part in options.suites[client]:
             if isinstance(part, pathlib.Path) and not part.exists():
                 missing.append(str(part.relative_to(HERE)))
     if not options.no_reference and not options.nats_server:
@@ -289,7 +306,7 @@ def run(options):
     with tempfile.TemporaryDirectory(prefix="nats-clients-") as directory:
         todo = []
         if not options.no_reference:
-            todo.append(servers.reference(options.nats_server, pathlib.Path(directory), options.max_payload))
+            todo.append(servers.reference(options.nats_server, pathlib.Path(directory), options.max_payload, options.streams))
         if options.other_url:
             todo.append(other_server(options))
         results = {server.name: run_server(server, options) for server in todo}

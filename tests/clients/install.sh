@@ -6,12 +6,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 usage() {
     cat <<'END'
-usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [nats-server]
+usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server]
 
 Without names: everything.
   python       nats-py into python/.venv, from PyPI
-  javascript   @nats-io/transport-node into javascript/node_modules, from npm
+  javascript   @nats-io/transport-node and @nats-io/jetstream into javascript/node_modules, from npm
   rust         async-nats, built into rust/target, from the crate registry
+  c            nats.c: Debian's package, unpacked into c/.build
+  go           nats.go and the compiler: Debian's packages, unpacked into go/.build
   nats-server  Debian's package, unpacked into .nats-server unless the machine has a nats-server; nothing is started
 --check only says what is missing.
 END
@@ -22,12 +24,12 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --check) CHECK=true ;;
-        python | javascript | rust | nats-server) WANTED+=("$argument") ;;
+        python | javascript | rust | c | go | nats-server) WANTED+=("$argument") ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
-[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust nats-server)
+[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server)
 
 LACKS=()
 lacks() { LACKS+=("$1: $2"); }
@@ -60,6 +62,13 @@ look_rust() {
     has cargo || lacks cargo 'install Rust: https://rustup.rs'
     has cc || has gcc || lacks 'a C compiler' 'apt-get install gcc'
 }
+
+look_c() {
+    has cc || lacks 'a C compiler' 'apt-get install gcc'
+    has apt-get || lacks apt-get "nats.c is Debian's package"
+}
+
+look_go() { has apt-get || lacks apt-get "nats.go is Debian's package"; }
 
 look_nats_server() {
     nats_server >/dev/null || has apt-get || lacks nats-server 'its package, 2.9 or newer, by hand'
@@ -101,18 +110,53 @@ install_rust() {
     printf 'rust         async-nats %s\n' "$(sed -n '/^name = "async-nats"/{n;s/version = "\(.*\)"/\1/p}' rust/Cargo.lock)"
 }
 
-install_nats_server() {
-    if ! nats_server >/dev/null; then
-        local fresh=.nats-server.new
-        rm -rf "$fresh" && mkdir "$fresh"
-        # Unpacked, not installed: the package would start a server on the usual port.
-        (cd "$fresh" && apt-get download -qq nats-server >/dev/null 2>&1) ||
-            { [ "$(id -u)" -ne 0 ] || apt-get update -qq >/dev/null 2>&1; (cd "$fresh" && apt-get download -qq nats-server >/dev/null); } ||
-            { printf 'error: nats-server cannot be downloaded\nhint: apt-get update; apt-get install nats-server\n' >&2; exit 1; }
-        dpkg-deb -x "$fresh"/nats-server_*.deb "$fresh"
-        rm -rf .nats-server "$fresh"/*.deb
-        mv "$fresh" .nats-server
+# unpack DIRECTORY PACKAGE…: Debian's packages, unless the directory exists. Nothing is installed, so no server is started.
+unpack() {
+    local directory=$1 fresh=$1.new
+    shift
+    [ ! -d "$directory" ] || return 0
+    rm -rf "$fresh" && mkdir -p "$fresh"
+    (cd "$fresh" && apt-get download -qq "$@" >/dev/null 2>&1) ||
+        { [ "$(id -u)" -ne 0 ] || apt-get update -qq >/dev/null 2>&1; (cd "$fresh" && apt-get download -qq "$@" >/dev/null); } ||
+        { printf 'error: cannot download %s\nhint: apt-get update\n' "$*" >&2; exit 1; }
+    find "$fresh" -maxdepth 1 -name '*.deb' -print0 | xargs -0 -P 2 -I {} dpkg-deb -x {} "$fresh"
+    rm "$fresh"/*.deb
+    mv "$fresh" "$directory"
+}
+
+# dependency PACKAGE PATTERN: the name of a package that it needs. Such names contain a version.
+dependency() {
+    apt-cache show "$1" >/dev/null 2>&1 || apt-get update -qq >/dev/null
+    apt-cache depends "$1" | awk -v pattern="$2" '$1 == "Depends:" && $2 ~ pattern && !found++ { print $2 }'
+}
+
+install_c() {
+    local root=$PWD/c/.build/packages libraries
+    if stale c/.build/built c/streams.c; then
+        unpack "$root" libnats-dev "$(dependency libnats-dev '^libnats')" libprotobuf-c1 libsodium23
+        libraries=$(dirname "$(find "$root" -name libnats.so)")
+        cc -Wall -Werror -isystem "$root/usr/include" c/streams.c -o c/.build/streams \
+            -L "$libraries" -Wl,--disable-new-dtags,-rpath,"$libraries" -lnats
+        cp c/streams.c c/.build/built
     fi
+    printf 'c            nats.c %s\n' "$(sed -n 's/^#define NATS_VERSION_STRING *"\(.*\)".*/\1/p' "$root/usr/include/nats/version.h")"
+}
+
+install_go() {
+    local root=$PWD/go/.build/packages compiler
+    if stale go/.build/built go/streams.go; then
+        compiler=$(dependency golang-go '^golang-[0-9.]*-go$')
+        unpack "$root" "$compiler" "${compiler%go}src" golang-github-nats-io-{go-nats,nkeys,nuid}-dev \
+            golang-golang-x-{crypto,sys}-dev
+        env -u GOROOT GO111MODULE=off GOPATH="$root/usr/share/gocode" GOCACHE="$PWD/go/.build/cache" \
+            "$root"/usr/lib/go-*/bin/go build -o go/.build/streams go/streams.go
+        cp go/streams.go go/.build/built
+    fi
+    printf 'go           nats.go %s\n' "$(sed -n 's/^\tVersion *= "\(.*\)"/\1/p' "$root/usr/share/gocode/src/github.com/nats-io/nats.go/nats.go")"
+}
+
+install_nats_server() {
+    nats_server >/dev/null || unpack .nats-server nats-server
     printf 'nats-server  %s, %s\n' "$("$(nats_server)" --version)" "$(nats_server)"
 }
 

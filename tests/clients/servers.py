@@ -107,7 +107,7 @@ class Server:
         self.start()
 
 
-def reference(binary, directory, max_payload):
+def reference(binary, directory, max_payload, streams):
     """A nats-server with mutual TLS, one user by the certificate's subject, and subjects that this user may not touch."""
     keys = directory / "pki"
     keys.mkdir(parents=True, exist_ok=True)
@@ -122,5 +122,7 @@ def reference(binary, directory, max_payload):
     for name in ("foreign", "expired", "two-o", "unknown-tenant"):
         identity += ["--refused", f"{name}={keys / name}.pem:{keys / name}.key"]
     command = [binary, "--config", str(config)]
+    if streams:
+        command += ["--jetstream", "--store_dir", str(directory)]
     url = f"tls://127.0.0.1:{port}"
     return Server("nats-server", url, list(map(str, identity)), command, log=str(directory / "reference.log"))

@@ -305,7 +305,7 @@ def run_one(name, body):
     return {"scenario": name, "outcome": facts, "notes": took, "ok": error is None, "error": error}
 
 
-def main():
+def main(cases, run_one):
     parser = argparse.ArgumentParser(description=__doc__)
     for name in ("url", "ca", "cert", "key"):
         parser.add_argument(f"--{name}", required=True)
@@ -334,4 +334,4 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(cases, run_one))

@@ -28,6 +28,7 @@ pub(crate) struct Options {
     pub(crate) ca: PathBuf,
     pub(crate) cert: Option<(PathBuf, PathBuf)>,
     pub(crate) tls_first: bool,
+    pub(crate) streams: bool,
     pub(crate) scenario: String,
     pub(crate) denied: String,
     pub(crate) refused: Vec<(String, PathBuf, PathBuf)>,
@@ -65,6 +66,7 @@ impl Options {
         while let Some(name) = arguments.next() {
             match name.as_str() {
                 "--tls-first" => options.tls_first = true,
+                "--streams" => options.streams = true,
                 "--json" => {}
                 _ => {
                     let Some(value) = arguments.next() else { usage(&format!("{name} needs a value")) };

@@ -4,6 +4,7 @@ mod connections;
 mod harness;
 mod messages;
 mod roles;
+mod streams;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -30,6 +31,9 @@ async fn main() {
     harness::warm_up();
     let fine = match options.role.clone() {
         Some(role) => roles::run(&options, &role).await,
+        None if options.streams => {
+            harness::run_scenario(&options, "work_queue", |s| Box::pin(streams::work_queue(s)), 2 * streams::WAIT).await
+        }
         None => run(&options).await,
     };
     // A thread may still wait for standard input. It must not keep the program running.
