@@ -8,6 +8,7 @@ use glocal_load::cpu::named_process;
 use glocal_load::report::Measured;
 use glocal_load::victim::Trickle;
 
+use crate::queue::{CreateStreams, Queue};
 use crate::wire::Protocol;
 
 /// Raw load for measuring brokers.
@@ -38,6 +39,10 @@ pub(crate) enum Mode {
     /// Flood of the mode above, which runs it in its own process.
     #[command(hide = true)]
     Flood(Flood),
+    /// A durable work queue for each tenant: publish, pull and acknowledge.
+    Queue(Queue),
+    /// Creates streams that stay idle.
+    CreateStreams(CreateStreams),
 }
 
 /// Broker, and identity of the client.

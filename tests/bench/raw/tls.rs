@@ -67,12 +67,21 @@ impl Write for Wide {
 
 /// Returns the TLS configuration of clients.
 pub(crate) fn client(cert: &Path, key: &Path, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>> {
+    client_with(chain(cert)?, PrivateKeyDer::from_pem_file(key)?, alpn)
+}
+
+/// Returns the same for a chain and key in memory.
+pub(crate) fn client_with(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    alpn: &[&[u8]],
+) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Trusting(provider)))
-        .with_client_auth_cert(chain(cert)?, PrivateKeyDer::from_pem_file(key)?)?;
+        .with_client_auth_cert(chain, key)?;
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;

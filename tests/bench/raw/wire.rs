@@ -13,8 +13,9 @@ mod mqtt;
 
 /// Maximum payload that is accepted, in bytes.
 const PAYLOAD_BYTES_MAX: u32 = 8 * 1024 * 1024;
-const NATS_LIMITS: ClientLimits = ClientLimits { line_bytes_max: 64 * 1024, payload_bytes_max: 8 * 1024 * 1024 };
-const NATS_CONNECT: &[u8] =
+pub(crate) const NATS_LIMITS: ClientLimits =
+    ClientLimits { line_bytes_max: 64 * 1024, payload_bytes_max: 8 * 1024 * 1024 };
+pub(crate) const NATS_CONNECT: &[u8] =
     b"CONNECT {\"verbose\":false,\"pedantic\":false,\"echo\":true,\"headers\":true,\"no_responders\":false,\"protocol\":1}\r\n";
 
 /// Protocol of a broker.

@@ -1,0 +1,299 @@
+#!/usr/bin/env bash
+# Durable streams: speed beside nats-server and PostgreSQL, fairness under a flood, and the cost of idle tenants, subjects and
+# streams. Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short. docs/PERFORMANCE.md has the method.
+# shellcheck disable=SC2317 # parts are called by their names
+set -euo pipefail
+# Binaries that are named are taken as they are.
+BUILD=true
+[ -z "${MESH_BIN:-}" ] || [ -z "${RAW_LOAD_BIN:-}" ] || BUILD=false
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/bench/peers/brokers-lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/peers/brokers-lib.sh"
+
+usage() {
+    cat <<'END'
+usage: run/bench/streams.sh [--part NAME]… [OPTION…]
+
+Parts; without --part, all of them:
+  speed      a work queue with 36 workers, at a steady rate and as fast as possible
+  fairness   eleven tenants alone, and while a twelfth publishes 200 times as much as each of them
+  idle       CPU of a broker with idle tenants and subjects, and the steady rate beside them
+  memory     memory of an idle stream
+
+  --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
+  --seconds N     length of a measurement (default 4); half of it in each round of fairness
+  --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
+  --rounds N      fairness: rounds (default 10)
+  --tenants N     idle: tenants, each with a stream (default 100000)
+  --subjects N    idle: subjects, each with a message (default 1000000)
+  --streams N     memory: streams in each of three steps (default 50000); below 25000 the store's cache distorts the result
+
+MESH_BIN and RAW_LOAD_BIN name other binaries than those that this script builds in target/release. The stores are in TMPDIR,
+by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the server has the first and the load the second.
+END
+}
+
+PARTS=() SERVERS=() LENGTH_S=4 RATE=2400 ROUNDS=10 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+while [ $# -gt 0 ]; do
+    case $1=${2:-} in
+        --part=speed | --part=fairness | --part=idle | --part=memory) PARTS+=("$2") ;;
+        --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
+        --seconds=[1-9]*) LENGTH_S=$2 ;;
+        --rate=[1-9]*) RATE=$2 ;;
+        --rounds=[1-9]*) ROUNDS=$2 ;;
+        --tenants=[1-9]*) TENANTS=$2 ;;
+        --subjects=[1-9]*) SUBJECTS=$2 ;;
+        --streams=[1-9]*) STREAMS=$2 ;;
+        -h=* | --help=*) usage && exit 0 ;;
+        *) usage >&2 && exit 2 ;;
+    esac
+    shift 2
+done
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(speed fairness idle memory)
+[ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
+
+RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
+if $BUILD; then (cd "$REPO" && cargo build --release --quiet --bin glocal --example raw-load); fi
+need_binary
+[ -x "$RAW_LOAD_BIN" ] || die "'$RAW_LOAD_BIN' is not built" "cargo build --release --example raw-load"
+
+# /tmp is often in memory.
+WORK=$(mktemp -d "${TMPDIR:-/var/tmp}/glocal-streams.XXXXXX")
+HOME_NODE=region-a-broker
+finish() {
+    stop_brokers
+    cat "$WORK/goals"
+    if [ -n "${KEEP:-}" ]; then say "logs are kept in $WORK"; else rm -rf "$WORK"; fi
+}
+: >"$WORK/goals"
+trap finish EXIT
+
+# calculate EXPRESSION [DECIMALS]
+calculate() { awk "BEGIN { printf \"%.${2:-2}f\", ($1) }"; }
+# result RUN KEY [DECIMALS]: the median over the rounds of a run.
+result() { calculate "$(sed -n "s/.*\"$2\":\([-0-9.e]*\).*/\1/p" "$WORK/$1.json" | median)" "${3:-1}"; }
+judge() { goal "streams.$1" "${@:2}" >>"$WORK/goals"; }
+
+# ── Servers ───────────────────────────────────────────────────────────────────
+
+# new_fabric TENANTS: one broker, which is the home of all tenants.
+new_fabric() {
+    MESH_DIR=$(mktemp -d "$WORK/mesh.XXXXXX")
+    NODE=$MESH_DIR/nodes/$HOME_NODE
+    {
+        printf 'fabric = "streams"\noperator = "operator"\nsuperusers = []\n[[region]]\nname = "region-a"\n'
+        printf '[[node]]\nname = "region-a/broker"\nrole = "region"\nhosts = ["localhost"]\nlisten = "127.0.0.1"\nnats_port = 4222\n'
+        seq -f $'[[tenant]]\nid = "tenant%06.0f"\nregions = ["region-a"]' 0 "$(($1 - 1))"
+    } >"$MESH_DIR/plan.toml"
+    plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
+    make_fabric
+}
+
+serve_glocal() {
+    rm -f "$WORK/ready"
+    broker "$MESH_DIR/glocal.log" "$MESH_BIN" run -c "$NODE/node.toml" -D ready_file="$WORK/ready"
+    wait_for 60 test -s "$WORK/ready" || did_not_start glocal "$MESH_DIR/glocal.log"
+    AT[glocal]=127.0.0.1:$(node_key $HOME_NODE nats_port) PID[glocal]=$BROKER_PID
+}
+
+serve_nats() {
+    local port
+    port=$(free_ports 1)
+    nats_broker "$1" one "$1" "$port" <<<"jetstream { store_dir: \"$WORK/nats\", sync_interval: always }"
+    AT[$1]=127.0.0.1:$port PID[$1]=$BROKER_PID
+}
+
+serve_postgres() {
+    local port directory=$WORK/postgres log=$WORK/postgres.log as=(env -C /)
+    port=$(free_ports 1)
+    mkdir "$directory"
+    cp "$NODE"/{node.pem,node.key,root.pem} "$directory"
+    # PostgreSQL refuses to run as root.
+    if [ "$(id -u)" -eq 0 ]; then
+        as+=(setpriv --reuid nobody --regid "$(id -g nobody)" --clear-groups)
+        chmod o+x "$WORK"
+        chown -R nobody "$directory"
+    fi
+    "${as[@]}" "${PROGRAM[$1]%/*}/initdb" --no-sync --no-locale -U postgres "$directory/data" >"$log" 2>&1 || did_not_start "$1" "$log"
+    echo 'hostssl all all 127.0.0.1/32 trust clientcert=verify-ca' >"$directory/data/pg_hba.conf"
+    broker "$log" "${as[@]}" "${PROGRAM[$1]}" -D "$directory/data" -h 127.0.0.1 -p "$port" -k '' --ssl=on --ssl_ca_file=../root.pem \
+        --ssl_cert_file=../node.pem --ssl_key_file=../node.key --shared_buffers=512MB --max_wal_size=4GB
+    wait_for 30 grep -q 'ready to accept' "$log" || did_not_start "$1" "$log"
+    AT[$1]=127.0.0.1:$port PID[$1]=$BROKER_PID
+}
+
+# ── Loads ─────────────────────────────────────────────────────────────────────
+
+# load_exec SERVER RUN MODE OPTION…: in place of this shell. Adds a round to the run.
+load_exec() { on 1 "$RAW_LOAD_BIN" "${@:3}" --server "${AT[$1]}" --region "$MESH_DIR/regions/region-a" >>"$WORK/$2.json"; }
+load() { (load_exec "$@") || die "the load '$2' has failed" 'KEEP=1 keeps the logs'; }
+
+commits() { metric $HOME_NODE glocal_stream_commits_total; }
+row() { printf '%-20s %-10s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
+heading() { row load server messages/s 'stored p99' 'delivered p99' 'finished p50' 'finished p99' cores load commits/msg; }
+
+# queue SERVER NAME OPTION…: measures the run SERVER.NAME, prints its row, and sets COMMITS per message.
+queue() {
+    local run=$1.$2 kind=(--broker "broker=${PID[$1]}") before cores=-
+    COMMITS=-
+    [ "$1" != postgres ] || kind=(--postgres)
+    [ "$1" != glocal ] || before=$(commits)
+    load "$1" "$run" queue "${kind[@]}" --seconds "$LENGTH_S" "${@:3}"
+    if [ "$1" = glocal ]; then
+        [ "$(commits)" -gt "$before" ] || die '/metrics has counted no commit'
+        COMMITS=$(calculate "($(commits) - $before) / $(result "$run" count)" 3)
+    fi
+    [ "$1" = postgres ] || cores=$(result "$run" broker_busy 2)
+    row "$2" "$1" "$(result "$run" per_s 0)" "$(result "$run" stored_p99_ms) ms" "$(result "$run" delivered_p99_ms) ms" \
+        "$(result "$run" finished_p50_ms) ms" "$(result "$run" finished_p99_ms) ms" "$cores" "$(result "$run" load_busy 2)" "$COMMITS"
+}
+
+# steady SERVER NAME OPTION…: the workers pull one message at a time.
+steady() {
+    queue "$@" --rate "$RATE"
+    [ "$1" = glocal ] || return 0
+    # The measured time includes the last messages' latency.
+    judge "$2.per_s" "$(result "$1.$2" per_s 0)" least "$((RATE * 97 / 100))"
+    judge "$2.cores" "$(result "$1.$2" broker_busy 2)" most 1
+    judge "$2.commits_per_message" "$COMMITS" most 0.999
+    judge "$2.p99_ms" "$(result "$1.$2" finished_p99_ms)" most "$(calculate "$SYNC_MS > 0.5 ? 100 * $SYNC_MS : 50" 0)"
+}
+
+# Prints the median time in ms to overwrite one page and call fdatasync.
+sync_ms() {
+    python3 - "$WORK/sync" <<'END'
+import os, statistics, sys, timeit
+file = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
+times = timeit.repeat(lambda: os.fdatasync(file), lambda: os.pwrite(file, os.urandom(4096), 0), repeat=200, number=1)
+print(f"{statistics.median(times) * 1000:.3f}")
+END
+}
+
+# ── Parts ─────────────────────────────────────────────────────────────────────
+
+part_speed() {
+    local server name
+    new_fabric 1
+    for server in "${SERVERS[@]}"; do
+        if [ "$server" != glocal ]; then
+            install_peers "$server"
+            [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}" 'or choose other servers with --server'
+            say "$server is version ${VERSION[$server]}"
+        fi
+        "serve_${server%-*}" "$server"
+    done
+    sync -f "$WORK"
+    heading
+    for server in "${SERVERS[@]}"; do steady "$server" steady --subjects 100000; done
+    for server in "${SERVERS[@]}"; do steady "$server" steady_ids --subjects 100000 --ids; done
+    for server in "${SERVERS[@]}"; do queue "$server" maximum --batch 100; done
+    for server in "${SERVERS[@]}"; do queue "$server" maximum_subjects --batch 100 --subjects 100000; done
+    for server in "${SERVERS[@]}"; do queue "$server" maximum_ids --batch 100 --subjects 100000 --ids; done
+    [ -n "${PID[glocal]:-}" ] || return 0
+    for name in maximum maximum_subjects maximum_ids; do
+        judge "$name.per_s" "$(result "glocal.$name" per_s 0)" least 20000
+        for server in "${PRESENT[@]}"; do
+            judge "$name.times_$server" "$(calculate "$(result "glocal.$name" per_s) / $(result "$server.$name" per_s)")" least 1
+        done
+    done
+}
+
+commits_above() { [ "$(commits)" -gt "$1" ]; }
+
+part_fairness() {
+    local share=$((RATE / 12)) others round before flood run
+    others=(queue --first-tenant 1 --tenants 11 --workers 3 --batch 10 --rate "$share" --seconds "$(calculate "$LENGTH_S / 2")")
+    new_fabric 12
+    serve_glocal
+    for ((round = 0; round < ROUNDS; round++)); do
+        load glocal alone "${others[@]}"
+        before=$(commits)
+        # The flood has no rate limit, and its stream drops old messages. So every publish reaches the disk.
+        load_exec glocal flood queue --workers 0 --rate "$((200 * share))" --config '"max_bytes":67108864' --until "$WORK/end.$round" &
+        flood=$!
+        wait_for 20 commits_above "$((before + 10))" || die 'the flood has not begun'
+        load glocal flooded "${others[@]}"
+        touch "$WORK/end.$round"
+        wait "$flood" || die 'the flood has failed'
+    done
+    say "11 tenants at $share messages/s each; the flood offers $((200 * share))/s and stores $(result flood per_s 0)/s; medians of $ROUNDS rounds"
+    for run in alone flooded; do
+        say "$run: $(result $run per_s 0) messages/s, finished p50 $(result $run finished_p50_ms) ms, p99 $(result $run finished_p99_ms) ms"
+    done
+    judge fairness.p99_ratio "$(calculate "$(result flooded finished_p99_ms) / $(result alone finished_p99_ms)")" most 2
+}
+
+resident() { awk '/^RssAnon:/ { printf "%.0f", $2 * 1024 }' "/proc/${PID[glocal]}/status"; }
+
+# cpu_percent SECONDS: the broker's use of one core during the next seconds. Its CPU clock includes threads that have ended.
+cpu_percent() {
+    python3 - "${PID[glocal]}" "$1" <<'END'
+import sys, time
+clock, seconds = ~int(sys.argv[1]) << 3 | 2, float(sys.argv[2])  # as clock_getcpuclockid(3)
+before = time.clock_gettime(clock)
+time.sleep(seconds)
+print(f"{(time.clock_gettime(clock) - before) / seconds * 100:.2f}")
+END
+}
+
+is_quiet() { [ "$(calculate "$(cpu_percent 1.5) < 3" 0)" = 1 ]; }
+settle() { wait_for 15 is_quiet || say 'the broker is still busy after 15 s'; }
+
+part_idle() {
+    local empty full
+    new_fabric 1
+    serve_glocal
+    empty=$(cpu_percent "$LENGTH_S")
+    stop_broker glocal
+    new_fabric "$((TENANTS + 2))"
+    serve_glocal
+    say "no streams yet: $(($(resident) >> 20)) MiB"
+    load glocal subjects queue --first-tenant 1 --workers 0 --size 16 --count "$SUBJECTS" --subjects "$SUBJECTS" --config '"max_msgs_per_subject":1'
+    say "$(result subjects count 0) subjects stored in $(result subjects seconds) s: $(($(resident) >> 20)) MiB"
+    load glocal tenants create-streams --first-tenant 2 --tenants "$TENANTS"
+    say "$(result tenants count 0) tenants have connected and created a stream in $(result tenants seconds) s: $(($(resident) >> 20)) MiB"
+    settle
+    full=$(cpu_percent "$LENGTH_S")
+    say "idle: $full % of a core; a broker with one tenant and no stream: $empty %"
+    judge idle.extra_cpu_percent "$(calculate "$full - $empty")" most 0.1
+    heading
+    steady glocal steady_beside_idle --subjects 100000 --ids
+}
+
+# grow NAME OPTION…: gives each tenant 100 more streams, and appends the broker's memory after a restart to RESIDENT.
+grow() {
+    load glocal "$1" create-streams --tenants "$OWNERS" --streams 100 --prefix "$@"
+    stop_broker glocal
+    serve_glocal
+    # The answers show that the broker has read the streams of all tenants.
+    load glocal "$1.loaded" create-streams --tenants "$OWNERS" --streams 0
+    [ "$(result "$1" count)" = "$(result "$1.loaded" count)" ] || die 'streams are missing after the restart'
+    settle
+    RESIDENT+=("$(resident)")
+    say "$(result "$1" count 0) streams: $((RESIDENT[-1] >> 10)) KiB"
+}
+
+part_memory() {
+    local one two
+    OWNERS=$(((STREAMS + 99) / 100)) RESIDENT=()
+    new_fabric "$OWNERS"
+    serve_glocal
+    # Long descriptions fill the store's cache, so that it cannot grow in the next steps.
+    grow ballast --description-bytes 2000
+    grow one --filters 1
+    grow two --filters 2
+    one=$(((RESIDENT[1] - RESIDENT[0]) / OWNERS / 100)) two=$(((RESIDENT[2] - RESIDENT[1]) / OWNERS / 100))
+    say "an idle stream takes $one B with one filter and $two B with two"
+    judge idle.stream_bytes "$((2 * one - two))" most 500
+}
+
+SYNC_MS=$(sync_ms)
+say "$("$MESH_BIN" --version); fdatasync takes $SYNC_MS ms in ${WORK%/*} ($(stat -f -c %T "$WORK")); messages have 256 B"
+for part in "${PARTS[@]}"; do
+    printf '\n== %s, after %d s\n' "$part" "$SECONDS"
+    "part_$part"
+    stop_brokers
+done
+printf '\n== goals, after %d s\n' "$SECONDS"
+[ "$SHORT" -eq 0 ]
