@@ -36,13 +36,15 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
+    /// Returns the path of the operators' socket.
+    pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
+        let socket = self.socket.or_else(|| Some(self.state_dir?.join(glocal_node::admin::SOCKET)));
+        socket.ok_or_else(|| usage("no broker given", "use --state-dir or --socket"))
+    }
+
     /// Returns the broker's answer to a request on its operators' socket.
     pub(crate) fn answer(self, request: &str, deadline: Duration) -> anyhow::Result<Value> {
-        let socket = match (self.socket, self.state_dir) {
-            (Some(socket), _) => socket,
-            (None, Some(dir)) => dir.join(glocal_node::admin::SOCKET),
-            (None, None) => return Err(usage("no broker given", "use --state-dir or --socket")),
-        };
+        let socket = self.socket()?;
         let answer = exchange(&socket, request, deadline)
             .map_err(|error| anyhow::anyhow!("{}: {error}", socket.display()))
             .hint("is the broker running, and is this its state_dir?")?;

@@ -10,6 +10,7 @@ mod dead;
 mod delete;
 mod get;
 mod home;
+mod operate;
 mod pull;
 mod put;
 mod report;
@@ -65,6 +66,14 @@ enum Command {
     Usage(Remote<report::Usage>),
     /// Shows the backlog of every stream and consumer of your tenant.
     Metrics(Remote<report::Metrics>),
+    /// For operators: writes the streams of a tenant to an encrypted file.
+    Export(operate::Export),
+    /// For operators: restores the streams of a tenant from such a file.
+    Import(operate::Import),
+    /// For operators: replaces the key of a tenant, or the master key.
+    Rotate(operate::Rotate),
+    /// For operators: deletes the keys and all streams of a tenant.
+    Erase(operate::Erase),
 }
 
 /// Runs the command.
@@ -84,5 +93,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Delete(remote) => remote.run(delete::delete),
         Command::Usage(remote) => remote.run(report::usage),
         Command::Metrics(remote) => remote.run(report::metrics),
+        Command::Export(args) => operate::export(args),
+        Command::Import(args) => operate::import(args),
+        Command::Rotate(args) => operate::rotate(args),
+        Command::Erase(args) => operate::erase(args),
     }
 }

@@ -3,6 +3,8 @@
 //! Responses are JSON objects. `edges`, `routes` and `status` take an optional tenant. Each user that can open the socket
 //! is an operator, but policy still checks every request.
 
+pub mod streams;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use crate::reports;
 
 /// Name of the socket in `state_dir`.
 pub const SOCKET: &str = "glocal.sock";
-/// Time limit of one request.
+/// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Opens the socket. Replaces a socket file on which no process listens.
@@ -60,7 +62,7 @@ pub async fn serve(context: Context, listener: UnixListener) {
         context.tasks.clone().spawn(async move {
             let _permit = permit;
             // The operator may have disconnected.
-            let _ = tokio::time::timeout(DEADLINE, answer(&context, stream)).await;
+            let _ = answer(&context, stream).await;
         });
     }
 }
@@ -68,9 +70,15 @@ pub async fn serve(context: Context, listener: UnixListener) {
 async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
-    (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line).await?;
-    let answer = report(context, &line).await.unwrap_or_else(|error| json!({ "error": error }));
-    stream.write_all(format!("{answer}\n").as_bytes()).await
+    tokio::time::timeout(DEADLINE, (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line)).await??;
+    if let Some(request) = line.strip_prefix("stream ") {
+        return streams::answer(context, request, stream).await;
+    }
+    let respond = async {
+        let answer = report(context, &line).await.unwrap_or_else(|error| json!({ "error": error }));
+        stream.write_all(format!("{answer}\n").as_bytes()).await
+    };
+    tokio::time::timeout(DEADLINE, respond).await?
 }
 
 async fn report(context: &Context, request: &str) -> Result<Value, String> {

@@ -94,6 +94,10 @@ struct Writer {
 }
 
 impl Writer {
+    fn new_head(&mut self, tenant: &TenantId, generation: u32, master: &Keys) -> Result<Head, StoreError> {
+        with_keys(Head { space: self.new_space(), generation, ..Head::default() }, tenant, &Keys::random()?, master)
+    }
+
     const fn new_space(&mut self) -> u64 {
         self.last_space += 1;
         self.last_space
@@ -179,8 +183,7 @@ impl Sealed {
                     Some(head) => head,
                     None => {
                         let master = master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
-                        let head = Head { space: writer.new_space(), generation: state.generation, ..Head::default() };
-                        let head = with_keys(head, tenant, &Keys::random()?, &master)?;
+                        let head = writer.new_head(tenant, state.generation, &master)?;
                         heads.entry(tenant.clone()).or_insert(head).clone()
                     }
                 };

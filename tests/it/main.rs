@@ -59,5 +59,6 @@ mod mesh_streams;
 mod mesh_tenant;
 mod mesh_terms;
 mod mesh_timing;
+mod stream_store;
 mod support;
 mod tidy;

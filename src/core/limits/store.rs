@@ -12,8 +12,8 @@ pub const STORE_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 pub const STORE_RETRY_MS: u64 = 1000;
 /// Size of the rows in one step of a rotation, erasure, export or import, in bytes. A commit waits for one step of each.
 pub const STORE_STEP_BYTES: usize = 256 * 1024;
-/// Maximum size of a key file, in bytes: about 60 keys.
-pub const KEY_FILE_BYTES_MAX: usize = 4096;
+/// Maximum size of a key file, in bytes: 31 keys, which fit into a request on the operators' socket.
+pub const KEY_FILE_BYTES_MAX: usize = 2048;
 /// Maximum size of the changes that wait in memory for a running export, in bytes. Above it the export fails.
 pub const EXPORT_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of one record of an export, in bytes. An import holds a record in memory before it can verify it.

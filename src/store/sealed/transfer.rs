@@ -11,7 +11,7 @@ use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
 
-use super::{Chore, Sealed, Writer, open_rows, seal_rows, with_keys};
+use super::{Chore, Sealed, Writer, admit, open_rows, seal_rows, with_keys};
 use crate::archive::Archive;
 use crate::embedded::{Edit, Head};
 use crate::{Keys, StoreError};
@@ -53,11 +53,17 @@ impl Backlog {
 impl Sealed {
     /// Ends the term of a tenant for a move. This store refuses the tenant from now on, but can still export it.
     ///
+    /// `generation` is `None` if this broker is not the tenant's home. A home also closes a tenant that has no rows yet.
+    ///
     /// # Errors
     /// The tenant has no rows here, or the master key or the database is not usable.
-    pub fn close(&self, tenant: &TenantId) -> Result<(), StoreError> {
+    pub fn close(&self, tenant: &TenantId, generation: Option<u32>) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
-        let head = self.stored(tenant)?;
+        let stored = self.tables.snapshot()?.head(tenant)?;
+        let head = match generation.filter(|generation| admit(tenant, stored, *generation) == Ok(None)) {
+            Some(generation) => writer.new_head(tenant, generation, &*self.master.durable(&self.tables)?)?,
+            None => self.stored(tenant)?,
+        };
         self.master.durable(&self.tables).and_then(|_| self.master.open(tenant, &head))?;
         self.depose(&mut writer, tenant, Head { is_closed: true, ..head })
     }

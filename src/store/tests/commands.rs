@@ -126,7 +126,7 @@ fn a_refused_import_changes_nothing() {
 fn only_one_home_serves_each_generation() {
     let (old, new, a, key) = (Site::new(), Site::new(), tenant("a"), Keys::random().unwrap());
     let (rows, term) = (old.fill("a", 3), old.store.own(&a).unwrap());
-    old.store.close(&a).unwrap();
+    old.store.close(&a, Some(1)).unwrap();
     refused(old.store.commit(&[writes("a", term, &[row(1, "late")])]), "another term");
     let (old, mut file) = (old.restart(), Vec::new());
     refused(old.store.own(&a), "closed for a move");
@@ -147,4 +147,35 @@ fn only_one_home_serves_each_generation() {
     }
     new.store.erase(&a, Some(4)).unwrap();
     assert!(new.fill("a", 1) == new.rows("a"));
+}
+
+#[test]
+fn a_tenant_without_rows_moves_in_the_same_way() {
+    let (site, a) = (Site::new(), tenant("a"));
+    // Neither a stranger nor a home that waits for an import may claim that the tenant is empty.
+    refused(site.store.close(&a, None), "stores no streams");
+    refused(site.store.close(&a, Some(2)), "stores no streams");
+    site.store.close(&a, Some(1)).unwrap();
+    refused(site.store.own(&a), "closed for a move");
+    site.store.import(&a, REPLACE, &mut &site.export("a")[..]).unwrap();
+    assert!(site.rows("a").is_empty());
+}
+
+#[test]
+fn messages_leave_half_of_the_reserve_to_deletions() {
+    let (site, a) = (Site::new(), tenant("a"));
+    site.fill("a", 2);
+    // A directory in its place is a reserve that is used up and cannot be filled.
+    let reserve = &site.store.tables.reserve.0;
+    std::fs::remove_file(reserve).and_then(|()| std::fs::create_dir(reserve)).unwrap();
+    site.store.rotate(&a).unwrap();
+    site.settle();
+    refused(site.store.is_rotating(&a), "disk is full");
+    refused(site.store.import(&a, REPLACE, &mut &site.export("a")[..]), "disk is full");
+    refused(site.commit(writes("a", Term(0), &[row(2, "x")])), "disk is full");
+    site.commit(TenantChanges { deleted: vec![KeyRange::new(key(0), key(1))], ..writes("a", Term(0), &[]) }).unwrap();
+    std::fs::remove_dir(reserve).unwrap();
+    site.settle();
+    site.commit(writes("a", Term(0), &[row(2, "x")])).unwrap();
+    assert_eq!(site.store.is_rotating(&a), Ok(false));
 }

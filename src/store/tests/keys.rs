@@ -38,7 +38,7 @@ fn a_bad_master_key_is_refused_until_it_is_repaired() {
             refused(site.store.commit(&[writes(name, Term(1), &[row(1, "x")])]), "another term");
         }
         refused(site.store.own_empty(&tenant("idle")).unwrap_or_else(|| site.store.own(&tenant("idle"))), reason);
-        refused(site.store.close(&tenant("a")), reason);
+        refused(site.store.close(&tenant("a"), Some(1)), reason);
         assert_eq!(fs::read_to_string(site.key_file()).ok(), text, "the store leaves the file alone");
         let _ = fs::remove_file(site.key_file());
         site.write_key(&good);

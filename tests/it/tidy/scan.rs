@@ -196,6 +196,8 @@ fn end_of_item(bytes: &[u8], at: usize) -> usize {
     let mut depth = 0usize;
     for (offset, byte) in bytes.iter().enumerate().skip(at) {
         match byte {
+            // The item was the last field of a struct.
+            b'}' if depth == 0 => return offset,
             b'(' | b'[' | b'{' => depth += 1,
             b')' | b']' | b'}' => {
                 depth = depth.saturating_sub(1);

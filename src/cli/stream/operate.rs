@@ -1,0 +1,192 @@
+//! `glocal stream rotate`, `erase`, `export` and `import`: commands of the operator of a home, over the operators' socket.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow, bail};
+use glocal_core::name::TenantId;
+use glocal_node::admin::streams::{Action, Keys, Request};
+use serde_json::Value;
+
+use super::home::number;
+use crate::cli::output::{self, counted};
+use crate::cli::status::Broker;
+use crate::cli::{WithHint, usage};
+
+/// Arguments of all four commands.
+#[derive(Debug, clap::Args)]
+struct Common {
+    #[command(flatten)]
+    broker: Broker,
+    /// Prints the answer as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Arguments of `glocal stream rotate`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream rotate acme --state-dir state       encrypts the streams of acme with a new data key
+  openssl rand -hex 32 >> state/stream-key
+  glocal stream rotate --master --state-dir state   afterwards only the last line of the file is needed
+
+The streams stay available. The home finishes a rotation even if you interrupt the command or restart the broker.")]
+pub(super) struct Rotate {
+    /// Tenant that gets a new data key.
+    #[arg(value_parser = TenantId::parse, required_unless_present = "master")]
+    tenant: Option<TenantId>,
+    /// Encrypts all data keys with the last key in the broker's `stream_key_file`.
+    #[arg(long, conflicts_with = "tenant")]
+    master: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `glocal stream rotate`.
+pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<ExitCode> {
+    let answer = receive(send(common.broker, Action::Rotate, tenant.as_ref(), None)?, &mut io::sink())?;
+    let text = match tenant {
+        Some(tenant) => format!("the streams of {tenant} have a new key"),
+        None => format!("the new master key protects {}", counted(number(&answer, "/tenants"), "tenant")),
+    };
+    output::print(common.json, &answer, |out| out.line(&text))
+}
+
+/// Arguments of `glocal stream erase`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream erase acme --state-dir state --yes
+
+Exports and old copies of the disk stay readable until you destroy their keys.")]
+pub(super) struct Erase {
+    /// Tenant that loses all its streams at this broker.
+    #[arg(value_parser = TenantId::parse)]
+    tenant: TenantId,
+    /// Confirms the erasure.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `glocal stream erase`.
+pub(super) fn erase(Erase { tenant, yes, common }: Erase) -> anyhow::Result<ExitCode> {
+    if !yes {
+        return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
+    }
+    let answer = receive(send(common.broker, Action::Erase, Some(&tenant), None)?, &mut io::sink())?;
+    output::print(common.json, &answer, |out| out.line(&format!("erased the streams of {tenant}")))
+}
+
+/// Arguments of `glocal stream export`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream export acme acme.streams --state-dir state --key-file backup.key
+  glocal stream export acme acme.streams --state-dir state --key-file move.key --close")]
+pub(super) struct Export {
+    /// Tenant to export.
+    #[arg(value_parser = TenantId::parse)]
+    tenant: TenantId,
+    /// File to create. It appears only when it is complete.
+    file: PathBuf,
+    /// Encrypts with this key instead of the master key. A missing file is created.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Stops serving the tenant's streams at this broker first, to move them to another home.
+    #[arg(long)]
+    close: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `glocal stream export`.
+pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -> anyhow::Result<ExitCode> {
+    let key = key_file.map(|path| Keys::read(&path)?.map_or_else(|| Keys::create(&path), Ok)).transpose()?;
+    if file.exists() {
+        return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
+    }
+    let directory = file.with_file_name(".");
+    let mut draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
+    let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
+    let answer = receive(send(common.broker, action, Some(&tenant), key)?, &mut draft)?;
+    let keep = || {
+        draft.as_file().sync_all()?;
+        draft.persist_noclobber(&file)?;
+        File::open(directory)?.sync_all()
+    };
+    keep().with_context(|| name(&file))?;
+    output::print(common.json, &answer, |out| out.line(&format!("{done} the streams of {tenant} to {}", name(&file))))
+}
+
+/// Arguments of `glocal stream import`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream import acme acme.streams --state-dir state --key-file move.key
+  glocal stream import acme acme.streams --state-dir state --key-file backup.key --replace
+
+The broker must be the tenant's home. If the file is incomplete or damaged, nothing changes.")]
+pub(super) struct Import {
+    /// Tenant that was exported.
+    #[arg(value_parser = TenantId::parse)]
+    tenant: TenantId,
+    /// File that `glocal stream export` wrote.
+    file: PathBuf,
+    /// Decrypts with this key instead of the master key.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Replaces all streams that the tenant has at this broker.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `glocal stream import`.
+pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import) -> anyhow::Result<ExitCode> {
+    let read = |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", name(&path)));
+    let (key, mut input) = (key_file.map(read).transpose()?, File::open(&file).with_context(|| name(&file))?);
+    let mut socket = send(common.broker, if replace { Action::Replace } else { Action::Import }, Some(&tenant), key)?;
+    // A broker that refuses the file stops reading. Its answer tells the reason.
+    let closed = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
+    if let Some(error) = io::copy(&mut input, &mut socket).err().filter(|error| !closed.contains(&error.kind())) {
+        bail!("{}: {error}", name(&file));
+    }
+    let _ = socket.shutdown(std::net::Shutdown::Write);
+    let answer = receive(socket, &mut io::sink())?;
+    output::print(common.json, &answer, |out| out.line(&format!("imported the streams of {tenant}")))
+}
+
+fn send(broker: Broker, action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> anyhow::Result<UnixStream> {
+    let path = broker.socket()?;
+    let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
+    let mut socket = connected.hint("is the broker running, and is this its state_dir?")?;
+    let (tenant, key) = (tenant.map(ToString::to_string), key.map(|key| key.text().to_string()));
+    writeln!(socket, "stream {}", serde_json::to_string(&Request { action, tenant, key })?)?;
+    Ok(socket)
+}
+
+/// Returns the broker's answer, and writes the pieces of an export to `out`.
+fn receive(socket: UnixStream, out: &mut impl Write) -> anyhow::Result<Value> {
+    let mut socket = BufReader::new(socket);
+    loop {
+        let mut line = Vec::new();
+        let answer = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
+        let answer: Value = answer.context("the broker did not answer; read its log, and repeat the command")?;
+        if let Some(error) = answer.get("error").and_then(Value::as_str) {
+            bail!("{error}");
+        }
+        let Some(bytes) = answer.get("bytes").and_then(Value::as_u64) else { return Ok(answer) };
+        io::copy(&mut (&mut socket).take(bytes), out).context("the export cannot be written")?;
+    }
+}
+
+fn name(path: &Path) -> String {
+    path.display().to_string()
+}

@@ -1,0 +1,170 @@
+//! Requests of operators about stored streams: `stream <JSON of a Request>`.
+//!
+//! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import follow its request
+//! line. An export comes before its response line, in pieces that each begin with a line `{"bytes":n}`.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::limits::EXPORT_STALL_MS_MAX;
+use glocal_core::name::TenantId;
+pub use glocal_store::Keys;
+use glocal_store::{Import, Sealed, StoreError};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+
+/// Request of an operator.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    /// Work to do.
+    pub action: Action,
+    /// Tenant, or `None` to rotate the master key.
+    pub tenant: Option<String>,
+    /// Content of the key file for an export or import, or `None` for the master key.
+    pub key: Option<String>,
+}
+
+/// Work of a [`Request`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Replace a key, and answer when the old one is not needed any more.
+    Rotate,
+    /// Delete all streams.
+    Erase,
+    /// Send an export.
+    Export,
+    /// Stop serving the tenant, and then send an export.
+    Close,
+    /// Receive an export for a tenant without rows.
+    Import,
+    /// Receive an export that replaces the tenant's rows.
+    Replace,
+}
+
+/// Carries out a request, however long it takes, and answers it.
+pub(super) async fn answer(context: &Context, request: &str, stream: BufReader<UnixStream>) -> io::Result<()> {
+    let socket = Socket { stream: Arc::new(Mutex::new(stream)), stop: context.stop.clone() };
+    let Some(result) = context.stop.run_until_cancelled(run(context, request, socket.clone())).await else {
+        return Ok(());
+    };
+    let line = format!("{}\n", result.unwrap_or_else(|error| json!({ "error": error.to_string() })));
+    socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
+}
+
+async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Value, StoreError> {
+    // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
+    super::permit(context, None).map_err(refused)?;
+    let Request { action, tenant, key } = serde_json::from_str(request).map_err(refused)?;
+    let store = context.streams.store();
+    if action == Action::Rotate && tenant.is_none() {
+        let tenants = store.run(Sealed::rotate_master).await?;
+        tracing::info!(tenants, "an operator has rotated the master key of streams");
+        return Ok(json!({ "tenants": tenants }));
+    }
+    let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
+    let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
+    let trust = context.trust();
+    let terms = trust.bundle().section(tenant.as_str()).and_then(|section| section.streams.as_ref());
+    let generation = terms.filter(|terms| terms.home == *trust.node()).map(|terms| terms.generation);
+    tracing::info!(%tenant, ?action, "an operator's command for streams begins");
+    let subject = Subject { context, tenant };
+    match action {
+        Action::Rotate => {
+            subject.run(Sealed::rotate).await?;
+            while subject.run(Sealed::is_rotating).await? {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Action::Erase => subject.depose(move |store, tenant| store.erase(tenant, generation)).await?,
+        Action::Export | Action::Close => {
+            if action == Action::Close {
+                subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
+            }
+            subject.run(move |store, tenant| store.export(tenant, key.as_ref(), &mut socket)).await?;
+        }
+        Action::Import | Action::Replace => {
+            let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
+            let (generation, replaces) = (generation.ok_or_else(|| refused(elsewhere))?, action == Action::Replace);
+            let import = move |store: &Sealed, tenant: &TenantId| {
+                store.import(tenant, Import { generation, replaces, key: key.as_ref() }, &mut socket)
+            };
+            subject.depose(import).await?;
+        }
+    }
+    Ok(json!({ "tenant": subject.tenant.as_str() }))
+}
+
+/// Tenant of a request.
+struct Subject<'a> {
+    context: &'a Context,
+    tenant: TenantId,
+}
+
+impl Subject<'_> {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Sealed, &TenantId) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let tenant = self.tenant.clone();
+        self.context.streams.store().run(move |store| work(store, &tenant)).await
+    }
+
+    /// Runs work that ends the tenant's term, and makes the home forget the rows in its memory.
+    async fn depose(
+        &self,
+        work: impl FnOnce(&Sealed, &TenantId) -> Result<(), StoreError> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let result = self.run(work).await;
+        if !matches!(result, Err(StoreError::Command(_) | StoreError::Key(..)))
+            && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str())
+        {
+            self.context.streams.reopen(tenant.key()).await;
+        }
+        result
+    }
+}
+
+/// Operator's connection for a blocking thread.
+#[derive(Clone)]
+struct Socket {
+    stream: Arc<Mutex<BufReader<UnixStream>>>,
+    stop: CancellationToken,
+}
+
+impl Socket {
+    async fn within_limit<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let limited = async { tokio::time::timeout(Duration::from_millis(EXPORT_STALL_MS_MAX), work).await? };
+        self.stop.run_until_cancelled(limited).await.ok_or_else(|| io::Error::other("the broker stops"))?
+    }
+}
+
+impl Read for Socket {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().read(bytes)))
+    }
+}
+
+impl Write for Socket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = [format!("{}\n", json!({ "bytes": bytes.len() })).as_bytes(), bytes].concat();
+        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().write_all(&piece)))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn refused(reason: impl ToString) -> StoreError {
+    StoreError::Command(reason.to_string())
+}
