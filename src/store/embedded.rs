@@ -138,8 +138,8 @@ impl Embedded {
         let mut database = self.attach(disk::options().open(&self.path)?)?;
         let (live, free) = database.begin_read()?.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
         *self.sizes.lock() = Sizes { live, free };
-        let free = self.reusable_bytes();
-        if free > 2 * STORE_RESERVE_BYTES && (free > live || self.reserve.fill().is_err()) {
+        if self.needs_compaction(self.lacks_room()) {
+            tracing::info!("compacting {}", self.path.display());
             // The count is reset first, so that a compaction that fails is not repeated for ever.
             *self.sizes.lock() = Sizes { live, free: 0 };
             self.prepare(&database, &[], &[])?.0.commit()?;
@@ -230,17 +230,29 @@ impl Embedded {
         if self.is_absent() {
             return;
         }
-        let (is_short, reusable) = (self.reserve.fill().is_err(), self.reusable_bytes());
-        if is_short && reusable > 2 * STORE_RESERVE_BYTES {
-            // Opening compacts the file, which gives its free pages back to the disk.
+        let is_full = self.lacks_room();
+        if is_full && self.needs_compaction(true) {
+            // The next use opens the database again, which compacts it.
             self.failure.lock().get_or_insert(StoreError::Full);
         }
-        let is_full = is_short || disk::is_nearly_full(&self.path, reusable);
         match (self.is_full.swap(is_full, Ordering::Relaxed), is_full) {
             (false, true) => tracing::warn!("the disk of {} is full: new messages are refused", self.path.display()),
             (true, false) => tracing::info!("the disk of {} has room again", self.path.display()),
             _ => {}
         }
+    }
+
+    fn lacks_room(&self) -> bool {
+        self.reserve.fill().is_err() || disk::is_nearly_full(&self.path, self.reusable_bytes())
+    }
+
+    /// Returns true if the free space in the file is worth the pause of a compaction.
+    ///
+    /// The file is sparse, and redb may fill its holes before it reuses free pages. So a half-empty file can fill the disk.
+    fn needs_compaction(&self, is_full: bool) -> bool {
+        let live = self.sizes.lock().live;
+        let least = live.max(STORE_RESERVE_BYTES);
+        self.reusable_bytes() > if is_full { least / 4 } else { least }
     }
 
     /// Estimates the free space inside the file.

@@ -142,7 +142,7 @@ impl Sealed {
             Some(state) => state,
             None => self.writer().map(|_writer| self.tenants.lock().begin_term(tenant))?,
         };
-        let head = admit(tenant, self.tables.snapshot()?.head(tenant)?, state.generation)?;
+        let head = admit(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
         self.master.check(&self.tables)?;
         head.map(|head| self.master.open(tenant, &head)).transpose()?;
         Ok(state.term)

@@ -53,6 +53,12 @@ impl Site {
         self.store.master.expire();
     }
 
+    /// Makes the disk look full: a directory in the place of the reserve cannot be filled.
+    fn lose_reserve(&self) {
+        let reserve = &self.store.tables.reserve.0;
+        std::fs::remove_file(reserve).and_then(|()| std::fs::create_dir(reserve)).unwrap();
+    }
+
     /// Commits in a new term.
     fn commit(&self, changes: TenantChanges) -> Result<(), CommitError> {
         self.store.commit(&[TenantChanges { term: self.store.own(&changes.tenant)?, ..changes }])

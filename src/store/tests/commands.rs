@@ -165,16 +165,14 @@ fn a_tenant_without_rows_moves_in_the_same_way() {
 fn messages_leave_half_of_the_reserve_to_deletions() {
     let (site, a) = (Site::new(), tenant("a"));
     site.fill("a", 2);
-    // A directory in its place is a reserve that is used up and cannot be filled.
-    let reserve = &site.store.tables.reserve.0;
-    std::fs::remove_file(reserve).and_then(|()| std::fs::create_dir(reserve)).unwrap();
+    site.lose_reserve();
     site.store.rotate(&a).unwrap();
     site.settle();
     refused(site.store.is_rotating(&a), "disk is full");
     refused(site.store.import(&a, REPLACE, &mut &site.export("a")[..]), "disk is full");
     refused(site.commit(writes("a", Term(0), &[row(2, "x")])), "disk is full");
     site.commit(TenantChanges { deleted: vec![KeyRange::new(key(0), key(1))], ..writes("a", Term(0), &[]) }).unwrap();
-    std::fs::remove_dir(reserve).unwrap();
+    std::fs::remove_dir(&site.store.tables.reserve.0).unwrap();
     site.settle();
     site.commit(writes("a", Term(0), &[row(2, "x")])).unwrap();
     assert_eq!(site.store.is_rotating(&a), Ok(false));

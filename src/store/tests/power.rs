@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use glocal_stream::store::{CommitError, TenantChanges};
+use glocal_stream::store::{CommitError, KeyRange, TenantChanges, Term};
 
 use super::recorder::Platter;
-use super::{Model, REPLACE, Random, Site, apply, tenant};
+use super::{Model, REPLACE, Random, Site, apply, row, tenant, writes};
 
 const TENANTS: [&str; 2] = ["a", "b"];
 type State = [Model; 2];
@@ -28,6 +28,21 @@ fn every_answered_commit_survives_a_power_cut() {
     }
     println!("{} power cuts, nothing lost: {:?}", trial.cuts.values().sum::<usize>(), trial.cuts);
     assert_eq!(trial.cuts.len(), 9, "each moment was tried");
+}
+
+#[test]
+fn a_compaction_survives_a_power_cut() {
+    let site = Site::new();
+    site.commit(writes("b", Term(0), &Vec::from_iter((0..10).map(|number| row(number, vec![1; 500_000]))))).unwrap();
+    let state = [site.fill("a", 20), Model::new()];
+    site.commit(TenantChanges { deleted: vec![KeyRange::ALL], ..writes("b", Term(0), &[]) }).unwrap();
+    let file = || std::fs::read(site.dir.path().join("streams.redb")).unwrap();
+    assert!(file().len() > 5_000_000);
+    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), 1));
+    site.lose_reserve();
+    site.store.tend();
+    assert!(site.rows("a") == state[0] && file().len() < 2_000_000);
+    Trial::default().check_cuts(&site, "compaction", &[&state]);
 }
 
 impl Trial {

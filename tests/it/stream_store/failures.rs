@@ -107,7 +107,7 @@ async fn deleted_messages_make_room_on_a_disk_that_streams_have_filled() {
     let node = Process::start(&fabric, REGION_A);
     let alice = Queue::create(&fabric, &node, "alice").await;
     let put = async || code(alice.0.publish(Publish::new(SUBJECT, vec![1; 500_000])).await);
-    for _ in 0..2 {
+    for _ in 0..3 {
         // 90 % of the disk, less the reserve, hold about 80 of these messages.
         for _ in 0..60 {
             eventually("room", async || (put().await == 0).then_some(())).await;
