@@ -24,6 +24,7 @@ mod mesh;
 mod plan;
 mod raw;
 mod story;
+mod streams;
 mod traffic;
 
 use cast::Cast;
@@ -145,6 +146,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     attacks::run(story, &mesh, &fabric, &cast).await?;
     story.section("The counters of brokers and agents")?;
     let totals = books(story, &mesh, &cast).await?;
+    streams::run(story, &mesh, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;
     if keep && good {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// Number of lines in the complete output. Without this number, a missing line would not be noticed.
-const LINES: usize = 75;
+const LINES: usize = 84;
 /// Attacks in the output: number in the catalogue, and number of variants.
 const ATTACKS: &[(&str, usize)] = &[("1", 1), ("2", 1), ("3", 6), ("7", 3), ("8", 2), ("9", 6), ("11", 5), ("19", 2)];
 /// Time limit for a debug build on a busy machine.

@@ -51,6 +51,16 @@ pub(super) fn options(mesh: &Mesh, fabric: &Fabric, node: &str, scheme: Scheme) 
     Ok(options)
 }
 
+/// Connects an agent to the broker of its region.
+pub(super) async fn connect(mesh: &Mesh, fabric: &Fabric, agent: Agent, scheme: Scheme) -> anyhow::Result<Client> {
+    let (cert, key) = fabric.identity(agent);
+    let mut options =
+        options(mesh, fabric, agent.node(), scheme)?.identity(PemSource::File(cert), PemSource::File(key));
+    // Cleo must receive her own markers, because no edge carries tenantC to region-b.
+    options.echo = agent == CLEO;
+    Client::connect(options).await.with_context(|| agent.address())
+}
+
 impl Player {
     /// Returns the address, for example `alice@region-a`.
     pub(super) fn name(&self) -> String {
@@ -107,12 +117,7 @@ impl Cast {
     pub(super) async fn gather(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut cast = Self { players: Vec::new(), numbers: AtomicU64::new(0) };
         for (agent, scheme) in AGENTS.into_iter().zip([Scheme::Tls, Scheme::Quic].into_iter().cycle()) {
-            let (cert, key) = fabric.identity(agent);
-            let mut options =
-                options(mesh, fabric, agent.node(), scheme)?.identity(PemSource::File(cert), PemSource::File(key));
-            // Cleo must receive her own markers, because no edge carries tenantC to region-b.
-            options.echo = agent == CLEO;
-            let client = Client::connect(options).await.with_context(|| agent.address())?;
+            let client = connect(mesh, fabric, agent, scheme).await?;
             let subscription = match agent {
                 ADMIN | AMOS => None,
                 _ => Some(client.subscribe(FILTER, None).await?),

@@ -46,6 +46,7 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
          glocal pub --context bob orders.new hello           # tenantB: the same name, nothing arrives\n  \
          glocal sub --context bob 'T.tenantA.>'              # DENY\n  \
          glocal sub --context admin 'T.*.>'                  # the superuser sees both\n  \
+         glocal stream dead --context alice invoices         # the job that no worker completed\n  \
          glocal status --socket '{socket}'\n  \
          tail -f '{dir}'/*.log\n\
          Stop it{and_remove} (processes {pids}):\n  \

@@ -83,7 +83,7 @@ fn text(bridge_port: u16) -> String {
         ("tenantD", "\"region-b\""),
         (SUPERUSER, "\"global\""),
     ] {
-        text += &format!("\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\n");
+        text += &format!("\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\nhome = \"{GLOBAL}\"\n");
     }
     for (name, dial, tenants) in [
         ("edge-a", REGION_A, "\"*\""),

@@ -1,0 +1,105 @@
+//! A work queue across the mesh: a job that kills its workers, a second tenant with the same names, and the file on disk.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use glocal_client::{Acknowledgement, Publish, Pulled, Scheme, Streams};
+use serde_json::{Value, json};
+
+use super::cast::{Cast, connect};
+use super::mesh::{Mesh, PATIENCE};
+use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL};
+use super::story::{Story, short};
+
+const SUBJECT: &str = "invoices.new";
+const GOOD_JOB: &str = "print invoice 1001";
+const BAD_JOB: &str = "print invoice 1002";
+const DELIVERIES: u32 = 3;
+const LEASE: Duration = Duration::from_millis(100);
+
+/// Runs all steps.
+pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+    story.section("A work queue: published in region-a, stored at the global broker, processed in region-b")?;
+    let streams = |agent| cast.player(agent).map(|player| player.client.streams(PATIENCE));
+    let (alice, anna, bob, berta) = (streams(ALICE)?, streams(ANNA)?, streams(BOB)?, streams(BERTA)?);
+    let created = tokio::try_join!(create(&alice), create(&bob));
+    let created = created.map(|_| format!("{DELIVERIES} deliveries, leases of {} ms", LEASE.as_millis()));
+    story.step("tenantA and tenantB each create the queue 'invoices'", &created)?;
+    story.step(&format!("tenantA {} stores two jobs", ALICE.address()), &put(&alice).await)?;
+    story.step(&format!("tenantB {} pulls from 'invoices', the same name", BERTA.address()), &nothing(&berta).await)?;
+    story.step(&format!("tenantA {} pulls a job", ANNA.address()), &work(&anna).await)?;
+    for delivery in 1..=DELIVERIES {
+        let what = format!("tenantA worker {delivery} in region-b pulls a job and dies");
+        story.step(&what, &die(mesh, fabric, delivery).await)?;
+    }
+    story.step(&format!("tenantA {} reads the dead letters", ALICE.address()), &dead_letter(&alice).await)?;
+    story.step("a search of the file on disk for 'invoice'", &search(mesh))
+}
+
+async fn create(streams: &Streams) -> anyhow::Result<()> {
+    let workers = json!({
+        "durable_name": "workers", "ack_policy": "explicit", "ack_wait": LEASE.as_nanos(), "max_deliver": DELIVERIES,
+        "metadata": { "glocal.dead_letter": "invoices-dead" },
+    });
+    for (request, body) in [
+        ("STREAM.CREATE.invoices", json!({ "name": "invoices", "subjects": [SUBJECT], "retention": "workqueue" })),
+        ("STREAM.CREATE.invoices-dead", json!({ "name": "invoices-dead" })),
+        ("CONSUMER.CREATE.invoices.workers", json!({ "config": workers })),
+        ("CONSUMER.CREATE.invoices-dead.reader", json!({ "config": { "durable_name": "reader" } })),
+    ] {
+        streams.api(request, body).await.context(request)?;
+    }
+    Ok(())
+}
+
+async fn put(streams: &Streams) -> anyhow::Result<String> {
+    let began = Instant::now();
+    for job in [GOOD_JOB, BAD_JOB] {
+        streams.publish(Publish::new(SUBJECT, job)).await?;
+    }
+    Ok(format!("both are on the disk of {GLOBAL} after {}", short(began.elapsed())))
+}
+
+async fn nothing(streams: &Streams) -> anyhow::Result<String> {
+    let job = streams.pull("invoices", "workers", 1, Duration::ZERO).await?.next().await?;
+    let info = streams.api("STREAM.INFO.invoices", Value::Null).await?;
+    ensure!(job.is_none() && info.pointer("/state/last_seq") == Some(&json!(0)), "SAW the jobs of tenantA");
+    Ok("received nothing: its own queue is empty".to_owned())
+}
+
+/// Pulls one message, which must have this payload.
+async fn take(streams: &Streams, stream: &str, consumer: &str, payload: &str) -> anyhow::Result<Pulled> {
+    let job = streams.pull(stream, consumer, 1, PATIENCE).await?.next().await?.context("received nothing")?;
+    ensure!(job.message.payload() == payload.as_bytes(), "received message {} instead of '{payload}'", job.seq);
+    Ok(job)
+}
+
+async fn work(streams: &Streams) -> anyhow::Result<String> {
+    let job = take(streams, "invoices", "workers", GOOD_JOB).await?;
+    streams.acknowledge(&job, Acknowledgement::Done).await?;
+    Ok(format!("'{GOOD_JOB}' is done and acknowledged"))
+}
+
+/// Connects a worker, which takes the job and closes its connection without an acknowledgement.
+async fn die(mesh: &Mesh, fabric: &Fabric, delivery: u32) -> anyhow::Result<String> {
+    let worker = connect(mesh, fabric, ANNA, Scheme::Tls).await?;
+    let job = take(&worker.streams(PATIENCE), "invoices", "workers", BAD_JOB).await?;
+    worker.close().await;
+    ensure!(job.deliveries == delivery, "this is delivery {}", job.deliveries);
+    Ok(format!("'{BAD_JOB}', delivery {delivery} of {DELIVERIES}"))
+}
+
+async fn dead_letter(streams: &Streams) -> anyhow::Result<String> {
+    let headers = take(streams, "invoices-dead", "reader", BAD_JOB).await?.message.headers();
+    Ok(format!("'{BAD_JOB}': {}", headers.value("Glocal-Dead-Reason").context("the letter has no reason")?))
+}
+
+/// Searches the home's database while it holds the dead letter. Tenant ids are not encrypted, so the search must find one.
+fn search(mesh: &Mesh) -> anyhow::Result<String> {
+    let file = mesh.ready(GLOBAL)?.socket.with_file_name("streams.redb");
+    let bytes = std::fs::read(&file).with_context(|| format!("cannot read '{}'", file.display()))?;
+    let text = String::from_utf8_lossy(&bytes);
+    ensure!(text.contains(ALICE.tenant), "'{}' has no rows of {}", file.display(), ALICE.tenant);
+    ensure!(!text.contains("invoice"), "FOUND in '{}'", file.display());
+    Ok(format!("not in the {} KiB of streams.redb: jobs and names are encrypted", bytes.len() / 1024))
+}
