@@ -55,6 +55,7 @@ mod mesh_slow;
 mod mesh_snapshot;
 mod mesh_stolen_key;
 mod mesh_strangers;
+mod mesh_stream_commands;
 mod mesh_streams;
 mod mesh_tenant;
 mod mesh_terms;

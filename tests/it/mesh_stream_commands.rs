@@ -1,0 +1,198 @@
+//! The commands of `glocal stream` for tenants, two hops from the home. `docs/STREAMS.md` covers their ordinary use.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use glocal_client::{Acknowledgement, StreamError};
+use glocal_core::limits::COMMAND_BATCH_MAX;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::support::fabric::Fabric;
+use crate::support::node::{Mesh, REGION_B};
+use crate::support::{PATIENCE, soon};
+
+/// Mesh in which tenantA has a home and tenantB has none. `andy` may not read `jobs.secret`.
+struct Shell {
+    mesh: Mesh,
+    fabric: Fabric,
+    agent: &'static str,
+}
+
+impl Shell {
+    async fn start() -> Self {
+        let fabric = Fabric::new();
+        let home = format!("id = \"tenantA\"\nhome = \"{REGION_B}\"\nstream_bytes = \"1 MiB\"");
+        let rule = "\n[[rule]]\ntenant = 'tenantA'\nagent = 'andy'\neffect = 'deny'\naccess = 'read'\nfilter = 'jobs.secret'\n";
+        fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &home) + rule);
+        let mesh = Mesh::start(&fabric).await;
+        mesh.a.knows_way_to(&mesh.b, "tenantA").await;
+        mesh.b.knows_way_to(&mesh.a, "tenantA").await;
+        Self { mesh, fabric, agent: "alice" }
+    }
+
+    fn spawn(&self, line: &str) -> Child {
+        let (cert, key) = self.fabric.agent_files(self.agent);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_glocal"));
+        command.arg("stream").args(line.split(' ')).env_clear().kill_on_drop(true);
+        command.env("GLOCAL_SERVER", self.mesh.a.at().native_tcp.to_string());
+        command.env("GLOCAL_ROOT", cert.with_file_name("root.pem")).env("GLOCAL_CERT", cert).env("GLOCAL_KEY", key);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+
+    /// Runs a command that must end with `code`. Returns its standard output, followed by its standard error.
+    async fn run(&self, line: &str, input: &[u8], code: i32) -> Vec<u8> {
+        let mut child = self.spawn(line);
+        child.stdin.take().unwrap().write_all(input).await.unwrap();
+        let output = soon(line, child.wait_with_output()).await.unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        [output.stdout, output.stderr].concat()
+    }
+
+    async fn ok(&self, line: &str) -> String {
+        String::from_utf8(self.run(line, b"", 0).await).unwrap()
+    }
+
+    async fn json(&self, line: &str) -> Vec<Value> {
+        self.ok(&format!("{line} --json")).await.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+    }
+
+    async fn fails(&self, line: &str, input: &[u8], error: &str, hint: &str) {
+        let printed = String::from_utf8(self.run(line, input, 1).await).unwrap();
+        let parts = printed.split_once("\nhint: ");
+        assert!(
+            parts.is_some_and(|(first, second)| first.contains(error) && second.contains(hint)),
+            "{line}: {printed}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_name_the_next_step() {
+    let mut shell = Shell::start().await;
+    shell.ok("create jobs --queue --max-messages 2").await;
+    shell.ok("create log").await;
+    for (line, error, hint) in [
+        ("put nosuch.a x", "no stream stores the subject 'nosuch.a'", "stream create nosuch"),
+        ("put jobs x --in 1h --schedule other", "does not store the subject 'other'", "--schedule"),
+        ("pull nosuch", "nosuch: stream not found", "stream list"),
+        ("pull jobs -c nosuch", "jobs/nosuch: consumer not found", "--consumer"),
+        ("pull log", "log has no consumer", "create log --consumer"),
+        ("pull jobs --wait 0", "had no message", "--follow"),
+        ("get log 7", "no message found", "stream info"),
+        ("create other --subject jobs.a", "overlap", "--subject"),
+        ("create jobs --max-messages 3", "other settings: max_msgs", "--update"),
+        ("create jobs -c second", "consumer second", "--filter"),
+    ] {
+        shell.fails(line, b"", error, hint).await;
+    }
+    shell.fails("put jobs.secret --lines", b"a\nb\nc\n", "message 2\nerror: line 3: maximum messages", "is full").await;
+    shell.run("put log", &vec![0; 600_000], 0).await;
+    shell.fails("put log", &vec![0; 600_000], "(10002)", "stream usage").await;
+    shell.ok("pause jobs --for 10h").await;
+    shell.fails("pull jobs --wait 0", b"", "is paused for 10h", "--resume").await;
+    shell.agent = "andy";
+    for line in ["get jobs", "pull jobs"] {
+        shell.fails(line, b"", "ermission", "rules").await;
+    }
+    shell.agent = "bob";
+    for line in ["list", "put jobs x"] {
+        shell.fails(line, b"", "no broker serves the streams of tenant 'tenantB'", "home = ").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lines_keep_their_order_across_batches_and_bytes_stay_unchanged() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue").await;
+    let count = 2 * COMMAND_BATCH_MAX + 1;
+    let lines: String = (0..count).map(|n| format!("{n}\n")).collect();
+    for _ in 0..2 {
+        shell.run("put jobs --lines --id file", lines.as_bytes(), 0).await;
+    }
+    assert_eq!(shell.ok("pull jobs --ack --raw --count 1000 --wait 0").await, lines);
+    let usage = &shell.json("usage").await[0];
+    assert_eq!((&usage["messages"], &usage["acknowledged"]), (&json!(0), &json!(count)));
+
+    let bytes = b"\x1b[2J\n\xff";
+    shell.run("put jobs.image -H Kind=png", bytes, 0).await;
+    assert_eq!(shell.run("get jobs --last --raw", b"", 0).await, bytes);
+    assert_eq!(shell.ok("get jobs").await, format!("{} jobs.image \\u{{1b}}[2J\\n\\xff\n", count + 1));
+    let mut follower = shell.spawn("pull jobs --ack --follow --json");
+    let mut printed = BufReader::new(follower.stdout.take().unwrap()).lines();
+    let first = soon("the stored message", printed.next_line()).await.unwrap().unwrap();
+    assert!(first.contains(r#""headers":[["Kind","png"]],"payload_base64":"G1sySgr/""#), "{first}");
+    shell.ok("put jobs.later tick --every 1s").await;
+    let second = soon("the scheduled message", printed.next_line()).await.unwrap().unwrap();
+    assert!(second.contains(r#""subject":"jobs.later""#), "{second}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_of_queues_and_logs_are_listed_and_delivered_again() {
+    let shell = Shell::start().await;
+    for (name, kind) in [("jobs", "--queue"), ("log", "-c reader")] {
+        shell.ok(&format!("create {name} {kind} --deliveries 2")).await;
+        shell.ok(&format!("put {name}.a bad")).await;
+        for _ in 0..2 {
+            assert!(shell.json(&format!("dead {name}")).await.is_empty());
+            assert_eq!(shell.ok(&format!("pull {name} --nak --count 5 --wait 0")).await, format!("1 {name}.a bad\n"));
+        }
+        let dead = shell.ok(&format!("dead {name}")).await;
+        assert!(dead.starts_with(&format!("1\t{name}.a\t2\t")) && dead.ends_with("\tbad\n"), "{dead}");
+        assert_eq!(shell.json(&format!("redrive {name}")).await, [json!({"redriven": 1})]);
+        assert_eq!(shell.json(&format!("pull {name} --nak --delay 1h --wait 0")).await[0]["deliveries"], 1);
+        shell.fails(&format!("pull {name} --wait 0"), b"", "no message", "leased or delayed: 1").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_and_deletions_touch_only_the_named_parts() {
+    let shell = Shell::start().await;
+    let create = "create log --max-age 1h -c one --ordered --lease 1m,2m";
+    shell.ok(create).await;
+    assert_eq!(shell.ok(create).await, "stream log exists\nconsumer one exists\n");
+    shell.ok("create log --max-bytes 4KiB -c one --lease 5m --update").await;
+    assert!(shell.ok("info log").await.contains("max-bytes\t4 KiB\nmax-age\t1h\n\none\t0\t0\t0\t5m\t5\t"));
+    shell.run("put log.a --lines", b"1\n2\n3\n4\n5\n", 0).await;
+    shell.ok("put log.b 6").await;
+    shell.ok("create log -c two --filter log.b").await;
+    shell.run("pull log", b"", 2).await;
+    assert_eq!(shell.ok("pull log -c one --raw -n 9 -w 0").await, "1\n6\n");
+    assert_eq!(shell.ok("pull log -c two --raw -n 9 -w 0").await, "6\n");
+    assert_eq!(shell.ok("get log --from 2 -n 2 --raw").await, "2\n3\n");
+    for (line, left) in [
+        ("delete log -c two", "123456"),
+        ("delete log --message 3", "12456"),
+        ("purge log --before 2", "2456"),
+        ("purge log --subject log.a --keep 1", "56"),
+        ("purge log", ""),
+    ] {
+        shell.ok(line).await;
+        assert_eq!(shell.ok("get log --raw").await.replace('\n', ""), left, "{line}");
+    }
+    assert_eq!(shell.ok("metrics").await, "log\t-\t0\t-\t-\t-\t-\t-\t0s\nlog\tone\t-\t0\t0\t0\t0\t0\t0s\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_library_reports_stale_leases_and_reads_all_pages() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue").await;
+    shell.ok("put jobs x").await;
+    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
+    let take = async || streams.pull("jobs", "workers", 1, PATIENCE).await.unwrap().next().await.unwrap().unwrap();
+    let first = take().await;
+    streams.acknowledge(&first, Acknowledgement::InProgress).await.unwrap();
+    streams.acknowledge(&first, Acknowledgement::Retry(Duration::ZERO)).await.unwrap();
+    let second = take().await;
+    assert_eq!(streams.acknowledge(&first, Acknowledgement::Done).await, Err(StreamError::Stale));
+    assert_eq!(streams.acknowledge(&second, Acknowledgement::Done).await, Ok(()));
+
+    // A page has 256 consumers.
+    let create = async |n| {
+        streams.api("CONSUMER.CREATE.jobs-dead", json!({"config": {"durable_name": format!("c{n:03}")}})).await
+    };
+    futures_util::future::try_join_all((0..260).map(create)).await.unwrap();
+    let all = streams.list("CONSUMER.LIST.jobs-dead", "consumers").await.unwrap();
+    assert_eq!((all.len(), &all[259]["name"]), (260, &json!("c259")));
+}
