@@ -22,10 +22,12 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
   models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories (10 min)
+  soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
+             (run/tests/streams_soak.sh)
 END
 }
 
-PARTS=(failover turns power kills timing modes matrix models)
+PARTS=(failover turns power kills timing modes matrix models soak)
 
 # Parts are called by their names.
 # shellcheck disable=SC2329
@@ -72,6 +74,9 @@ part_models() {
     GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
         PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
+
+# shellcheck disable=SC2329
+part_soak() { run/tests/streams_soak.sh --minutes 60; }
 
 WANTED=()
 for argument in "$@"; do

@@ -103,12 +103,38 @@ scripts() {
     shellcheck --external-sources .ci/run run/package/post* "${files[@]}"
 }
 
+# Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
+BESIDE_SOAK=(run/tests/{cross_global,edge_filter,edge_tenants,federation_ring,isolation_matrix,nats_matrix}_test.sh
+    run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
+SOAK=run/tests/streams_soak.sh
+
+mesh_script() {
+    printf -- '-- %s\n' "$1"
+    # The tests above have just built the binary whose guards can be switched off.
+    GUARDS_BIN=$TARGET_DIR/debug/glocal bash "$1"
+}
+
+# The subshell ends the soak test if another script fails.
+soak_and_others() (
+    log=$(mktemp)
+    "$SOAK" >"$log" 2>&1 &
+    soak=$!
+    trap 'end_children $(jobs -p); rm -f "$log"' EXIT
+    # Other scripts look for free ports only after its brokers have theirs.
+    wait_for 120 grep -qE '^(three brokers are up|verdict|error)' "$log"
+    for script in "${BESIDE_SOAK[@]}"; do mesh_script "$script" || exit 1; done
+    printf -- '-- %s\n' "$SOAK"
+    status=0
+    wait "$soak" || status=$?
+    cat "$log"
+    exit "$status"
+)
+
 mesh() {
     local script
+    soak_and_others || return 1
     for script in run/tests/*.sh; do
-        printf -- '-- %s\n' "$script"
-        # The tests above have just built the binary whose guards can be switched off.
-        GUARDS_BIN=$TARGET_DIR/debug/glocal bash "$script" || return 1
+        [[ " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || mesh_script "$script" || return 1
     done
 }
 
