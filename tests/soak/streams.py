@@ -299,6 +299,7 @@ class Tenant:
 
     async def sabotage(self, kind, other):
         """Causes a real fault behind the ledger's back. Returns the checker's finding of this kind."""
+        self.findings.clear()
         while (n := self.number()) % 10 != 5:
             pass
         if kind == "lost":
@@ -347,14 +348,13 @@ async def judge(tenants, options):
     finally:
         progress.cancel()
         report(tenants)
-    if any(t.findings for t in tenants):
-        return False
-    print("ok    no message is lost, completed twice or seen by another tenant; limits hold; usage equals the count")
+    if is_clean := not any(t.findings for t in tenants):
+        print("ok    no message is lost, completed twice or seen by another tenant; limits hold; usage equals the count")
     kinds = ["lost", "twice", "phantom", "foreign", "usage"]
     found = await asyncio.gather(*(t.sabotage(kind, tenants[-1]) for t, kind in zip(tenants, kinds)))
     for kind, finding in zip(kinds, found):
         print(f"{'ok  ' if finding else 'FAIL'}  the checker detects the planted fault '{kind}': {finding}")
-    return all(found)
+    return is_clean and all(found)
 
 
 async def main(options):
