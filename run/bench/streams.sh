@@ -285,6 +285,7 @@ part_memory() {
     grow two --filters 2
     one=$(((RESIDENT[1] - RESIDENT[0]) / OWNERS / 100)) two=$(((RESIDENT[2] - RESIDENT[1]) / OWNERS / 100))
     say "an idle stream takes $one B with one filter and $two B with two"
+    ((one < two && two < 2 * one)) || die 'these sizes are noise' 'raise --streams'
     judge idle.stream_bytes "$((2 * one - two))" most 500
 }
 
