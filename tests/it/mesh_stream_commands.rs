@@ -83,6 +83,9 @@ async fn errors_name_the_next_step() {
         ("get log 7", "no message found", "stream info"),
         ("create other --subject jobs.a", "overlap", "--subject"),
         ("create jobs --max-messages 3", "other settings: max_msgs", "--update"),
+        ("create jobs --max-age 1s --update", "window", "--duplicate-window"),
+        ("create jobs --lease 1,2 --deliveries 2 --update", "backoff", "--deliveries"),
+        ("put jobs x --every 10ms", "pattern", "at least 1s"),
         ("create jobs -c second", "consumer second", "--filter"),
     ] {
         shell.fails(line, b"", error, hint).await;
@@ -171,6 +174,7 @@ async fn changes_and_deletions_touch_only_the_named_parts() {
         shell.ok(line).await;
         assert_eq!(shell.ok("get log --raw").await.replace('\n', ""), left, "{line}");
     }
+    assert!(shell.ok("create log --subject log.> --subject more --update").await.contains("warning: consumers keep"));
     assert_eq!(shell.ok("metrics").await, "log\t-\t0\t-\t-\t-\t-\t-\t0s\nlog\tone\t-\t0\t0\t0\t0\t0\t0s\n");
 }
 

@@ -5,11 +5,12 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use serde_json::{Value, json};
 
-use super::home::{Home, NO_CONSUMER, NO_STREAM, at, name};
+use super::home::{Home, NO_CONSUMER, NO_STREAM, at, name, number};
 use super::put::schedules_of;
 use super::report::subjects;
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
+use crate::cli::output::complain;
 use crate::cli::status::list;
 
 const EXAMPLES: &str = "\
@@ -154,6 +155,12 @@ async fn ensure(
         ),
     };
     let info = home.ask(&about, &request, body).await?;
+    if changed.contains(&"subjects") && number(&info, "/state/consumer_count") > 0 {
+        complain(
+            "warning",
+            "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
+        );
+    }
     home.say(&info, &format!("{done} {about} for {}", subjects(&info)))?;
     Ok(at(&info, "/config").clone())
 }
