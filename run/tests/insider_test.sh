@@ -21,9 +21,9 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --long) ATTACK_S=20 ;;
-        a[1-9] | a10 | a12 | g1 | g3 | h[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|l1|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|l1|s1|w1]…' >&2 && exit 2 ;;
+        a[1-9] | a10 | a12 | g1 | g3 | h[12] | j[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
@@ -132,6 +132,8 @@ attack g1 '300 queue groups behind a bridge'
 attack g3 'acknowledged messages to 256 queue groups'
 attack s1 'a flood under the eyes of a superuser' "${FOR[@]}"
 attack w1 'unfinished messages over WebSocket'
+attack j1 'stored messages, and pulls that nobody reads' "${FOR[@]}"
+attack j2 'streams that come and go' "${FOR[@]}"
 attack a12 'wildcards in every combination' "${FOR[@]}"
 
 # ── A broker whose log nobody reads ───────────────────────────────────────────

@@ -8,6 +8,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 need_binary
 
 MEMORY_MIB=16
+# Cache of the database of streams (docs/LIMITS.md).
+STORE_MIB=64
 # Each flood alone, and all together, in seconds.
 ALONE_S=2
 TOGETHER_S=5
@@ -84,5 +86,9 @@ end_children "${HOSTILE[@]}"
 
 for flood in "${FLOODS[@]}"; do beside "$flood" "$ALONE_S" "$flood"; done
 beside together "$TOGETHER_S" "${FLOODS[@]}"
+
+# This flood is the last one, because a broker with a store takes more memory from then on.
+MOST_KIB=$((MOST_KIB + (STORE_MIB << 10)))
+beside streams "$((ALONE_S + 1))" streams
 
 summary || exit "$FAILED"

@@ -18,7 +18,7 @@ import threading
 import time
 import urllib.request
 
-from client import Client, connect, process, settings
+from client import CREATE, INBOX, PULL, Client, connect, create_stream, process, request, settings
 
 A, B = "region-a-broker-a", "region-b-broker-b"
 BOB, BERTA = "tenantB/bob@region-a", "tenantB/berta@region-b"
@@ -329,6 +329,21 @@ def s1(seconds=3.0, sessions=2):
         sys.exit("the flood hides messages of another tenant")
 
 
+def j1(seconds=3.0, sessions=4):
+    """Stores messages at a home behind a bridge, and pulls them without reading."""
+    puller = Client(BOB, A)
+    create_stream(puller)
+    puller.send(PULL)
+    flood(seconds, [(Client(BOB, A), always(request(b"flood", b"x" * 1_000) * 500)) for _ in range(sessions)])
+
+
+def j2(seconds=3.0, sessions=4):
+    """Creates, describes and deletes streams, whose subjects every broker with a publisher must learn."""
+    create_stream(Client(BOB, A))
+    burst = (request(b"$JS.API.STREAM.DELETE.flood") + CREATE + request(b"$JS.API.STREAM.INFO.flood")) * 200
+    flood(seconds, [(Client(BOB, A), always(INBOX + burst)) for _ in range(sessions)])
+
+
 def l1(seconds=3.0):
     """Opens and closes sessions, of which the broker writes into its log. The test has stopped the reader of the log."""
     opened, until = 0, time.monotonic() + seconds
@@ -338,7 +353,7 @@ def l1(seconds=3.0):
     print(f"{opened} sessions opened and closed")
 
 
-ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, l1, s1, w1)
+ATTACKS = (a1, a2, a3, a4, a5, a6, a7, a8, a9, a10, a12, g1, g3, j1, j2, l1, s1, w1)
 
 
 def main():

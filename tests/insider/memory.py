@@ -9,7 +9,7 @@ import os
 import struct
 import time
 
-from client import Client, connect, settings
+from client import CREATE, INBOX, PULL, Client, connect, create_stream, request, settings
 
 # More than any tenant gets where memory is short.
 SESSIONS = 2_000
@@ -142,7 +142,18 @@ def publishers(flood):
     flood.to_each(publish(subject, b"x" * 2_000) * 500, 500)
 
 
-FLOODS = (idle, subscriptions, beginnings, large, websockets, answers, refusals, readers, tiny, publishers)
+def streams(flood):
+    """Messages to store, pulls and requests, whose answers nobody reads."""
+    create_stream(Client(flood.agent, flood.node, 5))
+    flood.to_each(INBOX + PULL, 10)
+    get = request(b"$JS.API.STREAM.MSG.GET.flood", {"last_by_subj": "flood"})
+    burst = (request(b"flood", b"x" * 10_000) + get + CREATE) * 20
+    writing = flood.sessions
+    while writing:
+        writing = [session for session in writing if flood.goes_on() and flood.send(session, burst)]
+
+
+FLOODS = (idle, subscriptions, beginnings, large, websockets, answers, refusals, readers, tiny, publishers, streams)
 
 
 def main():

@@ -15,6 +15,8 @@ pub const HOME_OUTBOX_MS_MAX: u64 = 30_000;
 pub const HOME_RETRY_MS: u64 = 2;
 /// Longest time that a home waits until other brokers know the subjects of its streams, in milliseconds.
 pub const HOME_INTEREST_MS_MAX: u64 = 2_000;
+/// Maximum size of one tenant's answers that wait for this, in bytes. Further answers are sent at once.
+pub const HOME_HELD_BYTES_MAX: usize = 256 * 1024;
 /// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in milliseconds.
 pub const HOME_START_MS_MAX: u64 = 5_000;
 /// Maximum number of subscriptions of one session that get the same answer of a home. A client needs one.

@@ -11,7 +11,9 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
 use glocal_core::identity::Principal;
 use glocal_core::inbox::Inbox;
-use glocal_core::limits::{HEADERS_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX};
+use glocal_core::limits::{
+    HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
+};
 use glocal_core::memory::Charge;
 use glocal_core::name::{Class, Destination, Filter, RawFilter, RawName};
 use glocal_core::policy::Read;
@@ -80,6 +82,8 @@ pub struct Port {
     /// Size of all waiting answers in bytes.
     bytes: usize,
     charge: Charge,
+    /// Size of the answers that the caller holds back, in bytes.
+    held_bytes: usize,
     reports: Vec<Report>,
 }
 
@@ -98,6 +102,7 @@ impl Port {
             last_sid: 0,
             outboxes: BTreeMap::new(),
             bytes: 0,
+            held_bytes: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
             reports: Vec::new(),
             tenant,
@@ -128,6 +133,21 @@ impl Port {
         let session = self.session.id();
         commands.extend(ended.into_iter().map(|(_, sid)| Command::Unsubscribe { session, sid, max: None }));
         commands
+    }
+
+    /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must then call
+    /// [`Self::release`] for the same payload.
+    pub const fn hold(&mut self, payload: &[u8]) -> bool {
+        let has_room = self.held_bytes < HOME_HELD_BYTES_MAX;
+        if has_room {
+            self.held_bytes += payload.len() + HOME_MESSAGE_OVERHEAD_BYTES;
+        }
+        has_room
+    }
+
+    /// Ends the wait of an answer that was held back.
+    pub const fn release(&mut self, payload: &[u8]) {
+        self.held_bytes = self.held_bytes.saturating_sub(payload.len() + HOME_MESSAGE_OVERHEAD_BYTES);
     }
 
     /// Ends the session. Returns the command that removes its subscriptions.

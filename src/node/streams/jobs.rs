@@ -107,7 +107,7 @@ impl Task {
                 self.await_interest(tenant, answers);
                 self.on_subscribed(tenant);
             }
-            Done::Announced(tenant, answers) => self.send(tenant, answers),
+            Done::Announced(tenant, answers) => self.release(tenant, answers),
             Done::Nothing => {}
         }
     }

@@ -52,7 +52,7 @@ impl Task {
         let mut commands = Vec::new();
         for answer in answers {
             match answer {
-                Answer { awaits_interest: true, .. } => served.held.push(answer),
+                Answer { awaits_interest: true, .. } if served.port.hold(&answer.payload) => served.held.push(answer),
                 Answer { target: Target::Requester { to, shown }, reply, headers, payload, is_delivery, .. } => {
                     let to = mesh::Address { inbox: to.inbox, origin: BrokerIndex(to.origin), token: to.token };
                     let answer = mesh::Answer { to, shown, reply, headers, payload, is_delivery };
@@ -70,6 +70,16 @@ impl Task {
         }
         self.announce(tenant);
         self.report(tenant);
+    }
+
+    /// Sends answers that were held back until other brokers knew the subscriptions.
+    pub(super) fn release(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        for answer in &mut answers {
+            answer.awaits_interest = false;
+            served.port.release(&answer.payload);
+        }
+        self.send(tenant, answers);
     }
 
     /// Sends the answers of a tenant that have waited for room.

@@ -158,9 +158,8 @@ impl Task {
     }
 
     /// Sends answers when other brokers know the current subscriptions of a tenant.
-    pub(super) fn await_interest(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
+    pub(super) fn await_interest(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
         if !answers.is_empty() {
-            answers.iter_mut().for_each(|answer| answer.awaits_interest = false);
             let until = self.context.clock.now().plus_millis(HOME_INTEREST_MS_MAX);
             self.command(tenant, vec![Command::AwaitInterest { tenant, until }], Done::Announced(tenant, answers));
         }

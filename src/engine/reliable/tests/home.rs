@@ -4,8 +4,8 @@ use bytes::Bytes;
 use glocal_core::bundle::{AgentRule, Section, StreamTerms};
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
-    HOME_COPIES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX,
-    REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
+    HOME_COPIES_MAX, HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX,
+    HOME_TAKEN_BYTES_MAX, REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
 };
 use glocal_core::name::RawName;
 use glocal_core::naming::NamingMode;
@@ -316,6 +316,10 @@ fn the_home_learns_when_publishers_know_its_first_stream() {
     assert!(!is_known(&line, NOW.plus_millis(1)) && is_known(&line, NOW));
     line.carry();
     assert!(is_known(&line, NOW.plus_millis(1)));
+
+    assert_eq!((0..100).filter(|_| port.hold(LARGE)).count(), HOME_HELD_BYTES_MAX.div_ceil(LARGE.len()));
+    port.release(LARGE);
+    assert!(port.hold(LARGE));
 }
 
 #[test]
