@@ -21,7 +21,7 @@ struct Trial {
 #[test]
 fn every_answered_commit_survives_a_power_cut() {
     let mut trial = Trial::default();
-    for seed in 0..std::env::var("GLOCAL_POWER_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..seeds() {
         trial.random = Random(seed);
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| trial.history()));
         assert!(result.is_ok(), "repeat with: GLOCAL_POWER_SEEDS={} cargo test -p glocal-store power", seed + 1);
@@ -31,18 +31,37 @@ fn every_answered_commit_survives_a_power_cut() {
 }
 
 #[test]
-fn a_compaction_survives_a_power_cut() {
+fn a_compaction_survives_a_power_cut_and_a_failed_sync() {
+    (0..seeds().min(40)).for_each(compaction);
+}
+
+fn compaction(seed: u64) {
     let site = Site::new();
     site.commit(writes("b", Term(0), &Vec::from_iter((0..10).map(|number| row(number, vec![1; 500_000]))))).unwrap();
     let state = [site.fill("a", 20), Model::new()];
     site.commit(TenantChanges { deleted: vec![KeyRange::ALL], ..writes("b", Term(0), &[]) }).unwrap();
     let file = || std::fs::read(site.dir.path().join("streams.redb")).unwrap();
     assert!(file().len() > 5_000_000);
-    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), 1));
+    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), seed));
     site.lose_reserve();
     site.store.tend();
-    assert!(site.rows("a") == state[0] && file().len() < 2_000_000);
+    if seed > 0 {
+        open_on_a_failing_disk(&site, seed);
+    }
+    assert!(site.rows("a") == state[0] && (seed > 0 || file().len() < 2_000_000));
     Trial::default().check_cuts(&site, "compaction", &[&state]);
+}
+
+fn seeds() -> u64 {
+    std::env::var("GLOCAL_POWER_SEEDS").map_or(1, |seeds| seeds.parse().unwrap())
+}
+
+/// Opens the database again. One sync fails if this takes more than `good_syncs`.
+fn open_on_a_failing_disk(site: &Site, good_syncs: u64) {
+    let recorder = &site.store.tables.recorder;
+    recorder.with(|platter| platter.failing_sync = Some(recorder.syncs.load(Ordering::SeqCst) + good_syncs));
+    let _ = site.store.tables.open();
+    recorder.with(|platter| platter.failing_sync = None);
 }
 
 impl Trial {
@@ -73,7 +92,8 @@ impl Trial {
                     self.check_cuts(&site, "erasure", &[&before, &state]);
                 }
                 14 => {
-                    site.store.tables.open().unwrap();
+                    open_on_a_failing_disk(&site, self.random.below(8));
+                    assert!(TENANTS.map(|name| site.rows(name)) == state);
                     self.check_cuts(&site, "restart", &[&state]);
                 }
                 2 | 5 | 9 | 10 => {
@@ -96,6 +116,9 @@ impl Trial {
         state.iter_mut().zip(&changes).for_each(|(model, changes)| apply(model, changes));
         let result = site.store.commit(&changes);
         assert_eq!(result.is_err(), moment == "failed sync", "{result:?}");
+        if result.is_err() {
+            open_on_a_failing_disk(site, self.random.below(4));
+        }
         let found = TENANTS.map(|name| site.rows(name));
         match result {
             Ok(()) => assert!(found == *state),

@@ -77,7 +77,10 @@ async fn a_full_disk_refuses_only_new_messages() {
     let (alice, bob) = (Queue::create(&fabric, &node, "alice").await, Queue::create(&fabric, &node, "bob").await);
     alice.put_all(0..200).await;
     bob.put_all(0..200).await;
+    alice.0.api("STREAM.CREATE.large", json!({ "name": "large" })).await.unwrap();
     disk.fill();
+    // The home has hardly noticed yet, and the file has no free pages for this message: the commit needs the reserve.
+    assert!([0, DISK_FULL].contains(&code(alice.0.publish(Publish::new("large", vec![1; 1_000_000])).await)));
     let next = put_until_full(&alice, 200).await;
     unstored_traffic_continues(&fabric, &node).await;
     disk.fill();
