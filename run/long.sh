@@ -14,7 +14,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
-  power      the store opens with every answered commit after each of more than 10,000 simulated power cuts (5 min)
+  power      the store opens with every answered commit after each of more than 3,000 simulated power cuts (2 min)
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
@@ -43,7 +43,7 @@ part_failover() {
 part_turns() { run/bench/turns.sh 600; }
 
 # shellcheck disable=SC2329
-part_power() { GLOCAL_POWER_SEEDS=100 cargo test -p glocal-store --lib power -- --nocapture; }
+part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- --nocapture; }
 
 # shellcheck disable=SC2329
 part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture; }

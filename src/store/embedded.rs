@@ -5,7 +5,7 @@
 //!
 //! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe all the same,
 //! because every commit has two phases. If the first sync fails, the header does not refer to the lost pages. If the second one
-//! fails, only the header is in doubt, and opening writes and syncs it again.
+//! fails, only the header is in doubt, and opening writes and syncs it again. See also [`crate::ordered`].
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -24,6 +24,7 @@ use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefini
 
 use crate::StoreError;
 use crate::disk::{self, Backend, Reserve};
+use crate::ordered::Ordered;
 
 const ADDRESS_BYTES: usize = 8 + Key::BYTES;
 type Address = [u8; ADDRESS_BYTES];
@@ -85,6 +86,7 @@ pub(crate) struct Embedded {
     failure: Mutex<Option<StoreError>>,
     sizes: Mutex<Sizes>,
     is_full: AtomicBool,
+    has_two_phases: Arc<AtomicBool>,
     #[cfg(test)]
     pub(crate) recorder: Arc<crate::tests::Recorder>,
 }
@@ -99,6 +101,7 @@ impl Embedded {
             failure: Mutex::new(Some(StoreError::Unavailable("the database is not open".to_owned()))),
             sizes: Mutex::default(),
             is_full: AtomicBool::new(false),
+            has_two_phases: Arc::default(),
             #[cfg(test)]
             recorder: Arc::default(),
         }
@@ -165,6 +168,8 @@ impl Embedded {
         let backend = Backend::new(file, self.reserve.clone())?;
         #[cfg(test)]
         let backend = self.recorder.wrap(backend, &self.path);
+        let backend =
+            Ordered { file: backend, has_two_phases: Arc::clone(&self.has_two_phases), header: Mutex::default() };
         Ok(Database::builder().set_cache_size(STORE_CACHE_BYTES).create_with_backend(backend)?)
     }
 
@@ -174,10 +179,12 @@ impl Embedded {
         let database = self.database.lock().clone();
         let written = self.attempt(|| database.map_or_else(|| self.create_file(), Ok)).and_then(|database| {
             let (transaction, sizes) = self.attempt(|| self.prepare(&database, heads, edits))?;
+            self.has_two_phases.store(true, Ordering::Relaxed);
             let committed = self.attempt(|| {
                 transaction.commit()?;
                 self.publish(&database)
             });
+            self.has_two_phases.store(false, Ordering::Relaxed);
             committed.map_err(|error| StoreError::Unknown(error.to_string()))?;
             *self.sizes.lock() = sizes;
             Ok(())

@@ -7,7 +7,7 @@
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
 //! | `embedded` | tables in redb, which see only encrypted values |
-//! | `disk` | files, free space and the reserve |
+//! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
 mod disk;
@@ -16,6 +16,7 @@ mod error;
 mod keys;
 mod local;
 mod master;
+mod ordered;
 mod sealed;
 #[cfg(test)]
 mod tests;

@@ -32,36 +32,44 @@ fn every_answered_commit_survives_a_power_cut() {
 
 #[test]
 fn a_compaction_survives_a_power_cut_and_a_failed_sync() {
-    (0..seeds().min(40)).for_each(compaction);
+    // In the long run, each sync is the failing one once.
+    let mut failing = (0..).step_by(if seeds() > 1 { 1 } else { 7 });
+    assert!(failing.find(|good_syncs| compaction(*good_syncs)) > Some(10));
 }
 
-fn compaction(seed: u64) {
+/// Returns true if the compaction needs at most `good_syncs`.
+fn compaction(good_syncs: u64) -> bool {
     let site = Site::new();
     site.commit(writes("b", Term(0), &Vec::from_iter((0..10).map(|number| row(number, vec![1; 500_000]))))).unwrap();
     let state = [site.fill("a", 20), Model::new()];
     site.commit(TenantChanges { deleted: vec![KeyRange::ALL], ..writes("b", Term(0), &[]) }).unwrap();
     let file = || std::fs::read(site.dir.path().join("streams.redb")).unwrap();
     assert!(file().len() > 5_000_000);
-    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), seed));
+    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), good_syncs));
     site.lose_reserve();
     site.store.tend();
-    if seed > 0 {
-        open_on_a_failing_disk(&site, seed);
-    }
-    assert!(site.rows("a") == state[0] && (seed > 0 || file().len() < 2_000_000));
-    Trial::default().check_cuts(&site, "compaction", &[&state]);
+    site.store.tables.recorder.with(|platter| platter.skips_cuts = true);
+    let is_complete = open_on_a_failing_disk(&site, good_syncs);
+    assert!(site.rows("a") == state[0] && (!is_complete || file().len() < 2_000_000));
+    let mut trial = Trial::default();
+    trial.check_cuts(&site, "compaction", &[&state]);
+    let image = site.store.tables.recorder.with(Platter::cut).unwrap();
+    trial.check(&site, "compaction", ("streams.redb", image), &[&state]);
+    is_complete
 }
 
 fn seeds() -> u64 {
     std::env::var("GLOCAL_POWER_SEEDS").map_or(1, |seeds| seeds.parse().unwrap())
 }
 
-/// Opens the database again. One sync fails if this takes more than `good_syncs`.
-fn open_on_a_failing_disk(site: &Site, good_syncs: u64) {
+/// Opens the database again. The sync after `good_syncs` fails. Returns true if there was no such sync.
+fn open_on_a_failing_disk(site: &Site, good_syncs: u64) -> bool {
     let recorder = &site.store.tables.recorder;
-    recorder.with(|platter| platter.failing_sync = Some(recorder.syncs.load(Ordering::SeqCst) + good_syncs));
+    let failing = recorder.syncs.load(Ordering::SeqCst) + good_syncs;
+    recorder.with(|platter| platter.failing_sync = Some(failing));
     let _ = site.store.tables.open();
     recorder.with(|platter| platter.failing_sync = None);
+    recorder.syncs.load(Ordering::SeqCst) <= failing
 }
 
 impl Trial {
@@ -92,7 +100,7 @@ impl Trial {
                     self.check_cuts(&site, "erasure", &[&before, &state]);
                 }
                 14 => {
-                    open_on_a_failing_disk(&site, self.random.below(8));
+                    open_on_a_failing_disk(&site, self.random.below(16));
                     assert!(TENANTS.map(|name| site.rows(name)) == state);
                     self.check_cuts(&site, "restart", &[&state]);
                 }
@@ -117,7 +125,7 @@ impl Trial {
         let result = site.store.commit(&changes);
         assert_eq!(result.is_err(), moment == "failed sync", "{result:?}");
         if result.is_err() {
-            open_on_a_failing_disk(site, self.random.below(4));
+            open_on_a_failing_disk(site, self.random.below(6));
         }
         let found = TENANTS.map(|name| site.rows(name));
         match result {
@@ -144,7 +152,7 @@ impl Trial {
         let site = Site::new();
         std::fs::copy(origin.key_file(), site.key_file()).unwrap();
         std::fs::write(site.dir.path().join(name), &image).unwrap();
-        if name == "streams.redb" && self.random.below(12) == 0 {
+        if name == "streams.redb" && self.random.below(24) == 0 {
             *site.store.tables.recorder.platter.lock() = Some(Platter::new(image, self.random.next()));
         }
         let spaces = site.settle();

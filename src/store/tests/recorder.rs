@@ -31,6 +31,8 @@ pub(super) struct Platter {
     random: Random,
     /// Number of the sync that fails. Its lost blocks stay in the cache, and no later sync writes them.
     pub(super) failing_sync: Option<u64>,
+    /// True if only the failing sync is cut, because the file is large.
+    pub(super) skips_cuts: bool,
     /// Name and content of the file after a cut in each sync.
     pub(super) cuts: Vec<(&'static str, Vec<u8>)>,
 }
@@ -65,8 +67,11 @@ impl Platter {
     }
 
     fn sync(&mut self, name: &'static str, number: u64) -> std::io::Result<()> {
-        let (image, fails) = (self.cut(), self.failing_sync == Some(number));
-        self.cuts.push((name, image));
+        let fails = self.failing_sync == Some(number);
+        if fails || !self.skips_cuts {
+            let image = self.cut();
+            self.cuts.push((name, image));
+        }
         if fails {
             self.durable = self.damaged();
             self.writes.clear();

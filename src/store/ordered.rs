@@ -1,0 +1,60 @@
+//! Two phases for the commits that redb makes by itself, as in a compaction.
+//!
+//! Some of them write pages and header with one sync. If that sync fails, the kernel can show a complete commit that is only partly on
+//! the disk. The next commits would build on it, and a power cut would destroy the file. So the header waits for a sync of the pages.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use redb::{BackendError, StorageBackend};
+
+#[derive(Debug)]
+pub(crate) struct Ordered<B> {
+    pub(crate) file: B,
+    /// True during a commit that has two phases already.
+    pub(crate) has_two_phases: Arc<AtomicBool>,
+    /// Write at offset 0 that waits for the next sync.
+    pub(crate) header: Mutex<Option<Vec<u8>>>,
+}
+
+impl<B: StorageBackend> StorageBackend for Ordered<B> {
+    fn len(&self) -> Result<u64, BackendError> {
+        self.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.file.read(offset, out)?;
+        if offset == 0 {
+            out.iter_mut().zip(self.header.lock().iter().flatten()).for_each(|(to, from)| *to = *from);
+        }
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        self.file.set_len(length)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        let header = self.header.lock().take();
+        if let Some(header) = header {
+            if !self.has_two_phases.load(Ordering::Relaxed) {
+                self.file.sync_data()?;
+            }
+            self.file.write(0, &header)?;
+        }
+        self.file.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        if offset > 0 {
+            return self.file.write(offset, data);
+        }
+        *self.header.lock() = Some(data.to_vec());
+        Ok(())
+    }
+
+    fn close(&self) -> Result<(), BackendError> {
+        self.file.close()
+    }
+}
