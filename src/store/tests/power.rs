@@ -32,9 +32,8 @@ fn every_answered_commit_survives_a_power_cut() {
 
 #[test]
 fn a_compaction_survives_a_power_cut_and_a_failed_sync() {
-    // In the long run, each sync is the failing one once.
-    let mut failing = (0..).step_by(if seeds() > 1 { 1 } else { 7 });
-    assert!(failing.find(|good_syncs| compaction(*good_syncs)) > Some(10));
+    // Each sync is the failing one once.
+    assert!((0..).find(|good_syncs| compaction(*good_syncs)) > Some(10));
 }
 
 /// Returns true if the compaction needs at most `good_syncs`.
