@@ -13,7 +13,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::edge::{EdgeKey, TenantSet};
 use glocal_core::interest::presence::Record;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PRESENCE_PENDING_MAX;
+use glocal_core::limits::{PRESENCE_PENDING_MAX, REPLY_ROUTE_MS};
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Permit, Read};
 use glocal_core::port::SessionHandle;
@@ -190,13 +190,23 @@ pub struct Driver {
     denials: Vec<(Arc<SessionHandle>, String)>,
     /// Time at which edges next drop messages of tenants above their memory limit.
     shed_at: Time,
+    /// Time at which expired reply routes are next removed.
+    sweeps_at: Time,
 }
 
 impl Driver {
     /// Returns a driver of `control` for the node of `shared`.
     #[must_use]
     pub const fn new(control: Control, shared: Arc<Shared>) -> Self {
-        Self { control, shared, answers: Vec::new(), pending: BTreeMap::new(), denials: Vec::new(), shed_at: Time(0) }
+        Self {
+            control,
+            shared,
+            answers: Vec::new(),
+            pending: BTreeMap::new(),
+            denials: Vec::new(),
+            shed_at: Time(0),
+            sweeps_at: Time(0),
+        }
     }
 
     /// Returns the control half.
@@ -228,8 +238,11 @@ impl Driver {
     /// in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.control.topology_mut().tick(now, unix_ms);
-        // Forgets reply routes that have expired.
-        self.tenants().iter().for_each(|tenant| tenant.replies().sweep(now));
+        if now >= self.sweeps_at {
+            // This visits every tenant. It only frees memory, since an expired route is never used.
+            self.sweeps_at = now.plus_millis(REPLY_ROUTE_MS / 2);
+            self.tenants().iter().for_each(|tenant| tenant.replies().sweep(now));
+        }
         self.shared.delivered.sweep();
         loss_report::tick(&self.shared, now);
     }

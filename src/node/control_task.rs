@@ -20,7 +20,7 @@ use crate::control_queue::{ControlQueue, Job, Request};
 const PUMP_MS: u64 = 20;
 /// Time that edges have to come up after the start, in milliseconds. Until then, the list of subscribers counts as incomplete.
 const SETTLE_MS: u64 = 1_500;
-/// Interval between removals of expired reply routes, in milliseconds.
+/// Interval of [`Driver::tick`], in milliseconds.
 const SWEEP_MS: u64 = 1_000;
 
 /// Runs the control half until `stop` is cancelled.

@@ -5,7 +5,7 @@
 //! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use glocal_core::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, successor};
 use glocal_core::identity::Principal;
@@ -26,9 +26,27 @@ mod desk;
 #[derive(Debug, Default)]
 pub(super) struct Administration {
     desks: Mutex<BTreeSet<TenantId>>,
+    /// Last bundle that was searched, and its tenants that need a desk. Most of 100,000 tenants need none.
+    served: Mutex<(Weak<Bundle>, Vec<TenantId>)>,
     waiting: Mutex<Vec<Waiting>>,
     /// Earliest time of the next bundle with changes.
     not_before: Mutex<Time>,
+}
+
+impl Administration {
+    fn open_desks(&self, context: &Context) {
+        let (bundle, mut served) = (Arc::clone(context.trust().bundle()), self.served.lock());
+        if served.0.as_ptr() != Arc::as_ptr(&bundle) {
+            let tenants = bundle.sections().map(|section| &section.tenant);
+            *served =
+                (Arc::downgrade(&bundle), tenants.filter(|tenant| serves(&bundle, context, tenant)).cloned().collect());
+        }
+        for tenant in &served.1 {
+            if self.desks.lock().insert(tenant.clone()) {
+                context.tasks.spawn(context.turns.run(desk::serve(context.clone(), tenant.clone())));
+            }
+        }
+    }
 }
 
 /// Change that waits for the next bundle.
@@ -52,12 +70,8 @@ impl Reloader {
         if now < Time::from_millis(TENANT_CHANGES_SETTLE_MS) {
             return;
         }
-        let (own, bundle) = (&resigner.administration, Arc::clone(context.trust().bundle()));
-        for section in bundle.sections().filter(|section| serves(&bundle, context, &section.tenant)) {
-            if own.desks.lock().insert(section.tenant.clone()) {
-                context.tasks.spawn(context.turns.run(desk::serve(context.clone(), section.tenant.clone())));
-            }
-        }
+        let own = &resigner.administration;
+        own.open_desks(context);
         if now < *own.not_before.lock() {
             return;
         }
