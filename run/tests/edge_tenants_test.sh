@@ -11,7 +11,7 @@ need_binary
 # The build whose guards can be switched off, by name, from the environment. Never a release build.
 if [ -z "${GUARDS_BIN:-}" ]; then
     say 'building the test build with switchable guards'
-    (cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --bin glocal)
+    (cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --profile test --bin glocal)
     GUARDS_BIN=$TARGET_DIR/debug/glocal
 fi
 

@@ -10,7 +10,7 @@ NODE=region-a-broker
 LANGUAGES=(rust python javascript)
 "$CLIENTS/install.sh" python javascript
 # With these settings, the tests of the workspace have already built it.
-(cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --workspace --example agent)
+(cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --profile test --workspace --example agent)
 
 temporary_mesh examples
 sed '/^role/a nats_port = 4222' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
