@@ -10,7 +10,7 @@ use glocal_node::Listening;
 use glocal_wire::control::{
     AnnounceBroker, AnnounceSender, Control, Delivered, EdgeExclusion, ForgetHandles, InterestPull, InterestSum,
     InterestUpdate, LossQuery, LossReport, Memberless, Overflowed, Ping, Presence, PresenceEnd, PresenceSum, Subscribe,
-    Unsendable, Unserved, Unsubscribe,
+    Undelivered, Unsendable, Unserved, Unsubscribe,
 };
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::nats::{NatsLimits, Next, Op, next_op};
@@ -81,6 +81,7 @@ const FRAMES: &[(u8, Place)] = &[
     (0x2c, Place::Letter),
     (0x2d, Place::Letter),
     (0x2e, Place::Letter),
+    (0x2f, Place::Letter),
     (0x30, Place::Stream),
     (0x31, Place::Stream),
     (0x32, Place::Stream),
@@ -362,6 +363,7 @@ fn letters() -> Vec<Control> {
         LossQuery { class: 0, incarnation: 1, copies: 1 }.into(),
         LossReport { class: 0, incarnation: 1, copies: 0, received: 0 }.into(),
         Unserved { class: 0, incarnation: 1, session: 1, seq: 1, groups: vec!["crew".into()], plain: false }.into(),
+        Undelivered { token: 1, inbox: "_INBOX.a".into(), reply: String::new() }.into(),
         InterestPull { stream: 1, taken: 0, have: sum, end: false }.into(),
         InterestUpdate { stream: 1, number: 0, start: 1, changes: vec![], complete: Some(sum) }.into(),
     ]

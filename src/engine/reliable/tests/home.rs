@@ -233,7 +233,7 @@ fn the_true_sender_has_the_rights_of_the_rules_in_force() {
     }
     let [alice, andy] = <[_; 2]>::try_from(line.requests()).unwrap().map(|request| request.caller);
     line.edit(|section| {
-        section.rules = vec![rule(false, false, "x.>"), rule(true, false, "x.*.secret"), rule(true, true, "y")]
+        section.rules = vec![rule(false, false, "x.>"), rule(true, false, "x.*.secret"), rule(true, true, "y")];
     });
     for (names, checked) in [("x.*", Ok(())), ("x.a.*", Err(Deny::DenyList)), ("*.a", Err(Deny::NotInAllowList))] {
         assert_eq!((alice.check_read(&filter(names)), andy.check_read(&filter(names))), (checked, Ok(())));
