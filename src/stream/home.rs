@@ -14,7 +14,7 @@ use std::sync::Arc;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
-    COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, STREAM_RETRY_MS,
+    COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
 };
 use glocal_core::memory::{Account, Reserved};
 use glocal_core::name::RawFilter;
@@ -87,6 +87,8 @@ struct Cycle {
     tenants: BTreeSet<TenantKey>,
     operations: usize,
     cost: u64,
+    /// True if the cycle before had tenants with and without a backlog. The latter wait less if cycles have half the size.
+    is_short: bool,
     /// Cost of the tenants that have joined the cycle when it was full, see [`Home::join_late`].
     late: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
@@ -95,7 +97,8 @@ struct Cycle {
 
 impl Cycle {
     const fn is_full(&self) -> bool {
-        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= COMMIT_BYTES_MAX
+        let bytes_max = if self.is_short { COMMIT_BYTES_MAX / 2 } else { COMMIT_BYTES_MAX };
+        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= bytes_max
     }
 }
 
@@ -221,7 +224,7 @@ impl Home {
         self.actions.extend(result.as_ref().err().map(|error| Action::Report(None, error.to_string())));
     }
 
-    /// Does the work of at most one cycle, and returns the work for the caller.
+    /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
         while let Some(&(_, tenant)) = self.timers.first().filter(|(time, _)| *time <= now.time) {
             self.timers.pop_first();
@@ -231,7 +234,9 @@ impl Home {
             self.join_late(tenant, now);
             self.visit(tenant, now.time);
         }
+        let end = self.next.cost + HOME_TURN_BYTES_MAX;
         while !self.next.is_full()
+            && self.next.cost < end
             && let Some(tenant) = self.turns.admit()
         {
             let (weight, cost) = self.turn(tenant, now).unwrap_or_default();
@@ -388,7 +393,7 @@ impl Home {
     }
 
     fn begin_commit(&mut self, now: Time) {
-        let mut commit = Vec::new();
+        let (mut commit, mut backlogs) = (Vec::new(), 0);
         for tenant in std::mem::take(&mut self.next).tenants {
             let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
                 continue;
@@ -398,10 +403,12 @@ impl Home {
             self.turns.charge((Some(tenant), member.weight), member.keeper.take_cost());
             let answers = std::mem::take(&mut member.keeper.output.answers);
             self.running.insert(tenant, (std::mem::take(&mut member.decided), answers));
+            backlogs += usize::from(member.has_turn);
             commit.push(Changes { tenant, term, deleted, written });
         }
         if !commit.is_empty() {
             self.commit_began = now;
+            self.next.is_short = (1..commit.len()).contains(&backlogs);
             self.actions.push(Action::Commit(commit));
         }
     }

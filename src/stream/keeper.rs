@@ -319,7 +319,7 @@ impl Keeper {
     }
 
     fn decide(&mut self, operation: &Operation) -> Result<(), Stop> {
-        self.job().rewind();
+        self.job.as_deref_mut().into_iter().for_each(Job::rewind);
         self.cache.cost += (operation.subject.len() + operation.headers.len() + operation.payload.len()) as u64;
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             Some(("$JS.API.", request)) => self.request(request, operation),
@@ -333,7 +333,10 @@ impl Keeper {
                 self.requests.1 += is_request;
                 self.output.answers.extend(self.refusal(operation, &error));
             }
-            Err(stop) => return Err(stop),
+            Err(stop) => {
+                self.job.get_or_insert_default();
+                return Err(stop);
+            }
         }
         self.requests.0 += is_request;
         self.job = None;

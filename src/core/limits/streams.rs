@@ -54,6 +54,8 @@ pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
 pub const COMMIT_OPERATIONS_MAX: usize = 512;
 /// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
 pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
+/// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.
+pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
 /// Maximum number of tenants with little work that join a full commit: with one quantum each, they can double its size.
 pub const COMMIT_LATE_TENANTS_MAX: usize = 32;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.

@@ -54,8 +54,9 @@ impl Keeper {
 
     /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`.
     fn delivery(&self, subject: &str) -> Option<Delivery> {
-        let tokens: Vec<&str> = subject.splitn(10, '.').collect();
-        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _] = *tokens else { return None };
+        let mut tokens = subject.split('.');
+        let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
+        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
         let (place, seq, number) =
             (self.catalog.place(stream, consumer).ok()?, seq.parse().ok()?, number.parse().ok()?);
         let open = self.catalog.consumer(place).ok()?.open().get(&seq).copied();
@@ -96,7 +97,7 @@ impl Keeper {
 
     /// Finishes a delivery. With the policy `all`, each earlier delivery takes one step before that.
     fn succeed(&mut self, place: Place, seq: u64, number: u64) -> Result<(), Stop> {
-        let (cursor, consumer) = (self.job().cursor, self.catalog.consumer(place)?);
+        let (cursor, consumer) = (self.job.as_ref().map_or(0, |job| job.cursor), self.catalog.consumer(place)?);
         let mut open = consumer.open().range(cursor..).inspect(|_| self.cache.visit(1));
         let is_earlier = |(_, other): &(&u64, &Open)| (1..number).contains(&other.delivery);
         let earlier = if consumer.row.config.ack_policy == AckPolicy::All { open.find(is_earlier) } else { None };
@@ -104,8 +105,11 @@ impl Keeper {
         self.finish(place, next)?;
         self.remember(place, number)?;
         self.catalog.tenant.acknowledged += 1;
+        if next == seq {
+            return Ok(());
+        }
         self.job().cursor = next;
-        if next == seq { Ok(()) } else { Err(Stop::More) }
+        Err(Stop::More)
     }
 
     /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.

@@ -1,5 +1,6 @@
 //! Work of a consumer: deliveries to waiting pulls, and the ends of leases.
 
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -139,7 +140,8 @@ impl Keeper {
         let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
         let (stream, name, ns) = (&stream.row.config.name, &consumer.row.config.name, message.ns);
         let pending = consumer.pending() - u64::from(open.deliveries == 0);
-        let reply = format!("$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{ns}.{pending}");
+        let mut reply = String::with_capacity(stream.len() + name.len() + 72);
+        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{ns}.{pending}");
         let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
         if pull.bytes.is_some_and(|left| bytes > left) {
             return self.end_pull(place, "409 Message Size Exceeds MaxBytes");

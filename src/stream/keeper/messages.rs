@@ -28,7 +28,7 @@ impl Keeper {
     pub(super) fn entry(&self, stream: u32, seq: u64) -> Result<Option<&Entry>, Stop> {
         let state = self.state(stream)?;
         let block = if (state.first..=state.last).contains(&seq) { self.cache.block(stream, seq)? } else { &[] };
-        Ok(block.iter().find(|entry| entry.seq == seq))
+        Ok(block.binary_search_by_key(&seq, |entry| entry.seq).ok().and_then(|index| block.get(index)))
     }
 
     /// Returns the entries of the next messages from a sequence on, at most one block. The result is empty at the end.

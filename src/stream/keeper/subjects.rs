@@ -86,7 +86,7 @@ impl Keeper {
 
     /// Returns the last message that matches a filter. With `is_frequent`, a stream without rows of subjects gets them.
     pub(super) fn last_of(&mut self, stream: u32, filter: &str, is_frequent: bool) -> Result<Option<u64>, Stop> {
-        if literal(filter).is_some() && (is_frequent || self.state(stream)?.unrecorded != 0) {
+        if literal(filter).is_some() && ((is_frequent && !self.is_full) || self.state(stream)?.unrecorded != 0) {
             self.record_next(stream)?;
             let row = self.subject(stream, filter)?;
             if row.messages == 0 || !row.newest.is_empty() {

@@ -86,13 +86,15 @@ impl Keeper {
         if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
     }
 
-    /// Checks that a configuration fits into memory in place of `old_bytes`, and into an answer.
+    /// Checks that a configuration fits into memory and onto the disk in place of `old_bytes`, and into an answer.
     pub(super) fn check_config(&self, config: &impl Serialize, old_bytes: u64) -> Result<(), ApiError> {
         if serde_json::to_vec(config).is_ok_and(|json| json.len() > self.page_bytes()) {
             return Err(ApiError::message_too_large());
         }
         match config_bytes(config).saturating_sub(old_bytes) {
             0 => Ok(()),
+            // The rest of a full disk is for acknowledgements and deletions.
+            _ if self.is_full => Err(ApiError::no_storage()),
             more => self.check_memory(more),
         }
     }

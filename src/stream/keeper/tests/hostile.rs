@@ -94,6 +94,18 @@ fn dead_letters_exceed_the_quota_only_by_their_reserve() {
     }
 }
 
+#[test]
+fn on_a_full_disk_nothing_new_is_stored_and_the_queue_still_drains() {
+    let mut home = queue(json!({}));
+    home.publish("q", "job");
+    home.keeper.is_full = true;
+    assert_eq!(home.publish_with("q", "", "")["error"]["err_code"], 10047);
+    assert_eq!(home.ask("STREAM.CREATE.Z", &json!({ "name": "Z" }))["error"]["err_code"], 10047);
+    assert_eq!(home.ask("CONSUMER.CREATE.DEAD", &json!({}))["error"]["err_code"], 10047);
+    let job = home.pull("Q", "w", 1).remove(0);
+    assert!(home.ack(&job, ""));
+}
+
 /// Decides many operations without commits between them.
 fn flood(home: &mut Home, count: usize, subject: impl Fn(usize) -> String, payload: &'static str) {
     for number in 0..count {
