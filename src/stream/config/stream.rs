@@ -52,6 +52,23 @@ enum Compression {
     S2,
 }
 
+/// Setting that most streams leave at its default. It then takes only the memory of a pointer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "T")]
+struct Rare<T: Default + PartialEq>(Option<Box<T>>);
+
+impl<T: Default + PartialEq> From<T> for Rare<T> {
+    fn from(value: T) -> Self {
+        Self((!is_default(&value)).then(|| Box::new(value)))
+    }
+}
+
+impl<T: Default + PartialEq + Serialize> Serialize for Rare<T> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.as_deref().unwrap_or(&T::default()).serialize(serializer)
+    }
+}
+
 /// Configuration of a stream. The order of the fields is that of nats-server, and `-1` means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -59,9 +76,9 @@ pub struct StreamConfig {
     /// Name, unique in the tenant.
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
-    description: Box<str>,
+    description: Rare<String>,
     /// Subjects whose messages are stored.
-    pub subjects: Vec<String>,
+    pub subjects: Box<[String]>,
     /// Rule for deleting messages.
     pub retention: Retention,
     /// Maximum number of consumers.
@@ -87,7 +104,7 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub duplicate_window: u64,
     #[serde(skip_serializing_if = "is_default")]
-    placement: Option<Box<Value>>,
+    placement: Rare<Value>,
     compression: Compression,
     /// First sequence of a new stream, or 0.
     #[serde(skip_serializing_if = "is_default")]
@@ -106,13 +123,13 @@ pub struct StreamConfig {
     /// True if a full subject refuses new messages.
     #[serde(skip_serializing_if = "is_default")]
     pub discard_new_per_subject: bool,
-    consumer_limits: BTreeMap<String, Value>,
+    consumer_limits: Rare<BTreeMap<String, Value>>,
     allow_msg_ttl: bool,
     /// True if messages may have the header `Nats-Schedule`.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_schedules: bool,
     #[serde(skip_serializing_if = "is_default")]
-    metadata: BTreeMap<String, String>,
+    metadata: Rare<BTreeMap<String, String>>,
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
@@ -158,9 +175,8 @@ impl StreamConfig {
         ];
         limits.into_iter().filter(|limit| **limit <= 0).for_each(|limit| *limit = -1);
         if self.subjects.is_empty() {
-            self.subjects = vec![self.name.clone()];
+            self.subjects = [self.name.clone()].into();
         }
-        self.subjects.shrink_to_fit();
         self.allow_rollup_hdrs |= self.allow_msg_schedules;
         if self.sealed {
             (self.max_age, self.discard) = (0, Discard::New);
@@ -171,7 +187,8 @@ impl StreamConfig {
             let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
             self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
         }
-        self.metadata.retain(|key, _| !key.starts_with("_nats."));
+        let metadata = self.metadata.0.take().unwrap_or_default().into_iter();
+        self.metadata = Rare::from(metadata.filter(|(key, _)| !key.starts_with("_nats.")).collect::<BTreeMap<_, _>>());
     }
 
     fn check(&self) -> Result<Vec<RawFilter>, ApiError> {
@@ -263,7 +280,7 @@ mod tests {
             read(r#"{"name":"S","max_msgs":0,"description":null,"unknown":{"a":1},"metadata":{"_nats.level":"1"}}"#);
         let config = config.unwrap();
         assert_eq!((config.max_msgs, config.duplicate_window), (-1, 120_000_000_000));
-        assert_eq!(config.subjects, ["S"]);
+        assert_eq!(*config.subjects, ["S"]);
         assert_eq!(read(&serde_json::to_string(&config).unwrap()).unwrap(), config);
     }
 

@@ -72,7 +72,8 @@ impl Keeper {
             Kind::Stream if key.stream <= self.catalog.tenant.number => {
                 let row: StreamRow = serde_json::from_slice(value).ok()?;
                 let filters = row.config.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
-                let filters = filters.collect::<Option<_>>()?;
+                // Lists that have grown leave holes in the heap. Their copies have the exact size.
+                let (filters, row) = (filters.collect::<Option<Vec<_>>>()?.as_slice().into(), row.clone());
                 self.catalog.insert_stream(key.stream, Stream { row, filters, state: StateRow::default() });
                 self.agenda.unsettled.insert((key.stream, 0));
             }
