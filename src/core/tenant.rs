@@ -23,9 +23,9 @@ use crate::memory::{Account, MemoryBounds, Pool};
 use crate::name::TenantId;
 use crate::places::Places;
 use crate::rate::{Ingress, RateBounds, TenantCommands, TenantLines};
-use crate::replies::ReplyRoutes;
+use crate::replies::{ReplyRoute, ReplyRoutes};
 use crate::table::Table;
-use crate::time::UnixTime;
+use crate::time::{Time, UnixTime};
 
 /// One tenant on this node: the handle for its own messages, or the one for granted messages.
 #[derive(Debug)]
@@ -54,12 +54,41 @@ pub struct State {
     claims: Arc<Claims>,
     /// Created with the first log line, since most tenants are idle.
     lines: OnceLock<Box<TenantLines>>,
+    sweeps: Arc<Sweeps>,
+}
+
+/// Periodic visits of all tenants. A broker with only idle tenants leaves them out.
+#[derive(Debug, Default)]
+pub struct Sweeps {
+    /// Visit that reports suppressed log lines.
+    pub lines: Sweep,
+    /// Visit that removes expired reply routes.
+    pub replies: Sweep,
+}
+
+/// Number of times that a periodic visit must still run.
+#[derive(Debug, Default)]
+pub struct Sweep(AtomicU32);
+
+impl Sweep {
+    /// Asks for two visits, because the first one may come before the caller has made its change.
+    #[inline]
+    pub fn request(&self) {
+        if self.0.load(Ordering::Relaxed) != 2 {
+            self.0.store(2, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns true if the visit must run now.
+    pub fn take(&self) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
 }
 
 impl Tenant {
     /// Returns a tenant with an empty table. Its memory comes from `pool`.
     #[must_use]
-    pub fn new(key: TenantKey, section: Arc<Section>, pool: &Arc<Pool>) -> Self {
+    pub fn new(key: TenantKey, section: Arc<Section>, pool: &Arc<Pool>, sweeps: &Arc<Sweeps>) -> Self {
         let memory = pool.open(key);
         memory.set_own(section.memory_bytes);
         let replies = ReplyRoutes::charged_to(Arc::clone(&memory));
@@ -76,6 +105,7 @@ impl Tenant {
             replies,
             sessions: AtomicU32::new(0),
             lines: OnceLock::new(),
+            sweeps: Arc::clone(sweeps),
         };
         Self::of(key, Arc::new(state))
     }
@@ -199,6 +229,7 @@ impl State {
     /// Returns the rate limiters for log lines of its sessions.
     #[must_use]
     pub fn lines(&self) -> &TenantLines {
+        self.sweeps.lines.request();
         self.lines.get_or_init(Box::default)
     }
 
@@ -212,6 +243,12 @@ impl State {
     #[must_use]
     pub const fn replies(&self) -> &ReplyRoutes {
         &self.replies
+    }
+
+    /// Remembers the route of a reply, see [`ReplyRoutes::remember`].
+    pub fn remember_reply(&self, subject: &str, route: ReplyRoute, now: Time) {
+        self.sweeps.replies.request();
+        self.replies.remember(subject, route, now);
     }
 }
 
@@ -227,6 +264,8 @@ pub struct Tenants {
     bounds: RateBounds,
     /// Memory of all sessions together.
     pool: Arc<Pool>,
+    /// Visits that any of the tenants needs.
+    pub sweeps: Arc<Sweeps>,
 }
 
 /// Error: there are no more numbers for new tenants until the node restarts.
@@ -238,14 +277,14 @@ impl Tenants {
     /// Creates a handle for each section, numbered in the given order.
     #[must_use]
     pub fn new(sections: impl IntoIterator<Item = Arc<Section>>) -> Self {
-        let pool = Arc::default();
+        let (pool, sweeps) = Default::default();
         let by_key: Vec<_> = sections
             .into_iter()
             .zip(0u32..)
-            .map(|(section, key)| Arc::new(Tenant::new(TenantKey(key), section, &pool)))
+            .map(|(section, key)| Arc::new(Tenant::new(TenantKey(key), section, &pool, &sweeps)))
             .collect();
         let by_id = by_key.iter().map(|t| (t.id().clone(), Arc::clone(t))).collect();
-        Self { by_id, by_key, removed: BTreeMap::new(), bounds: RateBounds::default(), pool }
+        Self { by_id, by_key, removed: BTreeMap::new(), bounds: RateBounds::default(), pool, sweeps }
     }
 
     /// Returns the tenants of a newer bundle. Known tenants keep their number, table and counters, and their new section is in
@@ -267,7 +306,8 @@ impl Tenants {
                 }
                 None => {
                     let key = u32::try_from(by_key.len()).ok().filter(|_| by_key.len() < TENANT_KEYS_MAX);
-                    let tenant = Arc::new(Tenant::new(TenantKey(key.ok_or(TooManyTenants)?), section, &self.pool));
+                    let tenant =
+                        Arc::new(Tenant::new(TenantKey(key.ok_or(TooManyTenants)?), section, &self.pool, &self.sweeps));
                     by_key.push(Arc::clone(&tenant));
                     tenant
                 }
@@ -280,7 +320,15 @@ impl Tenants {
         }
         let removed =
             by_key.iter().filter(|t| !by_id.contains_key(t.id())).map(|t| (t.id().clone(), t.key())).collect();
-        Ok(Self { by_id, by_key, removed, bounds: self.bounds, pool: Arc::clone(&self.pool) }.bounded(self.bounds))
+        Ok(Self {
+            by_id,
+            by_key,
+            removed,
+            bounds: self.bounds,
+            pool: Arc::clone(&self.pool),
+            sweeps: Arc::clone(&self.sweeps),
+        }
+        .bounded(self.bounds))
     }
 
     /// Limits the rate of every tenant to the bounds of this broker. This affects existing sessions too, and is kept by

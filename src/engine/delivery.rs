@@ -140,7 +140,7 @@ impl LocalDelivery {
             && !is_for_home(reply.as_str())
         {
             let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
-            message.tenant.replies().remember(reply.as_str(), route, now);
+            message.tenant.remember_reply(reply.as_str(), route, now);
         }
     }
 }

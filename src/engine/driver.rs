@@ -238,10 +238,15 @@ impl Driver {
     /// in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.control.topology_mut().tick(now, unix_ms);
-        if now >= self.sweeps_at {
+        if now >= self.sweeps_at && self.tenants().sweeps.replies.take() {
             // This visits every tenant. It only frees memory, since an expired route is never used.
             self.sweeps_at = now.plus_millis(REPLY_ROUTE_MS / 2);
-            self.tenants().iter().for_each(|tenant| tenant.replies().sweep(now));
+            for tenant in self.tenants().iter() {
+                tenant.replies().sweep(now);
+                if !tenant.replies().is_empty() {
+                    self.tenants().sweeps.replies.request();
+                }
+            }
         }
         self.shared.delivered.sweep();
         loss_report::tick(&self.shared, now);

@@ -30,6 +30,9 @@ fn summarise(context: &Context) {
     if lines > 0 {
         tracing::warn!(lines, "log lines left out about connections of unknown peers");
     }
+    if !context.shared.tenants().sweeps.lines.take() {
+        return;
+    }
     for tenant in context.shared.tenants().iter() {
         let Some(left_out) = tenant.lines_so_far() else { continue };
         let of = [&left_out.denials, &left_out.allowances, &left_out.connections];

@@ -9,10 +9,10 @@ fn tenants(ids: &[&str]) -> Tenants {
 fn a_tenant_has_as_many_sessions_as_its_section_allows() {
     let places = Places { handshakes: 0, sessions: 10_000 };
     let mut section = section("acme", &[]);
-    let free = Tenant::new(TenantKey(0), Arc::new(section.clone()), &Arc::default());
+    let free = Tenant::new(TenantKey(0), Arc::new(section.clone()), &Arc::default(), &Arc::default());
     assert!((0..1000).all(|open| free.enter(places, open)), "zero is no limit");
     section.sessions_max = 2;
-    let tenant = Tenant::new(TenantKey(0), Arc::new(section), &Arc::default());
+    let tenant = Tenant::new(TenantKey(0), Arc::new(section), &Arc::default(), &Arc::default());
     assert_eq!([0, 1, 2].map(|open| tenant.enter(places, open)), [true, true, false]);
     tenant.leave();
     assert_eq!([1, 2].map(|open| tenant.enter(places, open)), [true, false]);
@@ -76,4 +76,12 @@ fn both_handles_of_a_tenant_share_everything_but_key_and_loss_reports() {
     assert_eq!((granted.key().own(), granted.id(), own.handles().count()), (own.key(), own.id(), 2));
     assert!(std::ptr::eq(granted.counters(), own.counters()) && Arc::ptr_eq(granted.memory(), own.memory()));
     assert!(!std::ptr::eq(granted.loss_reports(), own.loss_reports()));
+}
+
+#[test]
+fn a_sweep_runs_twice_after_a_request_and_never_without_one() {
+    let sweep = Sweep::default();
+    assert!(!sweep.take());
+    sweep.request();
+    assert_eq!([(); 3].map(|()| sweep.take()), [true, true, false]);
 }
