@@ -24,7 +24,7 @@ trap 'rm -f "$LOG"' EXIT
 
 # holds DESCRIPTION TEST: a test of the integration suite that must be there and pass.
 holds() {
-    if (cd "$REPO" && GLOCAL_GUARDS_BUILD=1 GLOCAL_EDGE_MESSAGES=$MESSAGES cargo test --quiet --locked --test it -- --exact "$2") >"$LOG" 2>&1 &&
+    if (cd "$REPO" && GLOCAL_GUARDS_BUILD=1 GLOCAL_EDGE_MESSAGES=$MESSAGES cargo test --quiet --locked --workspace --test it -- --exact "$2") >"$LOG" 2>&1 &&
         grep -q '1 passed' "$LOG"; then
         pass "$1"
     else

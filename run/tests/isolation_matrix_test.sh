@@ -38,7 +38,7 @@ trap 'rm -f "$LOG"' EXIT
 # matrix CELLS VARIABLE=VALUE…: tries the cells, and shows the lines with results.
 matrix() {
     (cd "$REPO" && env GLOCAL_GUARDS_BUILD=1 MATRIX_CELLS="$1" MATRIX_SEED="$SEED" "${@:2}" \
-        cargo test --quiet --locked --test it -- --nocapture --exact \
+        cargo test --quiet --locked --workspace --test it -- --nocapture --exact \
         isolation_matrix::no_message_leaks_and_none_is_refused_without_reason) >"$LOG" 2>&1
 }
 
