@@ -253,6 +253,8 @@ part_idle() {
     say "$(result subjects count 0) subjects stored in $(result subjects seconds) s: $(($(resident) >> 20)) MiB"
     load glocal tenants create-streams --first-tenant 2 --tenants "$TENANTS"
     say "$(result tenants count 0) tenants have connected and created a stream in $(result tenants seconds) s: $(($(resident) >> 20)) MiB"
+    # A tenant is idle one minute after its last publisher has gone. Until then the broker follows its interest.
+    sleep 62
     settle
     full=$(cpu_percent "$LENGTH_S")
     say "idle: $full % of a core; a broker with one tenant and no stream: $empty %"

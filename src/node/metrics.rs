@@ -258,19 +258,22 @@ impl NodeCollector {
         counters(e, "foreign_published", "Messages accepted from other tenants: grants and superusers", published)?;
         let subscribed = of_tenants(|t| t.counters().foreign_subscribed.value());
         counters(e, "foreign_subscribed", "Subscriptions of other tenants: grants and superusers", subscribed)?;
+        // Labels for every reason of 100,000 tenants would take seconds, so zeros are skipped first.
         let dropped = tenants.iter().flat_map(|t| {
             Class::ALL.into_iter().flat_map(move |class| {
-                DropReason::ALL.iter().map(move |reason| {
-                    let mut labels = class_labels(t, class);
-                    labels.push(("reason", reason.code().to_owned()));
-                    (labels, t.counters().class(class).drops(*reason))
-                })
+                DropReason::ALL.iter().filter(move |reason| t.counters().class(class).drops(**reason) > 0).map(
+                    move |reason| {
+                        let mut labels = class_labels(t, class);
+                        labels.push(("reason", reason.code().to_owned()));
+                        (labels, t.counters().class(class).drops(*reason))
+                    },
+                )
             })
         });
         counters(e, "dropped", "Accepted messages that this broker dropped", happened(dropped))?;
         let denied = tenants.iter().flat_map(|t| {
             [Access::Read, Access::Write].into_iter().flat_map(move |access| {
-                Deny::ALL.iter().map(move |reason| {
+                Deny::ALL.iter().filter(move |reason| t.counters().denials(access, **reason) > 0).map(move |reason| {
                     let labels = vec![
                         ("tenant", t.id().to_string()),
                         ("access", access.as_str().to_lowercase()),
