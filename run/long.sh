@@ -21,7 +21,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
-  models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories (10 min)
+  models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
 END
