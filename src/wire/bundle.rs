@@ -36,7 +36,8 @@ pub struct Envelope {
     pub signature: Vec<u8>,
     /// Encoded sections, see [`decode_section`]. The head contains the SHA-256 of each.
     pub sections: Vec<Vec<u8>>,
-    /// Broker for which the file was made, if any. The file then has exactly the sections of this broker.
+    /// Broker for which the file was made, if any. The file then has exactly the sections of this broker. The name is not signed
+    /// and grants nothing: a broker may also start from the file of another one.
     pub node: Option<String>,
     /// Sections of earlier heads that a broker keeps until it receives the new versions.
     pub earlier: Vec<EarlierSections>,

@@ -46,6 +46,21 @@ fn every_change_breaks_it() {
 }
 
 #[test]
+fn only_the_name_of_the_broker_can_change_unnoticed() {
+    let fabric = Fabric::new();
+    let name = "region-a/a1";
+    let envelope = glocal_wire::bundle::Envelope { node: Some(name.into()), ..fabric.envelope(|_, _| ()) };
+    let (good, roots) = (envelope.encode().unwrap(), fabric.roots());
+    let is_unnoticed = |at: &usize| {
+        let mut bad = good.clone();
+        bad[*at] ^= 1;
+        load_bundle(&bad, &roots, 0, unix_now()).is_ok()
+    };
+    let unnoticed: Vec<u8> = (0..good.len()).filter(is_unnoticed).map(|at| good[at]).collect();
+    assert_eq!(unnoticed, name.as_bytes());
+}
+
+#[test]
 fn only_a_root_makes_a_bundle_key() {
     let fabric = Fabric::new();
     let name = "glocal://bundle-key/demo/1";
