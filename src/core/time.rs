@@ -5,6 +5,10 @@
 
 use std::fmt;
 
+mod timers;
+
+pub use timers::Timers;
+
 /// Monotonic instant, in microseconds since a start that the caller chose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);

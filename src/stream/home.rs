@@ -18,7 +18,7 @@ use glocal_core::limits::{
 };
 use glocal_core::memory::{Account, Reserved};
 use glocal_core::name::RawFilter;
-use glocal_core::time::Time;
+use glocal_core::time::{Time, Timers};
 use glocal_core::turns::Turns;
 
 use crate::Now;
@@ -68,7 +68,7 @@ pub struct Home {
     turns: Turns<TenantKey>,
     /// Tenants to look at in the next call of [`Self::poll`].
     woken: BTreeSet<TenantKey>,
-    timers: BTreeSet<(Time, TenantKey)>,
+    timers: Timers<TenantKey>,
     /// Tenants with an unanswered [`Action::Own`] or [`Action::Read`].
     asked: BTreeSet<TenantKey>,
     next: Cycle,
@@ -226,8 +226,7 @@ impl Home {
 
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
-        while let Some(&(_, tenant)) = self.timers.first().filter(|(time, _)| *time <= now.time) {
-            self.timers.pop_first();
+        while let Some(tenant) = self.timers.pop(now.time) {
             self.woken.insert(tenant);
         }
         while let Some(tenant) = self.woken.pop_first() {
@@ -258,7 +257,7 @@ impl Home {
         if !self.woken.is_empty() || !self.actions.is_empty() || (!self.turns.is_idle() && !self.next.is_full()) {
             return Some(Time::default());
         }
-        self.timers.first().map(|(time, _)| *time).into_iter().chain(self.commit_at()).min()
+        self.timers.first().into_iter().chain(self.commit_at()).min()
     }
 
     /// Returns the usage of all tenants together.
@@ -376,10 +375,7 @@ impl Home {
             }
         }
         let next = next.into_iter().chain(member.stalls_at(now).filter(|time| *time > now)).min();
-        if let Some(old) = std::mem::replace(&mut member.timer, next) {
-            self.timers.remove(&(old, tenant));
-        }
-        self.timers.extend(next.map(|time| (time, tenant)));
+        self.timers.set(tenant, next);
     }
 
     /// Returns the time at which the next commit begins. Returns `None` while one runs, and if nothing has changed.

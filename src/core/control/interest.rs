@@ -18,7 +18,7 @@ use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
 use crate::name::Class;
 use crate::routes::BrokerIndex;
-use crate::time::Time;
+use crate::time::{Time, Timers};
 
 /// A message to another broker of a tenant's mesh, at any distance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,15 @@ struct TenantInterest {
     following: Option<Following>,
 }
 
+impl TenantInterest {
+    /// Returns the time of the next work that needs no event.
+    fn wakes_at(&self) -> Option<Time> {
+        let origins = self.following.iter().flat_map(|following| following.origins.values());
+        let requests = origins.filter(|followed| followed.in_reach).map(|followed| followed.pulled.wakes_at());
+        requests.chain(self.following.as_ref().and_then(Following::ends_at)).chain(self.streams.wakes_at()).min()
+    }
+}
+
 /// Interest of other brokers, while there is a publisher here.
 #[derive(Debug)]
 struct Following {
@@ -58,6 +67,12 @@ struct Following {
     /// Time at which the last publisher ended.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
+}
+
+impl Following {
+    fn ends_at(&self) -> Option<Time> {
+        self.publishers.is_empty().then(|| self.idle.plus_millis(PUBLISHER_IDLE_MS))
+    }
 }
 
 #[derive(Debug)]
@@ -111,8 +126,8 @@ pub struct Interests {
     busy: BTreeSet<TenantKey>,
     /// Tenants that may need new requests to other brokers.
     curious: BTreeSet<TenantKey>,
-    /// Tenants that follow other brokers or are followed. Only they have periodic work.
-    active: BTreeSet<TenantKey>,
+    /// Times at which [`Self::tick`] visits tenants. Every event of a tenant causes a visit, which sets the next time.
+    visits: Timers<TenantKey>,
     routed: Vec<RoutedControl>,
     next_stream: u64,
 }
@@ -137,6 +152,7 @@ impl Interests {
         let state = self.tenants.entry(tenant).or_default();
         if let Some(change) = change(&mut state.local) {
             state.streams.changed(change);
+            self.visits.wake(tenant, Time::default());
             self.busy.insert(tenant);
         }
     }
@@ -169,7 +185,7 @@ impl Interests {
     /// Forgets the interest in a tenant that has left the bundle.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
         self.tenants.remove(&tenant);
-        self.active.remove(&tenant);
+        self.visits.set(tenant, None);
         for tenants in self.publishing.values_mut() {
             tenants.remove(&tenant);
         }
@@ -205,7 +221,6 @@ impl Interests {
         let is_new = state.following.is_none();
         state.following.get_or_insert_with(make).publishers.insert(session);
         self.publishing.entry(session).or_default().insert(tenant);
-        self.active.insert(tenant);
         if is_new {
             self.refresh(mesh, presences, tenant);
         }
@@ -233,6 +248,7 @@ impl Interests {
             if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
                 following.publishers.remove(&session);
                 following.idle = now;
+                self.visits.wake(tenant, Time::default());
             }
         }
     }
@@ -249,7 +265,7 @@ impl Interests {
         pull: Pull,
     ) -> Result<(), RecordError> {
         let state = self.tenants.entry(tenant).or_default();
-        self.active.insert(tenant);
+        self.visits.wake(tenant, Time::default());
         if !std::mem::replace(&mut state.joined, true) {
             // No broker follows the list yet.
             self.observers.after(None).for_each(|(interest, _)| drop(state.local.add(interest.clone())));
@@ -278,6 +294,7 @@ impl Interests {
         let Taken { changes, list: number, answer, overfull, .. } = taken;
         mesh.tables.change_remote(ListId { tenant, origin, number }, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
+        self.visits.wake(tenant, Time::default());
         if overfull {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
         }
@@ -316,6 +333,7 @@ impl Interests {
                 followed.observes = unsynced.binary_search(&origin).is_err();
             }
             self.curious.insert(tenant);
+            self.visits.wake(tenant, Time::default());
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|f| !f.pulled.is_complete()));
         }
         let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started();
@@ -368,21 +386,20 @@ impl Interests {
     /// Does all work that is due.
     pub(super) fn tick(&mut self, mesh: &mut Mesh, presences: &Presences) {
         let now = mesh.now;
-        let tenants: Vec<TenantKey> = self.active.iter().copied().collect();
+        let tenants: Vec<TenantKey> = self.visits.due(now).collect();
         for tenant in tenants {
             self.ask(mesh, presences, tenant);
             let Some(state) = self.tenants.get_mut(&tenant) else { continue };
             if !state.streams.is_empty() {
                 state.streams.tick(now);
                 self.busy.insert(tenant);
-            } else if std::mem::take(&mut state.joined) {
+            }
+            if state.streams.is_empty() && std::mem::take(&mut state.joined) {
                 self.observers.after(None).for_each(|(interest, _)| drop(state.local.remove(interest.clone())));
             }
-            if state.streams.is_empty() && !state.joined && state.following.is_none() {
-                self.active.remove(&tenant);
-            }
-            let is_idle = |f: &mut Following| f.publishers.is_empty() && now >= f.idle.plus_millis(PUBLISHER_IDLE_MS);
-            if let Some(following) = state.following.take_if(is_idle) {
+            let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
+            self.visits.set(tenant, state.wakes_at());
+            if let Some(following) = ended {
                 for (origin, mut followed) in following.origins {
                     self.routed.extend(followed.end(&mut mesh.tables, tenant, origin));
                 }

@@ -212,6 +212,11 @@ impl Pulled {
         self.complete && self.acked == self.next && !self.renewing
     }
 
+    /// Returns the time of the next request or acknowledgement, or an earlier one.
+    pub(crate) fn wakes_at(&self) -> Time {
+        if self.is_quiet() { self.since.plus_millis(INTEREST_RENEW_MS) } else { Time::default() }
+    }
+
     /// Returns the list.
     pub(crate) const fn list(&self) -> &List {
         &self.list

@@ -256,6 +256,11 @@ impl Streams {
         self.streams.values().all(|s| !s.is_outstanding() && s.is_complete_sent && s.change == self.head())
     }
 
+    /// Returns the time of the next work of [`Self::tick`] or [`Self::send`], or an earlier one.
+    pub(crate) fn wakes_at(&self) -> Option<Time> {
+        if self.is_quiet() { self.streams.values().map(|stream| stream.lease).min() } else { Some(Time::default()) }
+    }
+
     /// Returns the brokers that have not acknowledged the current subjects of stored streams.
     pub(crate) fn unaware_of_home(&self) -> impl Iterator<Item = BrokerIndex> {
         let lags = |s: &Stream| s.is_listing() || s.change < self.home_changes || s.acked < s.home_sent;

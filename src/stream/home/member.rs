@@ -43,8 +43,6 @@ pub(super) struct Member {
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
     pub(super) has_turn: bool,
-    /// Time of the tenant's entry in the home's timers.
-    pub(super) timer: Option<Time>,
 }
 
 impl Member {
@@ -61,7 +59,6 @@ impl Member {
             decided: Vec::new(),
             was_deposed: false,
             has_turn: false,
-            timer: None,
         }
     }
 

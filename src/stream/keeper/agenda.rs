@@ -1,17 +1,16 @@
 //! Order of the work of one tenant. Streams and consumers without work have no entry, and cost nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use glocal_core::limits::COMMIT_QUANTUM_BYTES;
-use glocal_core::time::Time;
+use glocal_core::time::{Time, Timers};
 
 use super::Place;
 
 /// Times at which streams and consumers have work. A time may be too early, but never too late.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
-    order: BTreeSet<(Time, Place)>,
-    times: BTreeMap<Place, Time>,
+    timers: Timers<Place>,
     /// Streams that may break their retention rules. Their work comes first, so no client sees that state.
     pub(super) unsettled: BTreeSet<Place>,
     /// Consumers that wait for a congested broker.
@@ -23,7 +22,7 @@ pub(super) struct Agenda {
 impl Agenda {
     /// Returns the place for the next step. Returns `None` if no work is due, or if it is the turn of the waiting operation.
     pub(super) fn next(&mut self, now: Time, has_operation: bool) -> Option<Place> {
-        let due = self.order.first().filter(|(time, _)| *time <= now).map(|(_, place)| *place);
+        let due = self.timers.due(now).next();
         if due.is_none() || !has_operation {
             self.lead = 0;
         }
@@ -36,31 +35,22 @@ impl Agenda {
 
     /// Gives a place a step at `time` or earlier.
     pub(super) fn wake(&mut self, place: Place, time: Time) {
-        if self.times.get(&place).is_none_or(|old| time < *old) {
-            self.set(place, Some(time));
-        }
+        self.timers.wake(place, time);
     }
 
     /// Makes all places compute their times again, after a jump of the clock.
     pub(super) fn wake_all(&mut self, now: Time) {
-        for (_, place) in self.order.clone() {
+        for place in self.timers.due(Time(u64::MAX)).collect::<Vec<_>>() {
             self.wake(place, now);
         }
     }
 
     /// Replaces the time of a place.
     pub(super) fn set(&mut self, place: Place, time: Option<Time>) {
-        let old = match time {
-            Some(time) => self.times.insert(place, time),
-            None => self.times.remove(&place),
-        };
-        if let Some(old) = old {
-            self.order.remove(&(old, place));
-        }
-        self.order.extend(time.map(|time| (time, place)));
+        self.timers.set(place, time);
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        if self.unsettled.is_empty() { self.order.first().map(|(time, _)| *time) } else { Some(Time::default()) }
+        if self.unsettled.is_empty() { self.timers.first() } else { Some(Time::default()) }
     }
 }
