@@ -112,6 +112,8 @@ struct Task {
     retry_at: Time,
     /// Tenants whose subjects are being read or subscribed to.
     opening: BTreeSet<TenantKey>,
+    /// Tenants with stored rows that are opened next.
+    unopened: BTreeSet<TenantKey>,
     /// Number of running jobs that list the tenants of the store.
     listings: usize,
     /// Callers that wait until no tenant is being opened.
@@ -178,6 +180,7 @@ impl Task {
             congested: BTreeSet::new(),
             retry_at: Time::default(),
             opening: BTreeSet::new(),
+            unopened: BTreeSet::new(),
             listings: 0,
             waiters: Vec::new(),
             jobs: JoinSet::new(),
@@ -207,6 +210,7 @@ impl Task {
             std::mem::take(&mut self.congested).into_iter().for_each(|tenant| self.retry(tenant));
         }
         self.act(now);
+        self.open_stored();
         if self.opening.is_empty() && self.listings == 0 {
             self.waiters.drain(..).for_each(|done| _ = done.send(()));
         }

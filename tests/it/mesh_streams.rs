@@ -3,8 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use glocal_client::{Acknowledgement, Client, Publish, Pulled, RequestError, StreamError, Streams};
+use glocal_client::{Acknowledgement, Client, Publish, Pulled, RequestError, Scheme, StreamError, Streams};
+use glocal_core::limits::HOME_OPENING_MAX;
 use glocal_core::name::Class;
+use glocal_fabric::pki::LeafKind;
 use serde_json::{Value, json};
 
 use crate::support::fabric::{Fabric, Shape};
@@ -189,6 +191,28 @@ async fn a_stop_stores_acknowledgements_and_a_start_without_the_key_refuses_publ
     assert_eq!(eventually("the key is found", async || put(&alice, "jobs.new", "second").await.ok()).await, 2);
     assert_eq!(readiness(&node).await.0, 200);
     assert_eq!(alice.api("USAGE", json!({})).await.unwrap()["acknowledged"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starting_home_opens_all_stored_tenants_in_turns() {
+    let names: Vec<_> = (0..HOME_OPENING_MAX + 3).map(|number| format!("tenant{number}")).collect();
+    let entries = names.iter().map(|name| format!("\n[[tenant]]\nid = \"{name}\"\nregions = [\"region-a\"]\n"));
+    let fabric = homed(REGION_A, entries.collect::<Vec<_>>().concat().leak());
+    for seq in 1..=2 {
+        let mut home = Process::start(&fabric, REGION_A);
+        for name in names.iter().rev() {
+            let credential = fabric.short_lived("region-a", name, "agent", LeafKind::Agent, 3600);
+            let agent = Client::connect(fabric.options(&home.at, Scheme::Tls, Some(&credential)))
+                .await
+                .unwrap()
+                .streams(PATIENCE);
+            if seq == 1 {
+                create(&agent, "jobs.>").await;
+            }
+            assert_eq!(put(&agent, "jobs.new", "job").await.unwrap(), seq);
+        }
+        home.kill();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,5 +19,7 @@ pub const HOME_INTEREST_MS_MAX: u64 = 2_000;
 pub const HOME_HELD_BYTES_MAX: usize = 256 * 1024;
 /// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in milliseconds.
 pub const HOME_START_MS_MAX: u64 = 5_000;
+/// Maximum number of stored tenants that a starting home opens at once. A tenant that sends a request waits only for these.
+pub const HOME_OPENING_MAX: usize = 16;
 /// Maximum number of subscriptions of one session that get the same answer of a home. A client needs one.
 pub const HOME_COPIES_MAX: usize = 8;

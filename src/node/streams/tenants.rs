@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use glocal_core::bundle::StreamTerms;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::HOME_INTEREST_MS_MAX;
+use glocal_core::limits::{HOME_INTEREST_MS_MAX, HOME_OPENING_MAX};
 use glocal_core::name::{RawFilter, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
@@ -71,7 +71,7 @@ impl Task {
         }
     }
 
-    /// Opens the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
+    /// Notes the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
     pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
         self.listings -= 1;
         let tenants = self.context.shared.tenants();
@@ -79,7 +79,16 @@ impl Task {
             Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).collect(),
             Err(_) => tenants.iter().collect(),
         };
-        stored.into_iter().for_each(|tenant| _ = self.open(tenant.key()));
+        self.unopened = stored.iter().map(|tenant| tenant.key()).filter(|key| !self.served.contains_key(key)).collect();
+    }
+
+    /// Opens the next stored tenants, up to [`HOME_OPENING_MAX`] at once.
+    pub(super) fn open_stored(&mut self) {
+        while self.opening.len() < HOME_OPENING_MAX
+            && let Some(tenant) = self.unopened.pop_first()
+        {
+            self.open(tenant);
+        }
     }
 
     /// Opens a tenant, or gives it its current terms. Returns false if this broker is not its home.
