@@ -18,7 +18,7 @@ usage: run/bench/streams.sh [--part NAME]… [OPTION…]
 Parts; without --part, all of them:
   speed      a work queue with 36 workers, at a steady rate and as fast as possible
   fairness   eleven tenants alone, and while a twelfth publishes 200 times as much as each of them
-  idle       CPU of a broker with idle tenants and subjects, and the steady rate beside them
+  idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
 
   --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
@@ -77,14 +77,15 @@ judge() { goal "streams.$1" "${@:2}" >>"$WORK/goals"; }
 
 # ── Servers ───────────────────────────────────────────────────────────────────
 
-# new_fabric TENANTS: one broker, which is the home of all tenants.
+# new_fabric TENANTS [PLAN]: one broker, which is the home of all tenants, and further lines of the plan.
 new_fabric() {
     MESH_DIR=$(mktemp -d "$WORK/mesh.XXXXXX")
     NODE=$MESH_DIR/nodes/$HOME_NODE
     {
         printf 'fabric = "streams"\noperator = "operator"\nsuperusers = []\n[[region]]\nname = "region-a"\n'
         printf '[[node]]\nname = "region-a/broker"\nrole = "region"\nhosts = ["localhost"]\nlisten = "127.0.0.1"\nnats_port = 4222\n'
-        seq -f $'[[tenant]]\nid = "tenant%06.0f"\nregions = ["region-a"]' 0 "$(($1 - 1))"
+        seq -f $'[[tenant]]\nid = "tenant%06.0f"\nregions = ["region-a"]\nhome = "region-a/broker"' 0 "$(($1 - 1))"
+        printf '%s\n' "${2:-}"
     } >"$MESH_DIR/plan.toml"
     plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
     make_fabric
@@ -96,6 +97,30 @@ serve_glocal() {
     wait_for 60 test -s "$WORK/ready" || did_not_start glocal "$MESH_DIR/glocal.log"
     AT[glocal]=127.0.0.1:$(node_key $HOME_NODE nats_port) PID[glocal]=$BROKER_PID
 }
+
+# serve_pair TENANTS: the home, and a neighbour whose edge carries all tenants.
+serve_pair() {
+    new_fabric "$1" '[[region]]
+name = "global"
+[[node]]
+name = "global/broker"
+role = "global"
+hosts = ["localhost"]
+[[edge]]
+name = "up"
+dial = "region-a/broker"
+accept = "global/broker"
+tenants = ["*"]'
+    broker "$MESH_DIR/global.log" "$MESH_BIN" run -c "$MESH_DIR/nodes/global-broker/node.toml"
+    FAR_PID[glocal]=$BROKER_PID
+    serve_glocal
+    await_bridge 1
+}
+
+bridges() { grep -c 'bridge up:' "$MESH_DIR/global.log"; }
+has_had_bridges() { [ "$(bridges)" -ge "$1" ]; }
+# await_bridge N: waits until the neighbour has its Nth bridge.
+await_bridge() { wait_for 60 has_had_bridges "$1" || did_not_start 'the bridge' "$MESH_DIR/global.log"; }
 
 serve_nats() {
     local port
@@ -226,41 +251,54 @@ part_fairness() {
 
 resident() { awk '/^RssAnon:/ { printf "%.0f", $2 * 1024 }' "/proc/${PID[glocal]}/status"; }
 
-# cpu_percent SECONDS: the broker's use of one core during the next seconds. Its CPU clock includes threads that have ended.
+# cpu_percent SECONDS PID…: the use of one core by each process during the next seconds, including threads that have ended.
 cpu_percent() {
-    python3 - "${PID[glocal]}" "$1" <<'END'
+    python3 - "$@" <<'END'
 import sys, time
-clock, seconds = ~int(sys.argv[1]) << 3 | 2, float(sys.argv[2])  # as clock_getcpuclockid(3)
-before = time.clock_gettime(clock)
+seconds, clocks = float(sys.argv[1]), [~int(pid) << 3 | 2 for pid in sys.argv[2:]]  # as clock_getcpuclockid(3)
+before = {clock: time.clock_gettime(clock) for clock in clocks}
 time.sleep(seconds)
-print(f"{(time.clock_gettime(clock) - before) / seconds * 100:.2f}")
+print(*(f"{(time.clock_gettime(clock) - before[clock]) / seconds * 100:.2f}" for clock in clocks))
 END
 }
 
-is_quiet() { [ "$(calculate "$(cpu_percent 1.5) < 3" 0)" = 1 ]; }
-settle() { wait_for 15 is_quiet || say 'the broker is still busy after 15 s'; }
+is_quiet() { [ "$(calculate "$(cpu_percent 1.5 "${PID[glocal]}") < 3" 0)" = 1 ]; }
+settle() { wait_for 120 is_quiet || die 'the broker is still busy after 120 s'; }
 
 part_idle() {
-    local empty full
-    new_fabric 1
-    serve_glocal
-    empty=$(cpu_percent "$LENGTH_S")
-    stop_broker glocal
-    new_fabric "$((TENANTS + 2))"
-    serve_glocal
+    local empty percent began
+    # The empty pair runs at the same time, so that noise of the machine affects both.
+    serve_pair 1
+    empty=("${PID[glocal]}" "${FAR_PID[glocal]}")
+    serve_pair "$((TENANTS + 2))"
     say "no streams yet: $(($(resident) >> 20)) MiB"
     load glocal subjects queue --first-tenant 1 --workers 0 --size 16 --count "$SUBJECTS" --subjects "$SUBJECTS" --config '"max_msgs_per_subject":1'
     say "$(result subjects count 0) subjects stored in $(result subjects seconds) s: $(($(resident) >> 20)) MiB"
     load glocal tenants create-streams --first-tenant 2 --tenants "$TENANTS"
     say "$(result tenants count 0) tenants have connected and created a stream in $(result tenants seconds) s: $(($(resident) >> 20)) MiB"
-    # A tenant is idle one minute after its last publisher has gone. Until then the broker follows its interest.
-    sleep 62
+    # A tenant is idle one minute after its last publisher has gone. Until then it has interest and a lane on the bridge.
+    sleep 90
     settle
-    full=$(cpu_percent "$LENGTH_S")
-    say "idle: $full % of a core; a broker with one tenant and no stream: $empty %"
-    judge idle.extra_cpu_percent "$(calculate "$full - $empty")" most 0.1
+    # All periodic work of a broker repeats within a minute.
+    read -ra percent < <(cpu_percent 60 "${PID[glocal]}" "${FAR_PID[glocal]}" "${empty[@]}")
+    say "idle: the home takes ${percent[0]} % of a core and its neighbour ${percent[1]} %; with one tenant ${percent[2]} % and ${percent[3]} %"
+    judge idle.extra_cpu_percent "$(calculate "${percent[0]} - ${percent[2]}")" most 0.1
+    judge idle.neighbour_extra_cpu_percent "$(calculate "${percent[1]} - ${percent[3]}")" most 0.1
     heading
     steady glocal steady_beside_idle --subjects 100000 --ids
+    kill -STOP "${FAR_PID[glocal]}"
+    sleep 3
+    kill -CONT "${FAR_PID[glocal]}"
+    await_bridge 2
+    settle
+    end_process "${PID[glocal]}"
+    began=$SECONDS
+    serve_glocal
+    await_bridge 3
+    settle
+    say "after a restart, the home is idle again in $((SECONDS - began)) s: $(($(resident) >> 20)) MiB"
+    # The start, the stopped neighbour and the restart need one bridge each.
+    judge idle.lost_bridges "$(($(bridges) - 3))" most 0
 }
 
 # grow NAME OPTION…: gives each tenant 100 more streams, and appends the broker's memory after a restart to RESIDENT.

@@ -31,7 +31,7 @@ mod routing;
 mod subscriptions;
 mod tables;
 
-use mesh::Mesh;
+use mesh::{EdgeState, Mesh};
 use presence::{Moved, Presences};
 use routing::Routing;
 use subscriptions::{Reach, SubRecord, Subscriptions};
@@ -327,10 +327,15 @@ impl Control {
         record: Record,
     ) -> Result<(), RecordError> {
         let is_end = matches!(record, Record::End { .. });
+        let has_all = |mesh: &Mesh| mesh.live(edge).is_some_and(EdgeState::has_all);
+        let had_all = has_all(&self.mesh);
         let moved = self.presence.record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
         self.moved(moved);
-        if is_end {
+        // Only the last list concerns other tenants: it shows that the peer has none of them.
+        if has_all(&self.mesh) != had_all {
             self.refresh_followed();
+        } else if is_end && self.interest.is_following(tenant) {
+            self.interest.refresh(&mut self.mesh, &self.presence, tenant);
         }
         Ok(())
     }

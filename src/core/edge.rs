@@ -14,7 +14,7 @@ use crate::count::{Counter, Drop};
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::limits::NARROWING_MS_MAX;
-use crate::name::{Label, NodeId};
+use crate::name::{Class, Label, NodeId};
 use crate::time::Time;
 
 /// Set of tenants of this node. It does not distinguish the two keys of a tenant.
@@ -204,6 +204,13 @@ impl Edge {
     #[must_use]
     pub fn effective(&self) -> Arc<TenantSet> {
         self.effective.load_full()
+    }
+
+    /// Returns the number of lanes that the peer can need: for each accepted tenant and class, one for the tenant's own messages
+    /// and one for granted messages.
+    #[must_use]
+    pub fn lanes_needed(&self) -> usize {
+        2 * Class::ALL.len() * self.accepted().len()
     }
 
     /// Returns true if messages of the tenant may be sent. The sender checks this before it queues a message.

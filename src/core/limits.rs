@@ -5,6 +5,7 @@
 mod administration;
 mod client;
 mod home;
+mod lanes;
 mod processor;
 mod reliable;
 mod store;
@@ -13,6 +14,7 @@ mod streams;
 pub use administration::*;
 pub use client::*;
 pub use home::*;
+pub use lanes::*;
 pub use processor::*;
 pub use reliable::*;
 pub use store::*;
@@ -89,37 +91,6 @@ pub const CHUNK_BYTES_MAX: usize = 96 * 1024;
 pub const PRESENCE_PENDING_MAX: usize = 65_536;
 /// Maximum number of brokers that a message may pass before it is dropped: loops end even if routes are wrong.
 pub const HOPS_MAX: u8 = 16;
-
-/// Largest slice of one lane on a bridge, in bytes (DESIGN section 6).
-pub const SLICE_BYTES_MAX: usize = 16 * 1024;
-/// Pause between an answered probe in a data stream and the next one there, in milliseconds.
-pub const PATH_PROBE_MS: u64 = 500;
-/// Least time that a probe in a data stream may be unanswered, in milliseconds: twice [`DEAD_MS_MIN`], since a reader may wait
-/// for the control task, and QUIC itself never does.
-pub const PATH_DEAD_MS_MIN: u64 = 2_000;
-/// Maximum number of a peer's probes that wait for their answers: four for each stream, of which an honest peer needs one.
-pub const PATH_ANSWERS_MAX: usize = 64;
-/// Data streams per bridge and direction (DESIGN section 6).
-pub const BRIDGE_STREAMS: usize = 16;
-/// Maximum number of lanes that one peer may hold open on one bridge: about six for each tenant at 10 000 tenants.
-pub const BRIDGE_LANES_MAX: usize = 65_536;
-/// Idle time after which both ends reset and forget an empty lane of a bridge, in milliseconds.
-pub const LANE_IDLE_MS: u64 = 60_000;
-/// Number of refused slices and lanes after which a bridge is closed: a few can come from a race with a reload, a hundred cannot.
-pub const BRIDGE_REFUSALS_MAX: u64 = 100;
-/// Maximum number of remote senders whose last delivered sequence number a node remembers over all edges.
-pub const DELIVERED_SENDERS_MAX: usize = 262_144;
-/// Maximum number of broker or sender handles announced in one lane.
-pub const LANE_HANDLES_MAX: usize = 65_536;
-/// Memory of one announced broker, in bytes: its entry in the table of its lane.
-pub const BROKER_HANDLE_BYTES: usize = 48;
-/// Memory of one announced sender, in bytes: its names, once as announced and once as delivered.
-pub const SENDER_HANDLE_BYTES: usize = 512;
-/// Memory of the brokers and senders that a broker announces in all lanes of one edge, in bytes. Above it, the largest lanes
-/// begin afresh. It is less than half of [`BRIDGE_HELD_BYTES_MAX`], since the two ends are never in the same state.
-pub const EDGE_HANDLES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Memory per bridge of partial frames and of announced brokers and senders, in bytes. A peer that needs more loses the bridge.
-pub const BRIDGE_HELD_BYTES_MAX: usize = 160 * 1024 * 1024;
 
 /// Bytes that one lane of an edge may queue before the rule of its class applies.
 pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -553,6 +524,8 @@ pub const LINK_COST_HOLD_MS: u64 = 10_000;
 pub const PRESENCE_END_MS: u64 = 1_000;
 /// Interval at which neighbours compare their presence records, in milliseconds.
 pub const PRESENCE_COMPARE_MS: u64 = 10_000;
+/// Maximum number of tenants that one comparison checks one by one. The next difference continues with the following tenants.
+pub const PRESENCE_SUMS_MAX: usize = 2_048;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
 /// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.

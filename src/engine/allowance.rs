@@ -74,6 +74,12 @@ impl Allowance {
         self.own.iter().filter(|(_, mac)| sent(mac)).map(|(key, _)| *key).collect()
     }
 
+    /// Returns the revision of this end's set.
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Replaces this end's set and returns the frames for the peer, or none if the revision is the same. They must be
     /// sent after this end has applied the set. They also name the `bundle`, so that the peer can repeat records that
     /// this end could not use before.

@@ -102,19 +102,13 @@ impl Gossip {
     }
 
     /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the bridge is up,
-    /// after every change, and from time to time. `configured` returns true for tenants that local configuration allows on the
-    /// edge.
+    /// after every change, and after a notice. `configured` returns true for tenants that local configuration allows on the edge.
     pub fn look(&mut self, holding: &Holding, configured: impl Fn(&TenantId) -> bool, now: Time) {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
             let (epoch, version) = (signed.head.epoch, signed.head.version);
             self.out.push_back(BundleNotice { epoch, version, digest: signed.digest }.into());
-        }
-        if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
-            // Missing sections are requested again if they are still needed, and a head if it is still newer.
-            self.wanted.extend(self.requested.drain());
-            (self.requested_head, self.arriving, self.since) = (None, None, now);
         }
         self.wanted.retain(|digest| holding.wants(digest));
         self.declined.retain(|digest| holding.wants(digest));
@@ -123,6 +117,16 @@ impl Gossip {
                 holding.offers(&self.edge, configured).into_iter().filter(|d| self.offered.insert(*d)).collect();
             let offers = fresh.chunks(BUNDLE_DIGESTS_MAX).map(|part| SectionOffer { digests: part.to_vec() }.into());
             self.out.extend(offers);
+        }
+        self.tick(holding, now);
+    }
+
+    /// Queues the requests that are due. Must be called from time to time.
+    pub fn tick(&mut self, holding: &Holding, now: Time) {
+        if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
+            // Missing sections are requested again if they are still needed, and a head if it is still newer.
+            self.wanted.extend(self.requested.drain().filter(|digest| holding.wants(digest)));
+            (self.requested_head, self.arriving, self.since) = (None, None, now);
         }
         self.ask(holding, now);
     }

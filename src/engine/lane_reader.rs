@@ -143,6 +143,11 @@ impl Incoming {
         self.carries.has(tenant) && self.edge.may_receive(tenant)
     }
 
+    /// Returns true if the peer may open a lane besides the `open` ones.
+    fn may_open(&self, open: usize) -> bool {
+        open < BRIDGE_LANES_MAX || (self.carries == Carries::All && open < self.edge.lanes_needed())
+    }
+
     /// Returns true if more than half of the bridge's memory limit is used.
     fn is_scarce(&self) -> bool {
         self.held_bytes.load(Ordering::Relaxed) > BRIDGE_HELD_BYTES_MAX / 2
@@ -359,7 +364,7 @@ impl LaneReader {
             return Err(BridgeFault::Lane(id));
         }
         self.newest_lane = id;
-        if self.incoming.lanes.fetch_add(1, Ordering::Relaxed) >= BRIDGE_LANES_MAX {
+        if !self.incoming.may_open(self.incoming.lanes.fetch_add(1, Ordering::Relaxed)) {
             self.incoming.lanes.fetch_sub(1, Ordering::Relaxed);
             return Err(BridgeFault::TooMany("lanes"));
         }
@@ -404,6 +409,7 @@ impl LaneReader {
 
     fn close(&mut self, id: u32, forgotten: &mut Forgotten) -> Result<(), BridgeFault> {
         let mut lane = self.lanes.remove(&id).ok_or(BridgeFault::Lane(id))?;
+        self.lanes.shrink_to(4 * self.lanes.len());
         self.incoming.lanes.fetch_sub(1, Ordering::Relaxed);
         let held = lane.held_bytes();
         lane.discard();

@@ -4,6 +4,7 @@
 //! frame that uses it. The announcement is queued under the same lock and is never dropped, so the receiver can resolve
 //! every handle. A lane that was reset starts without handles.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -116,7 +117,7 @@ pub struct EdgeLanes {
     /// Number of frames lost at this edge since the start, by tenant, class and reason.
     lost: Lost,
     /// Purged tenants with lanes that are not yet reset on the wire; see [`Self::purge`].
-    purged: Vec<TenantKey>,
+    purged: BTreeSet<TenantKey>,
     /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
     tenant_bytes_per_s: Option<u64>,
 }
@@ -138,7 +139,7 @@ impl EdgeLanes {
             drops: Drops::new(),
             displaced: Vec::new(),
             lost: HashMap::new(),
-            purged: Vec::new(),
+            purged: BTreeSet::new(),
             tenant_bytes_per_s: None,
         }
     }
@@ -252,16 +253,14 @@ impl EdgeLanes {
         for record in self.drops.drain() {
             count(tenants, &mut self.lost, &record, DropReason::EdgeTenant);
         }
-        for (key, class) in tenant.both().into_iter().flat_map(|key| Class::ALL.map(|class| (key, class))) {
+        for (key, class) in lanes_of(tenant) {
             self.forget_lane(key, class);
         }
-        if !self.purged.contains(&tenant.own()) {
-            self.purged.push(tenant.own());
-        }
+        self.purged.insert(tenant.own());
     }
 
     /// Returns the purged tenants. Their lanes must be reset on the wire.
-    pub(crate) fn take_purged(&mut self) -> Vec<TenantKey> {
+    pub(crate) fn take_purged(&mut self) -> BTreeSet<TenantKey> {
         std::mem::take(&mut self.purged)
     }
 
@@ -307,6 +306,11 @@ impl EdgeLanes {
     pub fn lost(&self) -> impl Iterator<Item = (TenantKey, Class, &'static str, u64)> + '_ {
         self.lost.iter().map(|((tenant, class, reason), frames)| (*tenant, *class, *reason, *frames))
     }
+}
+
+/// Returns the keys of all lanes of a tenant, for its own and for granted messages.
+pub(crate) fn lanes_of(tenant: TenantKey) -> impl Iterator<Item = (TenantKey, Class)> {
+    tenant.both().into_iter().flat_map(|key| Class::ALL.map(|class| (key, class)))
 }
 
 type Lost = HashMap<(TenantKey, Class, &'static str), u64>;

@@ -2,9 +2,11 @@
 //!
 //! A peer is dead if it has sent nothing for max(1 s, 4 × RTT). QUIC sends keep-alives on an idle connection, so a
 //! count of received frames and the clock are enough. A data stream is dead if a probe in it has no answer for max(2 s,
-//! 4 × RTT).
+//! 4 × RTT, 100 µs × tenants).
 
-use glocal_core::limits::{BRIDGE_STREAMS, DEAD_MS_MIN, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_PROBE_MS};
+use glocal_core::limits::{
+    BRIDGE_STREAMS, DEAD_MS_MIN, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS,
+};
 use glocal_core::time::Time;
 
 /// Decides when a silent peer is dead.
@@ -47,6 +49,8 @@ pub struct PathProbes {
     written: u64,
     /// Total bytes written and transmitted when the newest answered probe was written.
     base: (u64, u64),
+    /// Least time that a probe may be unanswered.
+    patience_micros: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,10 +72,18 @@ struct Asked {
 }
 
 impl PathProbes {
-    /// Creates the state of a bridge. `transmitted` is the number of bytes sent so far, none of them in data streams.
+    /// Creates the state of a bridge that begins with `tenants` tenants. `transmitted` is the number of bytes sent so far, none of
+    /// them in data streams.
     #[must_use]
-    pub fn new(transmitted: u64) -> Self {
-        Self { streams: [PathProbe::default(); BRIDGE_STREAMS], newest: 0, written: 0, base: (0, transmitted) }
+    pub fn new(transmitted: u64, tenants: usize) -> Self {
+        let patience_micros = (PATH_DEAD_MS_MIN * 1000).max(tenants as u64 * PATH_DEAD_TENANT_MICROS);
+        Self {
+            streams: [PathProbe::default(); BRIDGE_STREAMS],
+            newest: 0,
+            written: 0,
+            base: (0, transmitted),
+            patience_micros,
+        }
     }
 
     /// Counts bytes written to a stream and marks the stream as used.
@@ -113,7 +125,7 @@ impl PathProbes {
 
     /// Returns true if the answer to a probe is overdue.
     pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        let patience = (PATH_DEAD_MS_MIN * 1000).max(rtt_micros.saturating_mul(4));
+        let patience = self.patience_micros.max(rtt_micros.saturating_mul(4));
         self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()).any(|asked| {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
@@ -155,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_used_stream_without_a_probe_answer_is_stuck_after_two_seconds() {
-        let mut path = PathProbes::new(1_000);
+        let mut path = PathProbes::new(1_000, 20_000);
         let ms = Time::from_millis;
         assert_eq!(path.ask(1_000, ms(0)), [], "no stream is used");
         path.wrote(3, 100);
@@ -177,8 +189,16 @@ mod tests {
     }
 
     #[test]
+    fn many_tenants_extend_the_deadline() {
+        let mut path = PathProbes::new(0, 100_000);
+        path.wrote(0, 100);
+        path.ask(200, Time(0));
+        assert_eq!([0, 9_999, 10_000].map(|ms| path.is_stuck(200, 0, Time::from_millis(ms))), [false, false, true]);
+    }
+
+    #[test]
     fn queued_bytes_before_a_probe_on_a_slow_link_extend_the_deadline() {
-        let (mut path, ms) = (PathProbes::new(0), Time::from_millis);
+        let (mut path, ms) = (PathProbes::new(0, 1), Time::from_millis);
         path.wrote(0, 1_000_000);
         assert_eq!(path.ask(200_000, ms(0)), [(0, 1)], "800 000 bytes wait before it");
         for second in 1..20u64 {

@@ -391,7 +391,7 @@ async fn carry(
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let ways = tenants.as_ref().map(|tenants| Arc::clone(tenants.ways()));
     let mut follower = Follower::new(context, link, connection, allowance, tenants);
-    let (path, to_answer) = Path::new(connection, features);
+    let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len());
     let path = Arc::new(path);
     let write = async {
         match &ways {

@@ -29,10 +29,14 @@ pub(super) struct EdgeState {
     pub(super) awaited: BTreeSet<TenantKey>,
     /// True if the presence that the peer knew differed at the last comparison.
     pub(super) differs: bool,
+    /// Number of tenants that were compared one by one since the first tenant had its turn.
+    pub(super) summed: usize,
+    /// Tenants that the edge carried at the last comparison, and the sum of their shares in its digest.
+    pub(super) root: (Arc<TenantSet>, u64),
 }
 
 impl EdgeState {
-    pub(super) const fn new(edge: Arc<Edge>) -> Self {
+    pub(super) fn new(edge: Arc<Edge>) -> Self {
         Self {
             edge,
             up: false,
@@ -42,6 +46,8 @@ impl EdgeState {
             complete: false,
             awaited: BTreeSet::new(),
             differs: false,
+            summed: 0,
+            root: Default::default(),
         }
     }
 

@@ -66,7 +66,7 @@ pub(super) struct Moved {
 /// Presence of all tenants, and the records about it that are to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Presences {
-    tenants: BTreeMap<TenantKey, TenantPresence>,
+    tenants: compare::Tracked,
     /// Incarnations of other brokers.
     incarnations: BTreeMap<BrokerIndex, u64>,
     /// Brokers whose incarnation has changed since the last call of [`Self::take_incarnations`].
@@ -83,7 +83,7 @@ pub(super) struct Presences {
 impl Presences {
     /// Adds one announced subscription here.
     pub(super) fn hold(&mut self, mesh: &Mesh, tenant: TenantKey) {
-        let state = self.tenants.entry(tenant).or_default();
+        let state = self.tenants.open(tenant);
         state.holders += 1;
         if !state.is_announced {
             self.announce(mesh, tenant, true);
@@ -92,7 +92,7 @@ impl Presences {
 
     /// Removes one announced subscription here.
     pub(super) fn release(&mut self, mesh: &Mesh, tenant: TenantKey) {
-        let Some(state) = self.tenants.get_mut(&tenant) else { return };
+        let Some(state) = self.tenants.change(tenant) else { return };
         state.holders = state.holders.saturating_sub(1);
         if state.holders == 0 {
             self.deserted.insert(tenant, mesh.now.plus_millis(PRESENCE_END_MS));
@@ -101,7 +101,7 @@ impl Presences {
 
     /// Announces to all brokers of the tenant's mesh whether it has subscribers here.
     fn announce(&mut self, mesh: &Mesh, tenant: TenantKey, is_present: bool) {
-        let Some(state) = self.tenants.get_mut(&tenant) else { return };
+        let Some(state) = self.tenants.change(tenant) else { return };
         state.is_announced = is_present;
         state.seq += 1;
         let presence = state.own(mesh.topology.incarnation());
@@ -153,7 +153,7 @@ impl Presences {
 
     /// Forgets a tenant that has left the bundle. The numbers of its statements continue if it returns in the same incarnation.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
-        if let Some(state) = self.tenants.get_mut(&tenant) {
+        if let Some(state) = self.tenants.change(tenant) {
             *state = TenantPresence { seq: state.seq, ..TenantPresence::default() };
         }
         self.outgoing.retain(|record| record.tenant != tenant);

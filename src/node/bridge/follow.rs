@@ -3,7 +3,9 @@
 //! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends lanes
 //! that are not accepted yet. Heads and sections of a bundle are verified exactly as at the start of the node.
 
-use glocal_core::bundle::Piece;
+use std::sync::{Arc, Weak};
+
+use glocal_core::bundle::{Holding, Piece};
 use glocal_core::name::TenantId;
 use glocal_engine::allowance::Allowance;
 use glocal_engine::driver::{Change, Command};
@@ -33,8 +35,10 @@ pub(super) struct Follower<'b> {
     /// `Some` on a dedicated edge.
     tenants: Option<TenantConnections>,
     gossip: Gossip,
-    /// Tenants that this end's configuration allowed at the last check.
-    allows: Option<TenantSet>,
+    /// Configuration at the last check.
+    config: Arc<Config>,
+    /// Bundle at the last check.
+    holding: Weak<Holding>,
     pieces: Vec<Piece>,
     /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
     excused: Option<(u64, u64)>,
@@ -49,8 +53,19 @@ impl<'b> Follower<'b> {
         tenants: Option<TenantConnections>,
     ) -> Self {
         let gossip = Gossip::new(link.edge().name().clone(), context.clock.now());
-        let allows = tenants_of(&context.config(), link);
-        Self { context, link, connection, allowance, tenants, gossip, allows, pieces: Vec::new(), excused: None }
+        let (config, holding) = (context.config(), Weak::new());
+        Self {
+            context,
+            link,
+            connection,
+            allowance,
+            tenants,
+            gossip,
+            config,
+            holding,
+            pieces: Vec::new(),
+            excused: None,
+        }
     }
 
     /// Waits for an event of the tenants' connections. Cancel-safe.
@@ -87,10 +102,9 @@ impl<'b> Follower<'b> {
     /// Handles events of the tenants' connections. Routes are updated before a new connection starts, and before it
     /// replaces one that has ended.
     pub(super) async fn follow_tenants(&mut self) {
-        let accepts = self.allowance.accepts();
         loop {
             let Some(tenants) = &mut self.tenants else { return };
-            if tenants.gather(&accepts) {
+            if tenants.gather(&self.allowance.accepts()) {
                 self.apply(None).await;
             }
             if !self.tenants.as_mut().is_some_and(TenantConnections::start) {
@@ -104,27 +118,33 @@ impl<'b> Follower<'b> {
         self.link
     }
 
-    /// Applies changes of bundle and configuration, then announces them.
+    /// Applies changes of bundle and configuration, then announces them. Visits no tenant if nothing has changed.
     pub(super) async fn look(&mut self, control: &ControlWriter) -> Result<(), Ended> {
         let context = self.context;
         self.flush().await;
         let revision = context.shared.policy().epoch();
-        let own = own_macs(context, self.link, self.connection)?;
-        let frames = self.allowance.change(own, context.shared.bundle(), revision);
-        if !frames.is_empty() {
+        if revision != self.allowance.revision() {
+            let own = own_macs(context, self.link, self.connection)?;
+            let frames = self.allowance.change(own, context.shared.bundle(), revision);
             self.apply(None).await;
-        }
-        for frame in frames {
-            control.send(&frame.into()).await?;
+            for frame in frames {
+                control.send(&frame.into()).await?;
+            }
         }
         self.follow_tenants().await;
-        let (holding, now) = (context.reloader.holding(), context.clock.now());
-        let allows = tenants_of(&context.config(), self.link);
-        if allows != self.allows {
-            self.allows = allows;
+        let (holding, config, now) = (context.reloader.holding(), context.config(), context.clock.now());
+        let before = std::mem::replace(&mut self.config, Arc::clone(&config));
+        let is_reconfigured =
+            !Arc::ptr_eq(&before, &config) && tenants_of(&before, self.link) != tenants_of(&config, self.link);
+        if is_reconfigured {
             self.gossip.reconsider();
         }
-        self.gossip.look(&holding, configured(context, self.link), now);
+        if is_reconfigured || self.holding.as_ptr() != Arc::as_ptr(&holding) {
+            self.holding = Arc::downgrade(&holding);
+            self.gossip.look(&holding, configured(context, self.link), now);
+        } else {
+            self.gossip.tick(&holding, now);
+        }
         Ok(())
     }
 

@@ -35,10 +35,10 @@ pub(super) struct Path {
 
 impl Path {
     /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be answered.
-    pub(super) fn new(connection: &quinn::Connection, features: u64) -> (Self, mpsc::Receiver<u64>) {
+    pub(super) fn new(connection: &quinn::Connection, features: u64, tenants: usize) -> (Self, mpsc::Receiver<u64>) {
         let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
-        let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(PathProbes::new(transmitted)));
+        let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(PathProbes::new(transmitted, tenants)));
         (Self { connection: connection.clone(), probes, answers }, to_answer)
     }
 

@@ -11,8 +11,10 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use crate::config::Config;
 
-/// Number of checks after which the contents are always read. Some file systems keep no time of the last change.
-const THOROUGH: u32 = 30;
+/// Number of checks after which the contents are read anyway. Some file systems keep no time of the last change.
+const THOROUGH: u64 = 30;
+/// Average number of bytes of an unchanged file that one check reads at most. So files above 1 MB are read less often.
+const THOROUGH_BYTES: u64 = 32 * 1024;
 /// Number of bytes that are read at once.
 const CHUNK: usize = 64 * 1024;
 
@@ -20,7 +22,7 @@ const CHUNK: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     seen: Vec<Seen>,
-    looks: u32,
+    looks: u64,
 }
 
 #[derive(Debug)]
@@ -43,12 +45,13 @@ impl Files {
     /// Checks the files that the configuration names. Returns true if the contents of any file have changed since the last check.
     pub(crate) fn look(&mut self, config: &Config) -> bool {
         let paths = [Some(&*config.file), Some(&config.bundle), Some(&config.node_certificate), config.node_key.path()];
-        let is_thorough = self.looks.is_multiple_of(THOROUGH);
         self.looks = self.looks.wrapping_add(1);
         let before = std::mem::take(&mut self.seen);
         let seen = paths.into_iter().flatten().map(|path| {
             let known = before.iter().find(|seen| seen.path == path);
             let stamp = path.metadata().ok().map(|metadata| Stamp::of(&metadata));
+            let is_thorough =
+                self.looks.is_multiple_of(THOROUGH.max(stamp.map_or(0, |stamp| stamp.bytes / THOROUGH_BYTES)));
             let digest = match known.filter(|known| known.stamp == stamp && !is_thorough) {
                 Some(known) => known.digest,
                 None => digest(path).ok(),

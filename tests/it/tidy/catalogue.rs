@@ -13,6 +13,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/administration.rs",
     "src/core/limits/client.rs",
     "src/core/limits/home.rs",
+    "src/core/limits/lanes.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
     "src/core/limits/store.rs",

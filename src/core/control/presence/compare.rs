@@ -1,22 +1,81 @@
 //! Comparison of the known presence with neighbours: one digest for each edge. If it differs, one digest for each tenant in the
 //! tenant's own lane, and if that differs, the whole list. Floods leave nothing out, and bridges begin with whole lists.
 //! Differences are therefore errors, and this is the last resort against them.
+//!
+//! The digest of an edge is a sum with one share for each tenant. A comparison computes only the shares that may have changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use super::super::mesh::Mesh;
-use super::Presences;
+use super::{Presences, TenantPresence};
 use crate::edge::EdgeKey;
 use crate::interest::presence::{Presence, Record, Subject};
 use crate::keys::TenantKey;
-use crate::limits::PRESENCE_COMPARE_MS;
+use crate::limits::{PRESENCE_COMPARE_MS, PRESENCE_SUMS_MAX};
 use crate::topology::NeighbourMessage;
 use crate::topology::digest::hash;
 
+/// Presence by tenant. Every mutable access marks the tenant's share as outdated.
+#[derive(Debug, Default)]
+pub(super) struct Tracked {
+    states: BTreeMap<TenantKey, TenantPresence>,
+    /// Shares as of the last comparison.
+    shares: BTreeMap<TenantKey, u64>,
+    outdated: BTreeSet<TenantKey>,
+}
+
+impl Deref for Tracked {
+    type Target = BTreeMap<TenantKey, TenantPresence>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.states
+    }
+}
+
+impl Tracked {
+    /// Returns the presence of a tenant, and creates it if there is none.
+    pub(super) fn open(&mut self, tenant: TenantKey) -> &mut TenantPresence {
+        self.outdated.insert(tenant);
+        self.states.entry(tenant).or_default()
+    }
+
+    pub(super) fn change(&mut self, tenant: TenantKey) -> Option<&mut TenantPresence> {
+        self.states.contains_key(&tenant).then(|| self.open(tenant))
+    }
+
+    pub(super) fn change_all(&mut self) -> impl Iterator<Item = (&TenantKey, &mut TenantPresence)> {
+        self.outdated.extend(self.states.keys());
+        self.states.iter_mut()
+    }
+}
+
 impl Presences {
-    /// Returns the digest of all tenants that an edge carries.
+    /// Computes the digest of all tenants that an edge carries.
     pub(in super::super) fn root(&self, mesh: &Mesh, edge: EdgeKey) -> u64 {
-        root_of(mesh, edge, |tenant| self.share(mesh, tenant))
+        mesh.carries(edge).iter().map(|tenant| self.share(mesh, tenant)).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the same as [`Self::root`], and visits only the tenants that have changed.
+    fn updated_root(&mut self, mesh: &mut Mesh, edge: EdgeKey) -> u64 {
+        for tenant in std::mem::take(&mut self.tenants.outdated) {
+            let share = self.share(mesh, tenant);
+            let difference = share.wrapping_sub(self.tenants.shares.insert(tenant, share).unwrap_or(0));
+            for (_, root) in mesh.edges.values_mut().map(|state| &mut state.root).filter(|(of, _)| of.contains(tenant))
+            {
+                *root = root.wrapping_add(difference);
+            }
+        }
+        let Some(state) = mesh.edges.get_mut(&edge) else { return 0 };
+        let carried = state.edge.effective();
+        if carried != state.root.0 {
+            let shares = self.tenants.shares.iter().filter(|(tenant, _)| carried.contains(**tenant));
+            let root = shares.map(|(_, share)| *share).fold(0, u64::wrapping_add);
+            state.root = (carried, root);
+        }
+        let root = state.root.1;
+        debug_assert_eq!(root, self.root(mesh, edge));
+        root
     }
 
     /// Returns the part of one tenant in the digest of every edge that carries it; zero if nothing is known of the tenant.
@@ -48,10 +107,8 @@ impl Presences {
         }
         self.compared = mesh.now;
         let up: Vec<EdgeKey> = mesh.edges.iter().filter(|(_, state)| state.up).map(|(key, _)| *key).collect();
-        let mut shares = BTreeMap::new();
         for edge in up {
-            let share = |tenant| *shares.entry(tenant).or_insert_with(|| self.share(mesh, tenant));
-            let root = root_of(mesh, edge, share);
+            let root = self.updated_root(mesh, edge);
             mesh.topology.send_to_neighbour(edge, NeighbourMessage::Presence { root });
         }
     }
@@ -59,14 +116,16 @@ impl Presences {
     /// Processes the digest of a neighbour. One difference may come from statements in flight, so only a second one in a row
     /// counts.
     pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
-        let differs = root != self.root(mesh, edge);
+        let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };
         if !differs || !std::mem::replace(&mut state.differs, true) {
             state.differs = differs;
             return;
         }
         state.differs = false;
-        for tenant in mesh.carries(edge).iter() {
+        let (carried, first) = (state.edge.effective(), state.summed);
+        state.summed = Some(first + PRESENCE_SUMS_MAX).filter(|next| *next < carried.len()).unwrap_or(0);
+        for tenant in carried.iter().skip(first).take(PRESENCE_SUMS_MAX) {
             let record = Record::Sum { digest: self.sum(mesh, tenant) };
             self.send_to_neighbour(mesh, edge, tenant, record);
         }
@@ -78,8 +137,4 @@ impl Presences {
             self.send_lists(mesh, edge, tenant, true);
         }
     }
-}
-
-fn root_of(mesh: &Mesh, edge: EdgeKey, share: impl FnMut(TenantKey) -> u64) -> u64 {
-    mesh.carries(edge).iter().map(share).fold(0, u64::wrapping_add)
 }

@@ -28,7 +28,7 @@ impl Presences {
             }
             let seq = known.map_or(1, |known| known.seq + 1);
             let presence = Presence { incarnation: mesh.topology.incarnation(), seq, present: excluded };
-            self.tenants.entry(*tenant).or_default().view.update(subject.clone(), presence);
+            self.tenants.open(*tenant).view.update(subject.clone(), presence);
             self.flood(mesh, *tenant, &subject, presence, None);
         }
     }
@@ -48,14 +48,14 @@ impl Presences {
 
     /// Forgets the statements of this broker, because it begins another incarnation.
     pub(in super::super) fn forget_own_exclusions(&mut self, own: BrokerIndex) {
-        for state in self.tenants.values_mut() {
+        for (_, state) in self.tenants.change_all() {
             state.view.forget(|subject, _| subject.broker() == own);
         }
     }
 
     /// Keeps the statements about edges that a newer bundle allows.
     pub(in super::super) fn keep_exclusions(&mut self, carried: &BTreeMap<TenantKey, Carried>) {
-        for (key, state) in &mut self.tenants {
+        for (key, state) in self.tenants.change_all() {
             let allows = |exclusion: &EdgeExclusion| {
                 carried.get(key).is_some_and(|carried| carried.edges.contains(&exclusion.edge))
             };

@@ -46,7 +46,7 @@ impl Presences {
     /// Forgets the statements of a broker before its incarnation `now`. Without `now`, forgets all its statements: its later
     /// incarnation was an error, or its key is unknown.
     fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<Moved> {
-        let state = self.tenants.get_mut(&tenant)?;
+        let state = self.tenants.change(tenant)?;
         let ended = match now {
             Some(now) => state.view.begin_incarnation(origin, now),
             None => state.view.forget(|subject, _| subject.broker() == origin),
@@ -79,10 +79,10 @@ impl Presences {
             return Ok(None);
         }
         if presence.incarnation != self.incarnation_of(subject.broker()) {
-            self.tenants.entry(tenant).or_default().early.insert(subject, (edge, presence));
+            self.tenants.open(tenant).early.insert(subject, (edge, presence));
             return Ok(None);
         }
-        let state = self.tenants.entry(tenant).or_default();
+        let state = self.tenants.open(tenant);
         let before = state.view.of(&subject);
         match state.view.update(subject.clone(), presence) {
             Freshness::New => self.flood(mesh, tenant, &subject, presence, Some(edge)),
@@ -111,7 +111,7 @@ impl Presences {
         incarnation: u64,
     ) -> Option<Moved> {
         let mut of_incarnation = Vec::new();
-        self.tenants.get_mut(&tenant)?.early.retain(|subject, (edge, presence)| {
+        self.tenants.change(tenant)?.early.retain(|subject, (edge, presence)| {
             if subject.broker() != broker || presence.incarnation > incarnation {
                 return true;
             }

@@ -1,7 +1,7 @@
 //! Different records of neighbours are found and repaired. Equal records cause no messages.
 
 use super::*;
-use crate::limits::PRESENCE_COMPARE_MS;
+use crate::limits::{PRESENCE_COMPARE_MS, PRESENCE_SUMS_MAX};
 
 /// Returns three brokers in a line. Region-b has subscribers of both tenants.
 fn world() -> World {
@@ -50,4 +50,19 @@ fn lost_records_are_sent_again_for_their_tenant_alone() {
     world.crossed.clear();
     (0..3).for_each(|_| world.pass(PRESENCE_COMPARE_MS));
     assert_eq!(world.crossed, [], "all is said");
+}
+
+#[test]
+fn many_tenants_are_compared_in_turns() {
+    let mut world = world();
+    let all: Vec<_> = (0..).map(TenantKey).take(PRESENCE_SUMS_MAX + 5).collect();
+    world.edges[1][0].set_effective(all.iter().copied().collect(), true);
+    let (first, rest) = all.split_at(PRESENCE_SUMS_MAX);
+    for expected in [first, rest, first] {
+        for _ in 0..2 {
+            let other = LinkMessage::Neighbour(NeighbourMessage::Presence { root: 1 });
+            world.nodes[1].link_message(EdgeKey(0), other).unwrap();
+        }
+        assert!(world.nodes[1].commit().iter().map(|record| &record.tenant).eq(expected));
+    }
 }

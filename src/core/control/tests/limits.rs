@@ -45,3 +45,9 @@ fn a_session_with_many_subscriptions_ends_in_parts() {
     world.run();
     assert_eq!(left(&world), 1);
 }
+
+#[test]
+fn an_edge_has_lanes_for_all_its_tenants() {
+    let needed = |world: World| world.edges[0].iter().map(|edge| edge.lanes_needed()).collect::<Vec<_>>();
+    assert_eq!([needed(World::new()), needed(World::joined())], [[0, 0], [8, 16]]);
+}

@@ -76,7 +76,7 @@ pub(super) async fn serve(place: &Place, attached: Attached, mut control: Contro
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
     // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
-    let path = Arc::new(Path::new(connection, 0).0);
+    let path = Arc::new(Path::new(connection, 0, 1).0);
     let mut readers = JoinSet::new();
     let ended = match control.writer.send(&TenantAttached { number }.into()).await {
         Ok(()) => tokio::select! {
