@@ -279,7 +279,7 @@ part_idle() {
     # A tenant is idle one minute after its last publisher has gone. Until then it has interest and a lane on the bridge.
     sleep 90
     settle
-    # All periodic work of a broker repeats within a minute.
+    # A minute covers all periodic work, except that a bundle file of this size is read again every ten minutes.
     read -ra percent < <(cpu_percent 60 "${PID[glocal]}" "${FAR_PID[glocal]}" "${empty[@]}")
     say "idle: the home takes ${percent[0]} % of a core and its neighbour ${percent[1]} %; with one tenant ${percent[2]} % and ${percent[3]} %"
     judge idle.extra_cpu_percent "$(calculate "${percent[0]} - ${percent[2]}")" most 0.1

@@ -331,7 +331,7 @@ impl Control {
         let had_all = has_all(&self.mesh);
         let moved = self.presence.record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
         self.moved(moved);
-        // Only the last list concerns other tenants: it shows that the peer has none of them.
+        // The peer's last list also completes the view of all tenants for which the peer has sent no list.
         if has_all(&self.mesh) != had_all {
             self.refresh_followed();
         } else if is_end && self.interest.is_following(tenant) {

@@ -1,5 +1,7 @@
 //! Keys that are local to this node.
 
+use crate::name::Class;
+
 /// Node-local number of a tenant. It is never sent.
 ///
 /// A tenant has two keys: one for its own messages, and one for *granted* messages, which agents of other tenants
@@ -32,5 +34,10 @@ impl TenantKey {
     #[must_use]
     pub const fn both(self) -> [Self; 2] {
         [self.own(), self.granted()]
+    }
+
+    /// Returns the keys of the tenant's lanes on an edge: each class, for its own and for granted messages.
+    pub fn lanes(self) -> impl Iterator<Item = (Self, Class)> {
+        self.both().into_iter().flat_map(|key| Class::ALL.map(|class| (key, class)))
     }
 }

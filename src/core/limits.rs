@@ -524,7 +524,7 @@ pub const LINK_COST_HOLD_MS: u64 = 10_000;
 pub const PRESENCE_END_MS: u64 = 1_000;
 /// Interval at which neighbours compare their presence records, in milliseconds.
 pub const PRESENCE_COMPARE_MS: u64 = 10_000;
-/// Maximum number of tenants that one comparison checks one by one. The next difference continues with the following tenants.
+/// Maximum number of tenants whose digests are sent in one exchange. The next exchange continues with the following tenants.
 pub const PRESENCE_SUMS_MAX: usize = 2_048;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;

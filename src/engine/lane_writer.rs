@@ -13,7 +13,7 @@ use glocal_core::time::Time;
 use glocal_wire::slice::{OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
 use hashbrown::HashMap;
 
-use crate::link::{EdgeLanes, Link, lanes_of};
+use crate::link::{EdgeLanes, Link};
 use crate::shared::Shared;
 
 /// Bytes for one data stream.
@@ -191,7 +191,7 @@ impl LaneWriter {
     /// Resets all open lanes of a purged tenant. The last frame may be incomplete.
     fn reset_tenant(&mut self, tenant: TenantKey, id: &str) -> Option<StreamWrite> {
         let tenant = tenant.own();
-        let mut lanes: Vec<_> = lanes_of(tenant).filter_map(|key| Some(self.lanes.remove(&key)?.id)).collect();
+        let mut lanes: Vec<_> = tenant.lanes().filter_map(|key| Some(self.lanes.remove(&key)?.id)).collect();
         lanes.sort_unstable();
         let parts: Vec<_> = lanes.into_iter().map(reset).collect();
         (!parts.is_empty()).then(|| StreamWrite { tenant, stream: stream_of(id), parts })
@@ -200,7 +200,7 @@ impl LaneWriter {
     /// Forgets the lanes of a tenant that has moved to another connection, where they are opened again. Lane numbers
     /// continue, since they must increase on each stream.
     pub fn forget(&mut self, tenant: TenantKey) {
-        lanes_of(tenant).for_each(|key| _ = self.lanes.remove(&key));
+        tenant.lanes().for_each(|key| _ = self.lanes.remove(&key));
     }
 
     /// Resets the lanes that have been empty and unused for [`LANE_IDLE_MS`], so that both sides can free their state.

@@ -253,7 +253,7 @@ impl EdgeLanes {
         for record in self.drops.drain() {
             count(tenants, &mut self.lost, &record, DropReason::EdgeTenant);
         }
-        for (key, class) in lanes_of(tenant) {
+        for (key, class) in tenant.lanes() {
             self.forget_lane(key, class);
         }
         self.purged.insert(tenant.own());
@@ -306,11 +306,6 @@ impl EdgeLanes {
     pub fn lost(&self) -> impl Iterator<Item = (TenantKey, Class, &'static str, u64)> + '_ {
         self.lost.iter().map(|((tenant, class, reason), frames)| (*tenant, *class, *reason, *frames))
     }
-}
-
-/// Returns the keys of all lanes of a tenant, for its own and for granted messages.
-pub(crate) fn lanes_of(tenant: TenantKey) -> impl Iterator<Item = (TenantKey, Class)> {
-    tenant.both().into_iter().flat_map(|key| Class::ALL.map(|class| (key, class)))
 }
 
 type Lost = HashMap<(TenantKey, Class, &'static str), u64>;

@@ -283,7 +283,7 @@ fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> (usize, Vec<Value>) {
     link.inbox().with(|lanes| {
         let sched = lanes.sched();
         for tenant in tenants.iter().filter(|tenant| sched.tenant_backlog(tenant.key()) > 0) {
-            for (key, class) in tenant.key().both().into_iter().flat_map(|key| Class::ALL.map(|class| (key, class))) {
+            for (key, class) in tenant.key().lanes() {
                 let bytes = sched.lane_backlog(key, class);
                 if bytes > 0 {
                     queued_bytes += bytes;

@@ -194,7 +194,7 @@ async fn a_stop_stores_acknowledgements_and_a_start_without_the_key_refuses_publ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_starting_home_opens_all_stored_tenants_in_turns() {
+async fn a_starting_home_opens_every_stored_tenant() {
     let names: Vec<_> = (0..HOME_OPENING_MAX + 3).map(|number| format!("tenant{number}")).collect();
     let entries = names.iter().map(|name| format!("\n[[tenant]]\nid = \"{name}\"\nregions = [\"region-a\"]\n"));
     let fabric = homed(REGION_A, entries.collect::<Vec<_>>().concat().leak());

@@ -51,7 +51,7 @@ struct TenantInterest {
 }
 
 impl TenantInterest {
-    /// Returns the time of the next work that needs no event.
+    /// Returns the tenant's next deadline.
     fn wakes_at(&self) -> Option<Time> {
         let origins = self.following.iter().flat_map(|following| following.origins.values());
         let requests = origins.filter(|followed| followed.in_reach).map(|followed| followed.pulled.wakes_at());

@@ -29,7 +29,7 @@ pub(super) struct EdgeState {
     pub(super) awaited: BTreeSet<TenantKey>,
     /// True if the presence that the peer knew differed at the last comparison.
     pub(super) differs: bool,
-    /// Number of tenants that were compared one by one since the first tenant had its turn.
+    /// Position among the edge's tenants at which the next exchange of their digests begins.
     pub(super) summed: usize,
     /// Tenants that the edge carried at the last comparison, and the sum of their shares in its digest.
     pub(super) root: (Arc<TenantSet>, u64),

@@ -11,7 +11,7 @@ use crate::keys::TenantKey;
 use crate::limits::PRESENCE_END_MS;
 use crate::name::Label;
 use crate::routes::BrokerIndex;
-use crate::time::Time;
+use crate::time::{Time, Timers};
 
 mod compare;
 mod edge_exclusions;
@@ -72,7 +72,7 @@ pub(super) struct Presences {
     /// Brokers whose incarnation has changed since the last call of [`Self::take_incarnations`].
     incarnations_changed: BTreeSet<BrokerIndex>,
     /// Tenants without subscribers here, each with the time at which this is announced.
-    deserted: BTreeMap<TenantKey, Time>,
+    deserted: Timers<TenantKey>,
     /// Tenants whose excluded edges have changed since the last call of [`Self::take_exclusions_changed`].
     exclusions_changed: BTreeSet<TenantKey>,
     outgoing: Vec<Outgoing>,
@@ -95,7 +95,7 @@ impl Presences {
         let Some(state) = self.tenants.change(tenant) else { return };
         state.holders = state.holders.saturating_sub(1);
         if state.holders == 0 {
-            self.deserted.insert(tenant, mesh.now.plus_millis(PRESENCE_END_MS));
+            self.deserted.set(tenant, Some(mesh.now.plus_millis(PRESENCE_END_MS)));
         }
     }
 
@@ -111,9 +111,7 @@ impl Presences {
     /// Announces tenants that have had no subscriber for [`PRESENCE_END_MS`]. So a subscriber that soon returns causes no
     /// messages.
     pub(super) fn announce_deserted(&mut self, mesh: &Mesh) {
-        let due = |(tenant, at): (&TenantKey, &Time)| (mesh.now >= *at).then_some(*tenant);
-        for tenant in self.deserted.iter().filter_map(due).collect::<Vec<_>>() {
-            self.deserted.remove(&tenant);
+        while let Some(tenant) = self.deserted.pop(mesh.now) {
             if self.tenants.get(&tenant).is_some_and(|state| state.holders == 0 && state.is_announced) {
                 self.announce(mesh, tenant, false);
             }
@@ -122,7 +120,7 @@ impl Presences {
 
     /// Returns true if other brokers know which tenants have subscribers here.
     pub(super) fn is_quiet(&self) -> bool {
-        self.deserted.is_empty()
+        self.deserted.first().is_none()
     }
 
     /// Returns the other brokers that are known to have subscribers of a tenant, in order.

@@ -7,8 +7,8 @@ pub const PATH_PROBE_MS: u64 = 500;
 /// Least time that a probe in a data stream may be unanswered, in milliseconds: twice [`super::DEAD_MS_MIN`], since a reader may wait
 /// for the control task, and QUIC itself never does.
 pub const PATH_DEAD_MS_MIN: u64 = 2_000;
-/// The same time for each tenant of the bridge, in microseconds, if that is more in all. A new bridge begins with the presence of
-/// every tenant, and the peer needs about a quarter of this time to process it.
+/// Time per tenant of a bridge that a probe may be unanswered, in microseconds. The total applies if it exceeds
+/// [`PATH_DEAD_MS_MIN`]. On a new bridge, a probe waits behind the presence records of all tenants.
 pub const PATH_DEAD_TENANT_MICROS: u64 = 100;
 /// Maximum number of a peer's probes that wait for their answers: four for each stream, of which an honest peer needs one.
 pub const PATH_ANSWERS_MAX: usize = 64;

@@ -102,9 +102,12 @@ impl<'b> Follower<'b> {
     /// Handles events of the tenants' connections. Routes are updated before a new connection starts, and before it
     /// replaces one that has ended.
     pub(super) async fn follow_tenants(&mut self) {
+        if self.tenants.is_none() {
+            return;
+        }
+        let accepts = self.allowance.accepts();
         loop {
-            let Some(tenants) = &mut self.tenants else { return };
-            if tenants.gather(&self.allowance.accepts()) {
+            if self.tenants.as_mut().is_some_and(|tenants| tenants.gather(&accepts)) {
                 self.apply(None).await;
             }
             if !self.tenants.as_mut().is_some_and(TenantConnections::start) {
@@ -118,7 +121,7 @@ impl<'b> Follower<'b> {
         self.link
     }
 
-    /// Applies changes of bundle and configuration, then announces them. Visits no tenant if nothing has changed.
+    /// Applies changes of bundle and configuration, then announces them. Without a change, a shared edge visits no tenant.
     pub(super) async fn look(&mut self, control: &ControlWriter) -> Result<(), Ended> {
         let context = self.context;
         self.flush().await;

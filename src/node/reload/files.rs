@@ -13,7 +13,7 @@ use crate::config::Config;
 
 /// Number of checks after which the contents are read anyway. Some file systems keep no time of the last change.
 const THOROUGH: u64 = 30;
-/// Average number of bytes of an unchanged file that one check reads at most. So files above 1 MB are read less often.
+/// Read budget for an unchanged file, in bytes per check. For example, a file of 20 MB is read at every 610th check.
 const THOROUGH_BYTES: u64 = 32 * 1024;
 /// Number of bytes that are read at once.
 const CHUNK: usize = 64 * 1024;
