@@ -96,8 +96,14 @@ pub(crate) struct Node {
 impl Node {
     /// Creates broker `index` of the line with all edges down.
     pub(crate) fn new(index: usize) -> Self {
+        Self::with_more_tenants(index, 0)
+    }
+
+    /// Like [`Self::new`], with `count` more tenants on the first edge.
+    pub(crate) fn with_more_tenants(index: usize, count: usize) -> Self {
         let name = node(NODES[index]);
-        let tenants = Arc::new(Tenants::new(sections()));
+        let more = (0..count).map(|number| Arc::new(section(&format!("more{number}"), &[EDGES[0].0])));
+        let tenants = Arc::new(Tenants::new(sections().into_iter().chain(more)));
         let mut links = Vec::new();
         let mut numbers = Vec::new();
         for (number, (edge, a, b)) in EDGES.iter().enumerate().filter(|(_, (_, a, b))| *a == index || *b == index) {

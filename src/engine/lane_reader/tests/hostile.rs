@@ -310,6 +310,16 @@ fn senders_that_are_needed_no_more_are_left_to_the_caller() {
 }
 
 #[test]
+fn an_edge_with_many_tenants_has_eight_lanes_for_each() {
+    let mut node = Node::with_more_tenants(1, BRIDGE_LANES_MAX / 8);
+    node.up(0, 0);
+    let (mut reader, lanes) = (node.reader(0), u32::try_from(8 * node.allowed(0).len()).unwrap());
+    let open = |lane| slice(lane, Some((Class::Live, "tenantA")), b"");
+    arrive(&mut node, &mut reader, &(1..=lanes).flat_map(open).collect::<BytesMut>()).unwrap();
+    assert_eq!(arrive(&mut node, &mut reader, &open(lanes + 1)), Err(BridgeFault::TooMany("lanes")));
+}
+
+#[test]
 fn lanes_and_handles_are_bounded() {
     let (mut node, _, mut reader) = region_a();
     let mut stream = BytesMut::new();
