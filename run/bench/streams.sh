@@ -197,6 +197,9 @@ END
 
 # ── Parts ─────────────────────────────────────────────────────────────────────
 
+# Payloads of the mixed loads in bytes, 2.3 KiB on average. These loads have no goals.
+MIXED=32,256,64,1024,256,128,4096,256,1024,16384
+
 part_speed() {
     local server name
     new_fabric 1
@@ -215,6 +218,8 @@ part_speed() {
     for server in "${SERVERS[@]}"; do queue "$server" maximum --batch 100; done
     for server in "${SERVERS[@]}"; do queue "$server" maximum_subjects --batch 100 --subjects 100000; done
     for server in "${SERVERS[@]}"; do queue "$server" maximum_ids --batch 100 --subjects 100000 --ids; done
+    for server in "${SERVERS[@]}"; do queue "$server" steady_mixed --rate "$RATE" --subjects 100000 --ids --size $MIXED; done
+    for server in "${SERVERS[@]}"; do queue "$server" maximum_mixed --batch 100 --subjects 100000 --ids --size $MIXED; done
     [ -n "${PID[glocal]:-}" ] || return 0
     for name in maximum maximum_subjects maximum_ids; do
         judge "$name.per_s" "$(result "glocal.$name" per_s 0)" least 20000
@@ -330,7 +335,7 @@ part_memory() {
 }
 
 SYNC_MS=$(sync_ms)
-say "$("$MESH_BIN" --version); fdatasync takes $SYNC_MS ms in ${WORK%/*} ($(stat -f -c %T "$WORK")); messages have 256 B"
+say "$("$MESH_BIN" --version); fdatasync takes $SYNC_MS ms in ${WORK%/*} ($(stat -f -c %T "$WORK")); messages have 256 B unless they are mixed"
 for part in "${PARTS[@]}"; do
     printf '\n== %s, after %d s\n' "$part" "$SECONDS"
     "part_$part"

@@ -52,9 +52,9 @@ pub(crate) struct Queue {
     /// Publishing ends when this file exists.
     #[arg(long)]
     until: Option<std::path::PathBuf>,
-    /// Payload of each message, in bytes.
-    #[arg(long, default_value_t = 256)]
-    size: usize,
+    /// Sizes of payloads in bytes, used in turn.
+    #[arg(long = "size", default_value = "256", value_delimiter = ',')]
+    sizes: Vec<usize>,
     /// Number of subjects, used in turn.
     #[arg(long, default_value = "1")]
     subjects: std::num::NonZeroUsize,
@@ -181,9 +181,10 @@ impl Ledger {
         Ok(Some(first..self.published()))
     }
 
-    /// Returns the text that follows the number in each payload.
-    fn padding(&self) -> String {
-        "x".repeat(self.options.size.saturating_sub(DIGITS))
+    /// Returns the payload of a message: its number and padding.
+    fn payload(&self, number: usize) -> String {
+        let size = self.options.sizes[number % self.options.sizes.len()];
+        format!("{number:0DIGITS$}{}", "x".repeat(size.saturating_sub(DIGITS)))
     }
 
     fn stored(&self, number: usize) {

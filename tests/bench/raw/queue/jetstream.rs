@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::link::{Agent, Link, Tenants};
-use super::{DIGITS, Ledger, WINDOW};
+use super::{Ledger, WINDOW};
 use crate::wire::{NATS_CONNECT, NATS_LIMITS};
 
 /// Number of tenants that create their streams at the same time.
@@ -83,7 +83,7 @@ pub(super) async fn prepare(agent: &Agent, ledger: &Rc<Ledger>, workers: &mut Jo
 
 /// Publishes all messages and waits for their answers, which arrive in order.
 pub(super) async fn publish(link: &mut Link, ledger: &Ledger) -> Result<()> {
-    let (began, padding) = (Instant::now(), ledger.padding());
+    let began = Instant::now();
     let (mut answered, mut is_publishing) = (0, true);
     while is_publishing || answered < ledger.published() {
         let answers = receive(link, |_, payload, _| {
@@ -100,14 +100,15 @@ pub(super) async fn publish(link: &mut Link, ledger: &Ledger) -> Result<()> {
         };
         is_publishing &= due.is_some();
         for number in due.unwrap_or_default() {
-            let (subject, size) = (number % ledger.options.subjects, DIGITS + padding.len());
+            let payload = ledger.payload(number);
+            let (subject, size) = (number % ledger.options.subjects, payload.len());
             if ledger.options.ids {
                 let head = format!("NATS/1.0\r\nNats-Msg-Id: {number}\r\n\r\n");
                 write!(link.output, "HPUB jobs.{subject} {INBOX} {} {}\r\n{head}", head.len(), head.len() + size)?;
             } else {
                 write!(link.output, "PUB jobs.{subject} {INBOX} {size}\r\n")?;
             }
-            write!(link.output, "{number:0DIGITS$}{padding}\r\n")?;
+            write!(link.output, "{payload}\r\n")?;
         }
     }
     Ok(())

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail};
 use bytes::{Buf as _, BufMut as _};
 use tokio::task::JoinSet;
 
+use super::Ledger;
 use super::link::{Agent, Link};
-use super::{DIGITS, Ledger};
 
 /// Pause of a worker that has found nothing. Among 36 workers, one looks about every 1.4 ms.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
@@ -43,12 +43,12 @@ pub(super) async fn prepare(agent: &Agent, ledger: &Rc<Ledger>, workers: &mut Jo
 }
 
 pub(super) async fn publish(link: &mut Link, ledger: &Ledger) -> Result<()> {
-    let (began, padding) = (Instant::now(), ledger.padding());
+    let began = Instant::now();
     while let Some(due) = ledger.due(began).await? {
         let column = |value: &dyn Fn(usize) -> String| due.clone().map(value).collect::<Vec<_>>().join(",");
         let ids = if ledger.options.ids { column(&|number| number.to_string()) } else { String::new() };
         let subjects = column(&|number| format!("jobs.{}", number % ledger.options.subjects));
-        let payloads = column(&|number| format!("{number:0DIGITS$}{padding}"));
+        let payloads = column(&|number| ledger.payload(number));
         query(link, &format!("EXECUTE put ('{{{ids}}}', '{{{subjects}}}', '{{{payloads}}}')")).await?;
         due.for_each(|number| ledger.stored(number));
     }
