@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 need_binary
 
 MEMORY_MIB=16
-# Cache of the database of streams (docs/LIMITS.md).
+# Memory of the store of streams (docs/LIMITS.md).
 STORE_MIB=64
 # Each flood alone, and all together, in seconds.
 ALONE_S=2
@@ -26,20 +26,22 @@ BOB=tenantB/bob@region-a
 sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
-# Clients that are late with TLS are not sent INFO in clear.
-start_node $NODE "GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20))" GLOCAL_NATS_TLS_FIRST_MS=1500
+# Clients that are late with TLS are not sent INFO in clear. The allocator keeps more memory with more threads, so their number is fixed.
+start_node $NODE "GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20))" GLOCAL_RUNTIME_THREADS=2 GLOCAL_NATS_TLS_FIRST_MS=1500
 await_node $NODE || die "$NODE does not start"
 
-# The most memory that the broker has taken since the last look, in KiB.
+# The most memory that the broker has taken since the last look, in KiB. Pages of the program's file do not count: the kernel can
+# drop them, and their number depends on its page cache.
 peak_kib() {
     local process
     process=/proc/$(cat "$(pid_file $NODE)")
-    awk '$1 == "VmHWM:" { print $2 }' "$process/status"
+    awk '$1 == "VmHWM:" { peak = $2 } $1 == "RssFile:" { print peak - $2 }' "$process/status"
     echo 5 >"$process/clear_refs"
 }
 TENANTS=$(grep -c '^\[\[tenant\]\]' "$MESH_DIR/fabric.toml")
-# docs/LIMITS.md: what the broker takes by itself, memory_bytes, and 256 KiB for each tenant.
-MOST_KIB=$(((32 + MEMORY_MIB << 10) + TENANTS * 256))
+# docs/LIMITS.md has these terms. One tenant can reserve a quarter of the memory, at 40 KiB for each session.
+SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
+MOST_KIB=$(((8 + MEMORY_MIB << 10) + TENANTS * 256 + SESSIONS * 128))
 
 subscriber steady $BOB $NODE steady || true
 SENT=0
@@ -87,8 +89,9 @@ end_children "${HOSTILE[@]}"
 for flood in "${FLOODS[@]}"; do beside "$flood" "$ALONE_S" "$flood"; done
 beside together "$TOGETHER_S" "${FLOODS[@]}"
 
-# This flood is the last one, because a broker with a store takes more memory from then on.
+# These floods are the last ones, because a broker with a store takes more memory from then on.
 MOST_KIB=$((MOST_KIB + (STORE_MIB << 10)))
+beside pages "$ALONE_S" pages
 beside streams "$((ALONE_S + 1))" streams
 
 summary || exit "$FAILED"

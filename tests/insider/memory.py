@@ -6,6 +6,7 @@ Each flood prints what it got, and the first refusal of each kind.
 
 import argparse
 import os
+import random
 import struct
 import time
 
@@ -153,7 +154,27 @@ def streams(flood):
         writing = [session for session in writing if flood.goes_on() and flood.send(session, burst)]
 
 
-FLOODS = (idle, subscriptions, beginnings, large, websockets, answers, refusals, readers, tiny, publishers, streams)
+def pages(flood):
+    """Writes and random reads of mixed sizes, so that each thread fills the store's cache. It takes as long as 140 MiB need."""
+    session = Client(flood.agent, flood.node, 30)
+    flood.sessions.append(session)
+    session.send(INBOX)
+
+    def ask(requests):
+        """Returns the number of requests that have succeeded."""
+        flood.send(session, b"".join(requests))
+        return sum(b'"error"' not in session.next()[1] for _ in requests)
+
+    ask([request(b"$JS.API.STREAM.CREATE.pages", {"name": "pages"})])
+    publishes = [request(b"pages", bytes(size)) for size in (300, 3_000, 9_000, 30_000, 70_000, 140_000)]
+    stored = 0
+    for _ in range(6):
+        stored += sum(ask(publishes) for _ in range(100))
+        for _ in range(400):
+            ask([request(b"$JS.API.STREAM.MSG.GET.pages", {"seq": random.randint(1, stored)}) for _ in range(4)])
+
+
+FLOODS = (idle, subscriptions, beginnings, large, websockets, answers, refusals, readers, tiny, publishers, streams, pages)
 
 
 def main():
