@@ -12,8 +12,8 @@ Runs, in this order, and stops at the first failure:
   lints        cargo clippy, also without 'glocal bench'; warnings are errors
   tests        every test of the workspace, with the guards that tests may switch off
   doc-tests    the examples in the documentation
+  release      cargo build --release
   shellcheck   the scripts
-  release      cargo build --release, which begins beside the tests with the lowest priority
   mesh         run/tests/*.sh: meshes of real processes
   demo         glocal demo
   bench        run/bench/hop.sh: what one bridge costs
@@ -97,26 +97,6 @@ release() {
         cargo build --release --locked -p glocal-sim --example steps
 }
 
-# Many tests wait. Meanwhile the release build gets the processor time that no other process wants.
-begin_release() {
-    export -f release
-    # A process group of its own lets the trap end the compilers, too.
-    set -m
-    chrt --idle 0 bash -c release </dev/null >/dev/null 2>&1 &
-    BUILDER=$!
-    set +m
-    export -fn release
-    trap 'kill -- "-$BUILDER" 2>/dev/null || true' EXIT
-}
-
-# The second call builds nothing, unless the first one has failed. Then it shows the errors.
-finish_release() {
-    say 'waiting for the build that began with the tests'
-    wait "$BUILDER" || true
-    trap - EXIT
-    release
-}
-
 scripts() {
     local files
     mapfile -t files < <(find run -name '*.sh' -not -path 'run/.state/*' | sort)
@@ -161,12 +141,11 @@ mesh() {
 require_tools
 step format cargo fmt --all --check
 step lints lints
-$QUICK || begin_release
 step tests tests
 step doc-tests env GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet
 step shellcheck scripts
 if ! $QUICK; then
-    step release finish_release
+    step release release
     step mesh mesh
     step demo "$TARGET_DIR/release/glocal" demo
     if [ -x run/bench/hop.sh ]; then step bench run/bench/hop.sh; fi
