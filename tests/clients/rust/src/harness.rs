@@ -126,18 +126,6 @@ pub(crate) fn watchdog(limit: Duration) {
     });
 }
 
-/// Seeds the cryptography before the first connection.
-///
-/// This client opens its socket before it prepares TLS. A server that supports both orders waits only for a short time before it
-/// sends INFO in clear, and the first seeding alone can take longer.
-pub(crate) fn warm_up() {
-    let provider = async_nats::rustls::crypto::aws_lc_rs::default_provider();
-    let _ = provider.secure_random.fill(&mut [0; 32]);
-    for group in &provider.kx_groups {
-        let _ = group.start();
-    }
-}
-
 static INPUT: OnceLock<tokio::sync::Mutex<Lines<BufReader<Stdin>>>> = OnceLock::new();
 
 /// Returns the next line of standard input, or `None` at its end.
