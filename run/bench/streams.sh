@@ -61,6 +61,8 @@ need_binary
 # /tmp is often in memory.
 WORK=$(mktemp -d "${TMPDIR:-/var/tmp}/glocal-streams.XXXXXX")
 HOME_NODE=region-a-broker
+# The shell needs seconds to read the metrics of 100,000 tenants.
+HTTP_SECONDS_MAX=30
 finish() {
     stop_brokers
     cat "$WORK/goals"
@@ -154,7 +156,7 @@ serve_postgres() {
 load_exec() { on 1 "$RAW_LOAD_BIN" "${@:3}" --server "${AT[$1]}" --region "$MESH_DIR/regions/region-a" >>"$WORK/$2.json"; }
 load() { (load_exec "$@") || die "the load '$2' has failed" 'KEEP=1 keeps the logs'; }
 
-commits() { metric $HOME_NODE glocal_stream_commits_total; }
+commits() { metric $HOME_NODE glocal_stream_commits_total || die '/metrics has not answered in time'; }
 row() { printf '%-20s %-10s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
 heading() { row load server messages/s 'stored p99' 'delivered p99' 'finished p50' 'finished p99' cores load commits/msg; }
 
@@ -289,6 +291,8 @@ part_idle() {
     say "idle: the home takes ${percent[0]} % of a core and its neighbour ${percent[1]} %; with one tenant ${percent[2]} % and ${percent[3]} %"
     judge idle.extra_cpu_percent "$(calculate "${percent[0]} - ${percent[2]}")" most 0.1
     judge idle.neighbour_extra_cpu_percent "$(calculate "${percent[1]} - ${percent[3]}")" most 0.1
+    began=$(now_ms)
+    say "/metrics has $(http_get "$(node_key $HOME_NODE ops_listen)" /metrics | wc -l) lines, and takes $(($(now_ms) - began)) ms"
     heading
     steady glocal steady_beside_idle --subjects 100000 --ids
     kill -STOP "${FAR_PID[glocal]}"

@@ -237,28 +237,26 @@ impl NodeCollector {
         let of_tenant = one(bounds.tenant_bytes as u64);
         gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
         let tenants: Vec<_> = tenants.iter().collect();
-        let each = |read: fn(&Tenant) -> usize| {
-            happened(tenants.iter().map(|t| (vec![("tenant", t.id().to_string())], read(t) as u64)))
+        // Labels for every counter of 100,000 tenants would take seconds, so zeros are skipped first.
+        let each = |read: fn(&Tenant) -> u64| -> Samples {
+            tenants.iter().filter(|t| read(t) > 0).map(|t| (vec![("tenant", t.id().to_string())], read(t))).collect()
         };
-        let (used, reserved) = (each(|t| t.memory().used()), each(|t| t.memory().reserved()));
+        let (used, reserved) = (each(|t| t.memory().used() as u64), each(|t| t.memory().reserved() as u64));
         gauges(e, "tenant_memory_used_bytes", "Memory of a tenant's queued messages", used)?;
         gauges(e, "tenant_memory_reserved_bytes", "Reserved memory of a tenant", reserved)?;
-        let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max()));
+        let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max() as u64));
         gauges(e, "tenant_memory_bound_bytes", "Memory limit of a tenant with its own limit", own)?;
         for (name, help, read) in families {
             let samples = tenants.iter().flat_map(|t| {
-                Class::ALL.map(|class| (class_labels(t, class), read(t.counters().class(class)).value()))
+                let values = Class::ALL.map(|class| (class, read(t.counters().class(class)).value()));
+                values.into_iter().filter(|(_, value)| *value > 0).map(|(class, value)| (class_labels(t, class), value))
             });
-            counters(e, name, help, happened(samples))?;
+            counters(e, name, help, samples.collect())?;
         }
-        let of_tenants = |read: fn(&Tenant) -> u64| -> Samples {
-            happened(tenants.iter().map(|t| (vec![("tenant", t.id().to_string())], read(t))))
-        };
-        let published = of_tenants(|t| t.counters().foreign_published.value());
+        let published = each(|t| t.counters().foreign_published.value());
         counters(e, "foreign_published", "Messages accepted from other tenants: grants and superusers", published)?;
-        let subscribed = of_tenants(|t| t.counters().foreign_subscribed.value());
+        let subscribed = each(|t| t.counters().foreign_subscribed.value());
         counters(e, "foreign_subscribed", "Subscriptions of other tenants: grants and superusers", subscribed)?;
-        // Labels for every reason of 100,000 tenants would take seconds, so zeros are skipped first.
         let dropped = tenants.iter().flat_map(|t| {
             Class::ALL.into_iter().flat_map(move |class| {
                 DropReason::ALL.iter().filter(move |reason| t.counters().class(class).drops(**reason) > 0).map(
@@ -270,7 +268,7 @@ impl NodeCollector {
                 )
             })
         });
-        counters(e, "dropped", "Accepted messages that this broker dropped", happened(dropped))?;
+        counters(e, "dropped", "Accepted messages that this broker dropped", dropped.collect())?;
         let denied = tenants.iter().flat_map(|t| {
             [Access::Read, Access::Write].into_iter().flat_map(move |access| {
                 Deny::ALL.iter().filter(move |reason| t.counters().denials(access, **reason) > 0).map(move |reason| {
@@ -283,7 +281,7 @@ impl NodeCollector {
                 })
             })
         });
-        counters(e, "denied", "Operations refused by policy", happened(denied))
+        counters(e, "denied", "Operations refused by policy", denied.collect())
     }
 }
 
@@ -291,7 +289,7 @@ fn class_labels(tenant: &Tenant, class: Class) -> Labels {
     vec![("tenant", tenant.id().to_string()), ("class", class.as_str().to_owned())]
 }
 
-/// Removes samples with the value zero. Most reasons never occur, and many tenants may be idle.
+/// Removes samples with the value zero. Most reasons never occur.
 fn happened(samples: impl Iterator<Item = (Labels, u64)>) -> Samples {
     samples.filter(|(_, value)| *value > 0).collect()
 }

@@ -15,6 +15,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 
 use crate::context::Context;
 use crate::handshakes::Handshakes;
@@ -53,10 +54,14 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
     }
 }
 
+/// Renders one page at a time, outside the threads of sessions: the work grows with the number of tenants.
 async fn metrics_page(State(context): State<Context>) -> Response {
-    match metrics::render(&context, context.streams.totals().await) {
-        Ok(text) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
-        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    static RENDERING: Semaphore = Semaphore::const_new(1);
+    let (permit, totals) = (RENDERING.acquire().await, context.streams.totals().await);
+    // The job holds the permit, because it continues if the client disconnects.
+    match tokio::task::spawn_blocking(move || (metrics::render(&context, totals), permit)).await {
+        Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+        _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
 
