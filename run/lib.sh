@@ -288,7 +288,7 @@ HTTP_VIA=()
 # http_get HOST:PORT PATH: the body.
 http_get() {
     # shellcheck disable=SC2016 # the inner shell expands them
-    "${HTTP_VIA[@]}" timeout "${HTTP_SECONDS_MAX:-5}" bash -c '
+    "${HTTP_VIA[@]}" timeout 5 bash -c '
         exec 3<>"/dev/tcp/$1/$2"
         printf "GET %s HTTP/1.0\r\nHost: %s\r\nConnection: close\r\n\r\n" "$3" "$1" >&3
         sed "1,/^\r*\$/d" <&3' _ "${1%:*}" "${1##*:}" "$2" 2>/dev/null

@@ -61,8 +61,6 @@ need_binary
 # /tmp is often in memory.
 WORK=$(mktemp -d "${TMPDIR:-/var/tmp}/glocal-streams.XXXXXX")
 HOME_NODE=region-a-broker
-# The shell needs seconds to read the metrics of 100,000 tenants.
-HTTP_SECONDS_MAX=30
 finish() {
     stop_brokers
     cat "$WORK/goals"
