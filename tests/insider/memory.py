@@ -155,7 +155,7 @@ def streams(flood):
 
 
 def pages(flood):
-    """Writes and random reads of mixed sizes, so that each thread fills the store's cache. It takes as long as 140 MiB need."""
+    """Writes and random reads that fill the store's cache from each thread. Stores 140 MiB, even if the time is over."""
     session = Client(flood.agent, flood.node, 30)
     flood.sessions.append(session)
     session.send(INBOX)
