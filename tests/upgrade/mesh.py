@@ -1,0 +1,189 @@
+"""A fabric directory with its brokers, each run by the binary of any release."""
+
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import time
+import tomllib
+import urllib.request
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+SAMPLES = REPOSITORY / "tests" / "samples"
+DEADLINE_S = 90
+
+HUB = "global-hub"
+EAST = "east-broker"
+WEST = "west-broker"
+BROKERS = [HUB, EAST, WEST]
+
+# Saved context of each agent: its tenant, its region and its broker.
+AGENTS = {
+    "alice": ("acme", "east", EAST),
+    "anna": ("acme", "west", WEST),
+    "bob": ("beta", "east", EAST),
+    "lena": ("local", "east", EAST),
+    "admin": ("system", "global", HUB),
+}
+
+
+def releases():
+    """Returns the released commits, oldest first."""
+    return (SAMPLES / "releases.txt").read_text().split()
+
+
+def wait_for(what, condition):
+    """Polls until the condition has a true result, and returns it."""
+    deadline = time.monotonic() + DEADLINE_S
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            raise AssertionError(f"not within {DEADLINE_S} s: {what}")
+        time.sleep(0.05)
+    return result
+
+
+def free_port():
+    """Returns a port that is free for TCP and UDP, below the range that the system hands out by itself."""
+    while True:
+        port = random.randrange(12000, 20000)
+        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            try:
+                tcp.bind(("127.0.0.1", port))
+                udp.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        return port
+
+
+def plan_with_free_ports(release):
+    """Returns the sample plan of a release, with other ports."""
+    plan = (SAMPLES / release / "fabric" / "fabric.toml").read_text()
+    ports = set()
+    while len(ports) < 18:
+        ports.add(free_port())
+    for broker in range(3):
+        for listener in range(6):
+            plan = plan.replace(f"314{broker}{listener}", str(ports.pop()))
+    return plan
+
+
+class Mesh:
+    """The sample fabric in one directory. Leaving the `with` block ends its processes."""
+
+    def __init__(self, directory):
+        self.directory = Path(directory)
+        self.brokers = {}
+        self.children = []
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("GLOCAL_")}
+        self.environment["GLOCAL_CONFIG_DIR"] = str(self.directory / "contexts")
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for child in self.children:
+            child.kill()
+            child.wait()
+
+    def run(self, binary, *arguments, check=True, stdin=""):
+        """Runs a command to its end."""
+        done = subprocess.run(
+            [binary, *map(str, arguments)],
+            cwd=self.directory,
+            env=self.environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        if check and done.returncode != 0:
+            raise AssertionError(f"{done.args} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+        return done
+
+    def spawn(self, binary, *arguments, log):
+        """Starts a command. Its output is appended to the file `log`."""
+        with open(self.directory / log, "a") as output:
+            child = subprocess.Popen(
+                [binary, *map(str, arguments)],
+                cwd=self.directory,
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
+        self.children.append(child)
+        return child
+
+    def listen(self, binary, *arguments, log):
+        """Starts `sub` or `reply`, and waits until the broker has confirmed the subscription."""
+        ready = self.directory / f"{log}.ready"
+        ready.unlink(missing_ok=True)
+        child = self.spawn(binary, *arguments, "--ready-file", ready, log=log)
+        wait_for(f"{log} is subscribed", ready.exists)
+        return child
+
+    def apply(self, binary, *arguments):
+        return self.run(binary, "fabric", "apply", "fabric.toml", "--out", ".", *arguments)
+
+    def add_contexts(self, binary):
+        for agent, (tenant, region, broker) in AGENTS.items():
+            stem = f"agents/{tenant}/{agent}@{region}"
+            server = f"127.0.0.1:{self.configuration(broker)['broker_port']}"
+            files = ["--root", f"agents/{tenant}/root.pem", "--cert", f"{stem}.pem", "--key", f"{stem}.key"]
+            self.run(binary, "context", "add", agent, "--server", server, *files)
+
+    def configuration(self, broker):
+        return tomllib.loads((self.directory / "nodes" / broker / "node.toml").read_text())
+
+    def state_dir(self, broker):
+        return f"nodes/{broker}/state"
+
+    def start(self, binary, broker):
+        ready = self.directory / f"{broker}.ready.json"
+        ready.unlink(missing_ok=True)
+        log = f"{broker}.log"
+        child = self.spawn(binary, "run", "-c", f"nodes/{broker}/node.toml", "-D", f"ready_file={ready}", log=log)
+        self.brokers[broker] = child
+        wait_for(f"{broker} starts", lambda: ready.exists() or child.poll() is not None)
+        assert child.poll() is None, (self.directory / log).read_text()
+
+    def start_all(self, binary):
+        for broker in BROKERS:
+            self.start(binary, broker)
+        self.await_bridges(binary)
+
+    def stop(self, broker):
+        child = self.brokers.pop(broker)
+        child.send_signal(signal.SIGTERM)
+        assert child.wait(DEADLINE_S) == 0, f"{broker} ended with {child.returncode}"
+
+    def status(self, binary, broker):
+        return json.loads(self.run(binary, "status", "--state-dir", self.state_dir(broker), "--json").stdout)
+
+    def edge_states(self, binary, broker):
+        """Returns the state of each edge, by its name."""
+        return {edge["name"]: edge["state"] for edge in self.status(binary, broker)["edges"]}
+
+    def await_bridges(self, binary):
+        def are_up():
+            return all(set(self.edge_states(binary, broker).values()) == {"up"} for broker in self.brokers)
+
+        wait_for("all bridges are up", are_up)
+
+    def http_get(self, broker, route):
+        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        address = self.configuration(broker)["ops_listen"]
+        with without_proxy.open(f"http://{address}{route}", timeout=DEADLINE_S) as answer:
+            return answer.read().decode()
+
+    def has_streams(self, binary):
+        return self.run(binary, "stream", "--help", check=False).returncode == 0
+
+    def jetstream(self, binary, request, body="", agent="alice"):
+        """Sends a request of the JetStream API, and returns its answer."""
+        arguments = [f"$JS.API.{request}", body, "--raw", "--timeout", "30", "--context", agent]
+        return json.loads(self.run(binary, "request", *arguments).stdout)
