@@ -12,6 +12,7 @@ pub mod control;
 pub mod count;
 pub mod deny;
 pub mod edge;
+pub mod format;
 pub mod guard;
 pub mod handshakes;
 pub mod headers;

@@ -7,6 +7,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use glocal_core::format::{self, UPGRADE_HINT};
+
 /// Reason why the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("state_dir: {}: {what}", path.display())]
@@ -16,7 +18,7 @@ pub struct StateError {
     source: Option<std::io::Error>,
 }
 
-/// Maximum size of a file with numbers in bytes: two numbers of twenty digits, a space and a newline.
+/// Maximum size of a file with numbers in bytes: a line with the version, and two numbers of twenty digits.
 const NUMBERS_BYTES: u64 = 64;
 
 /// Lock that keeps other brokers away from a state directory. The system releases it when the process ends.
@@ -77,12 +79,17 @@ pub fn store_incarnation(dir: &Path, incarnation: u64) -> Result<(), StateError>
 
 /// Reads a file with numbers. Returns `None` if it does not exist. `wrong` describes contents that `parse` refuses.
 fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, StateError> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let read = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => opened.and_then(|file| file.take(NUMBERS_BYTES).read_to_string(&mut text)),
+        opened => opened.and_then(|file| file.take(NUMBERS_BYTES).read_to_end(&mut bytes)),
     };
-    let parsed = read.and_then(|_| parse(text.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, wrong)));
+    let parsed = read.and_then(|_| {
+        let text = String::from_utf8_lossy(&bytes);
+        let numbers = format::after_version_line(&text, format::FIRST)
+            .map_err(|newer| Error::new(ErrorKind::Unsupported, format!("it {newer}; {UPGRADE_HINT}")))?;
+        parse(numbers.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, wrong))
+    });
     parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read", source: Some(source) })
 }
 

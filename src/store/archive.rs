@@ -13,6 +13,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes};
+use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
@@ -22,6 +23,8 @@ use crate::embedded::Edit;
 use crate::{Keys, StoreError, keys};
 
 const MAGIC: [u8; 16] = *b"glocal-streams-1";
+/// [`MAGIC`] without its version.
+const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
 /// Writer or reader of an export.
 pub(crate) struct Archive<'a, F> {
@@ -72,7 +75,10 @@ impl<'a, F: Write> Archive<'a, F> {
 impl<'a, F: Read> Archive<'a, F> {
     /// Opens an export of this tenant, of this generation or an earlier one.
     pub(crate) fn open(mut file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
-        if read_array(&mut file)? != MAGIC {
+        let magic = read_array(&mut file)?;
+        format::check_magic(&magic, MAGIC_PREFIX, format::FIRST)
+            .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
+        if magic != MAGIC {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
         let mut archive = Self { id: read_array(&mut file)?, file, key, records: 0 };

@@ -22,9 +22,9 @@ use glocal_stream::store::{KeyRange, Row, Rows};
 use parking_lot::Mutex;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
-use crate::StoreError;
 use crate::disk::{self, Backend, Reserve};
 use crate::ordered::Ordered;
+use crate::{StoreError, version};
 
 const ADDRESS_BYTES: usize = 8 + Key::BYTES;
 type Address = [u8; ADDRESS_BYTES];
@@ -123,22 +123,32 @@ impl Embedded {
 
     /// Closes the database, and opens its file if there is one.
     pub(crate) fn open(&self) -> Result<(), StoreError> {
-        let opened = self.attempt(|| {
+        let has_file = self.attempt(|| {
             let old = (self.latest.lock().take(), self.database.lock().take());
             drop(old);
             // A file that disappears while the broker runs is an error, not an empty store.
-            if self.path.try_exists()? || self.sizes.lock().live > 0 {
-                self.open_file()?;
-            }
-            Ok(())
+            Ok(self.path.try_exists()? || self.sizes.lock().live > 0)
         });
+        let opened = has_file.and_then(|has_file| if has_file { self.open_file().map(drop) } else { Ok(()) });
         *self.failure.lock() = opened.clone().err();
         opened
     }
 
-    fn open_file(&self) -> Result<Arc<Database>, redb::Error> {
-        disk::sync_name(&self.path)?;
-        let mut database = self.attach(disk::options().open(&self.path)?)?;
+    fn open_file(&self) -> Result<Arc<Database>, StoreError> {
+        // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
+        if let Some(version) = version::of_file(&self.path) {
+            version::check(&self.path, version)?;
+        }
+        let database = self.attempt(|| {
+            disk::sync_name(&self.path)?;
+            self.attach(disk::options().open(&self.path)?)
+        })?;
+        version::check(&self.path, self.attempt(|| version::of_database(&database))?)?;
+        self.attempt(|| self.adopt(database))
+    }
+
+    /// Compacts a database if that is due, and puts it to use.
+    fn adopt(&self, mut database: Database) -> Result<Arc<Database>, redb::Error> {
         let (live, free) = database.begin_read()?.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
         *self.sizes.lock() = Sizes { live, free };
         if self.needs_compaction(self.lacks_room()) {
@@ -154,12 +164,14 @@ impl Embedded {
         Ok(Arc::clone(self.database.lock().insert(Arc::new(database))))
     }
 
-    fn create_file(&self) -> Result<Arc<Database>, redb::Error> {
-        self.reserve.fill()?;
-        disk::create_whole(&self.path, |file| -> Result<(), redb::Error> {
-            let database = self.attach(file)?;
-            self.prepare(&database, &[], &[])?.0.commit()?;
-            Ok(database.close()?)
+    fn create_file(&self) -> Result<Arc<Database>, StoreError> {
+        self.attempt(|| {
+            self.reserve.fill()?;
+            disk::create_whole(&self.path, |file| {
+                let database = self.attach(file)?;
+                self.prepare(&database, &[], &[])?.0.commit()?;
+                Ok(database.close()?)
+            })
         })?;
         self.open_file()
     }
@@ -177,7 +189,7 @@ impl Embedded {
     pub(crate) fn write(&self, heads: &[(TenantId, Head)], edits: &[(u64, Edit)]) -> Result<(), StoreError> {
         self.health()?;
         let database = self.database.lock().clone();
-        let written = self.attempt(|| database.map_or_else(|| self.create_file(), Ok)).and_then(|database| {
+        let written = database.map_or_else(|| self.create_file(), Ok).and_then(|database| {
             let (transaction, sizes) = self.attempt(|| self.prepare(&database, heads, edits))?;
             self.has_two_phases.store(true, Ordering::Relaxed);
             let committed = self.attempt(|| {

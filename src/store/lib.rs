@@ -6,7 +6,7 @@
 //! | `sealed` | tenants: terms, generations, encryption of each value, and the operator's commands |
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
-//! | `embedded` | tables in redb, which see only encrypted values |
+//! | `embedded`, `version` | tables in redb, which see only encrypted values, and their version |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
@@ -20,6 +20,7 @@ mod ordered;
 mod sealed;
 #[cfg(test)]
 mod tests;
+mod version;
 
 pub use error::StoreError;
 pub use keys::Keys;

@@ -5,6 +5,7 @@ mod conformance;
 mod keys;
 mod power;
 mod recorder;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
