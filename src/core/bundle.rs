@@ -45,8 +45,8 @@ pub struct SectionId(pub [u8; 16]);
 pub struct SectionEntry {
     /// SHA-256 of this version's bytes.
     pub digest: SectionDigest,
-    /// Id of the section, the same in every version.
-    pub id: SectionId,
+    /// Id of the section, the same in every version. Heads of the first layout have none.
+    pub id: Option<SectionId>,
 }
 
 /// Relation of tenant ids to `O=`.
@@ -116,7 +116,7 @@ impl Head {
 
     /// Replaces the list of sections by entries for these.
     pub fn list<'s>(&mut self, sections: impl IntoIterator<Item = (SectionDigest, &'s Section)>) {
-        let entry = |(digest, section): (_, &Section)| SectionEntry { digest, id: section.id() };
+        let entry = |(digest, section): (_, &Section)| SectionEntry { digest, id: Some(section.id()) };
         self.sections = sections.into_iter().map(entry).collect();
         self.sections.sort_unstable_by_key(|entry| entry.digest);
     }

@@ -7,17 +7,26 @@
 use bincode::config::{Config, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
 use glocal_core::bundle::{Head, Section};
+use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
 use glocal_core::limits::{BUNDLE_BYTES_MAX, CERTIFICATE_BYTES_MAX, HEAD_BYTES_MAX, SECTION_BYTES_MAX, TENANTS_MAX};
 use glocal_core::name::NameError;
 
+mod first_layout;
 mod form;
 mod request;
 
-use form::{Fault, Form, Versioned};
+use first_layout::{FirstHead, FirstSection};
+use form::{Fault, Layout, Versioned};
 pub use request::{SignedRequest, decode_answer, encode_answer};
 
 /// First bytes of a bundle file.
 pub const BUNDLE_MAGIC: &[u8; 8] = b"GLOCALB1";
+
+/// [`BUNDLE_MAGIC`] without its version.
+const MAGIC_PREFIX: &[u8] = b"GLOCALB";
+
+/// Highest encoding version of any part that this release reads.
+const NEWEST_FORM: u16 = first_layout::WITH_TERMS;
 
 /// Length of an Ed25519 signature, in bytes.
 pub const SIGNATURE_BYTES: usize = 64;
@@ -26,7 +35,7 @@ pub const SIGNATURE_BYTES: usize = 64;
 const MEMORY_FACTOR: usize = 4;
 
 /// A bundle file. Its parts are still encoded, as they were signed.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Envelope {
     /// DER certificate of the bundle key, issued by a root.
     pub bundle_key_cert: Vec<u8>,
@@ -41,6 +50,15 @@ pub struct Envelope {
     pub node: Option<String>,
     /// Sections of earlier heads that a broker keeps until it receives the new versions.
     pub earlier: Vec<EarlierSections>,
+}
+
+/// Start of an [`Envelope`]. Files of the first layout end after it.
+#[derive(Decode)]
+struct SignedParts {
+    bundle_key_cert: Vec<u8>,
+    head: Vec<u8>,
+    signature: Vec<u8>,
+    sections: Vec<Vec<u8>>,
 }
 
 /// Sections that are still in use until new versions arrive, with the last head that listed them.
@@ -64,6 +82,14 @@ pub enum BundleCodecError {
     /// The file does not begin with [`BUNDLE_MAGIC`].
     #[error("not a bundle file")]
     Magic,
+    /// A later release wrote the file or one of its parts.
+    #[error("the {part} {format}; {UPGRADE_HINT}")]
+    Newer {
+        /// Name of the part.
+        part: &'static str,
+        /// Its version.
+        format: NewerFormat,
+    },
     /// A part is larger than its limit.
     #[error("{part} of {bytes} bytes is too large")]
     TooLarge {
@@ -102,7 +128,7 @@ pub enum BundleCodecError {
         /// Number of extra bytes.
         bytes: usize,
     },
-    /// This release does not know the encoding version of the head or section.
+    /// No release has this encoding version for this part.
     #[error("unknown form {form} of the {part}")]
     UnknownForm {
         /// Name of the part.
@@ -120,11 +146,14 @@ pub enum BundleCodecError {
     },
 }
 
-/// Encodes a head.
+/// Encodes a head. A head that was read in the first layout keeps this layout.
 ///
 /// # Errors
 /// [`BundleCodecError::TooLarge`] above [`HEAD_BYTES_MAX`].
 pub fn encode_head(head: &Head) -> Result<Vec<u8>, BundleCodecError> {
+    if head.sections.first().is_some_and(|entry| entry.id.is_none()) {
+        return encode(&FirstHead(head.clone()), "head", HEAD_BYTES_MAX);
+    }
     encode(&Versioned(head), "head", HEAD_BYTES_MAX)
 }
 
@@ -133,7 +162,11 @@ pub fn encode_head(head: &Head) -> Result<Vec<u8>, BundleCodecError> {
 /// # Errors
 /// [`BundleCodecError`] for malformed bytes.
 pub fn decode_head(bytes: &[u8]) -> Result<Head, BundleCodecError> {
-    read(bytes, "head", HEAD_BYTES_MAX, limit::<{ HEAD_BYTES_MAX * MEMORY_FACTOR }>())
+    let config = limit::<{ HEAD_BYTES_MAX * MEMORY_FACTOR }>();
+    read(bytes, "head", HEAD_BYTES_MAX, config).or_else(|error| {
+        let first_layout = read(bytes, "head", HEAD_BYTES_MAX, config);
+        first_layout.map(|FirstHead(head)| head).map_err(|_| error)
+    })
 }
 
 /// Encodes a section.
@@ -149,7 +182,11 @@ pub fn encode_section(section: &Section) -> Result<Vec<u8>, BundleCodecError> {
 /// # Errors
 /// [`BundleCodecError`] for malformed bytes.
 pub fn decode_section(bytes: &[u8]) -> Result<Section, BundleCodecError> {
-    read(bytes, "section", SECTION_BYTES_MAX, limit::<{ SECTION_BYTES_MAX * MEMORY_FACTOR }>())
+    let config = limit::<{ SECTION_BYTES_MAX * MEMORY_FACTOR }>();
+    read(bytes, "section", SECTION_BYTES_MAX, config).or_else(|error| {
+        let first_layout = read(bytes, "section", SECTION_BYTES_MAX, config);
+        first_layout.map(|FirstSection(section)| section).map_err(|_| error)
+    })
 }
 
 impl Envelope {
@@ -175,10 +212,19 @@ impl Envelope {
     /// # Errors
     /// [`BundleCodecError`] for malformed bytes.
     pub fn decode(file: &[u8]) -> Result<Self, BundleCodecError> {
-        let body = file.strip_prefix(BUNDLE_MAGIC).ok_or(BundleCodecError::Magic)?;
         let part = "bundle file";
-        let (envelope, left): (Self, _) = decode(body, part, BUNDLE_BYTES_MAX, limit::<{ BUNDLE_BYTES_MAX * 2 }>())?;
-        check_end(part, left)?;
+        format::check_magic(file, MAGIC_PREFIX, format::FIRST)
+            .map_err(|format| BundleCodecError::Newer { part, format })?;
+        let body = file.strip_prefix(BUNDLE_MAGIC).ok_or(BundleCodecError::Magic)?;
+        let config = limit::<{ BUNDLE_BYTES_MAX * 2 }>();
+        let (signed, rest): (SignedParts, _) = decode(body, part, BUNDLE_BYTES_MAX, config)?;
+        let mut envelope = Self::new(signed.bundle_key_cert, signed.head, signed.signature, signed.sections);
+        if !rest.is_empty() {
+            let ((node, earlier), rest) = decode(rest, part, BUNDLE_BYTES_MAX, config)?;
+            check_end(part, rest)?;
+            envelope.node = node;
+            envelope.earlier = earlier;
+        }
         envelope.check()?;
         Ok(envelope)
     }
@@ -226,37 +272,40 @@ fn encode<T: Encode>(value: &T, part: &'static str, bytes_max: usize) -> Result<
 }
 
 /// Decodes a head or section.
-fn read<T: Form>(
+fn read<T: Layout>(
     bytes: &[u8],
     part: &'static str,
     bytes_max: usize,
     config: impl Config,
 ) -> Result<T, BundleCodecError> {
-    let (Versioned(value), left) = decode(bytes, part, bytes_max, config)?;
+    let (Versioned(value), rest) = decode(bytes, part, bytes_max, config)?;
     let value = value.map_err(|fault| match fault {
         Fault::Bytes(source) => BundleCodecError::Malformed { part, source },
         Fault::Name(source) => BundleCodecError::Name { part, source },
+        Fault::Form(form) if form > NEWEST_FORM => {
+            BundleCodecError::Newer { part, format: NewerFormat { found: form.into(), known: NEWEST_FORM.into() } }
+        }
         Fault::Form(form) => BundleCodecError::UnknownForm { part, form },
     })?;
-    check_end(part, left)?;
+    check_end(part, rest)?;
     Ok(value)
 }
 
-/// Decodes a value. Also returns the number of bytes after it.
-fn decode<T: Decode<()>>(
-    bytes: &[u8],
+/// Decodes a value. Also returns the bytes after it.
+fn decode<'b, T: Decode<()>>(
+    bytes: &'b [u8],
     part: &'static str,
     bytes_max: usize,
     config: impl Config,
-) -> Result<(T, usize), BundleCodecError> {
+) -> Result<(T, &'b [u8]), BundleCodecError> {
     check_size(part, bytes.len(), bytes_max)?;
     let (value, read) =
         bincode::decode_from_slice(bytes, config).map_err(|source| BundleCodecError::Malformed { part, source })?;
-    Ok((value, bytes.len() - read))
+    Ok((value, bytes.get(read..).unwrap_or_default()))
 }
 
-const fn check_end(part: &'static str, bytes: usize) -> Result<(), BundleCodecError> {
-    if bytes == 0 { Ok(()) } else { Err(BundleCodecError::Trailing { part, bytes }) }
+const fn check_end(part: &'static str, rest: &[u8]) -> Result<(), BundleCodecError> {
+    if rest.is_empty() { Ok(()) } else { Err(BundleCodecError::Trailing { part, bytes: rest.len() }) }
 }
 
 #[cfg(test)]

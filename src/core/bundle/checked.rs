@@ -228,7 +228,7 @@ fn check_head(head: &Head) -> Result<(), BundleError> {
         return Err(BundleError::DigestOrder);
     }
     let mut ids = HashSet::with_capacity(head.sections.len());
-    if !head.sections.iter().all(|entry| ids.insert(entry.id)) {
+    if !head.sections.iter().filter_map(|entry| entry.id).all(|id| ids.insert(id)) {
         return Err(BundleError::RepeatedSectionId);
     }
     Ok(())
@@ -279,7 +279,7 @@ fn index_sections(
     for (digest, section) in sections {
         let tenant = section.tenant.clone();
         let entry = head.section(&digest).ok_or_else(|| BundleError::UnlistedSection(tenant.clone()))?;
-        if entry.id != section.id() {
+        if entry.id.is_some_and(|id| id != section.id()) {
             return Err(BundleError::OtherSectionId(tenant));
         }
         if !digests.insert(digest) {

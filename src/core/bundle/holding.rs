@@ -243,7 +243,7 @@ impl Holding {
     fn match_successors(mut self, whole: Option<&Head>) -> Result<Self, BundleError> {
         let head = &self.signed.head;
         let successors: HashMap<SectionId, SectionDigest> =
-            head.sections.iter().map(|entry| (entry.id, entry.digest)).collect();
+            head.sections.iter().filter_map(|entry| Some((entry.id?, entry.digest))).collect();
         let awaits = |piece: &Piece| {
             let successor = successors.get(&piece.section.id());
             successor.is_some_and(|digest| whole.is_none_or(|whole| whole.section(digest).is_none()))

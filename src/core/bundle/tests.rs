@@ -14,7 +14,7 @@ const DIGEST: SectionDigest = [1; 32];
 const DIGEST_2: SectionDigest = [2; 32];
 
 fn entry(digest: SectionDigest, tenant: &str) -> SectionEntry {
-    SectionEntry { digest, id: SectionId(*nonce(tenant).first_chunk().unwrap()) }
+    SectionEntry { digest, id: Some(SectionId(*nonce(tenant).first_chunk().unwrap())) }
 }
 
 fn node_entry(id: &str, issuer: KeyId) -> NodeEntry {

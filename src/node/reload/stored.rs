@@ -20,14 +20,15 @@ fn path(config: &Config) -> PathBuf {
 /// Combines the configured file with the bundle in `state_dir`, as if the file had arrived while the node was running.
 ///
 /// # Errors
-/// The error of the configured file. If the file is only too old, the stored bundle is used alone.
+/// The error of the configured file. If the file is only too old, the stored bundle is used alone. Also fails if a later release
+/// wrote the stored bundle.
 pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<Holding, BundleLoadError> {
     let read = |file: &Path| read_bundle_file(file, roots, config.bundle_min_version, now);
     let failed = |file: &Path| {
         let file = file.display().to_string();
         move |error| BundleLoadError { file, source: BundleFileError::Contents(error) }
     };
-    let stored = stored(&path(config), |file| hold(read(file)?, now).map_err(failed(file)));
+    let stored = stored(&path(config), |file| hold(read(file)?, now).map_err(failed(file)))?;
     let joined = match (read(&config.bundle), stored) {
         (Ok(file), None) => hold(file, now),
         (Ok(file), Some(held)) => join(held, file, config, now),
@@ -64,12 +65,23 @@ fn join(held: Holding, file: BundleFile, config: &Config, now: UnixTime) -> Resu
     }
 }
 
-fn stored(file: &Path, read: impl Fn(&Path) -> Result<Holding, BundleLoadError>) -> Option<Holding> {
+/// Reads the bundle in `state_dir`. Returns `None` if there is none that can be used.
+fn stored(
+    file: &Path,
+    read: impl Fn(&Path) -> Result<Holding, BundleLoadError>,
+) -> Result<Option<Holding>, BundleLoadError> {
     if !file.exists() {
-        return None;
+        return Ok(None);
     }
-    let unusable = |error: &BundleLoadError| tracing::warn!("{error}: {}; the configured bundle is used", error.source);
-    read(file).inspect_err(unusable).ok()
+    match read(file) {
+        Ok(holding) => Ok(Some(holding)),
+        // The configured bundle would replace the file, and undo the revocations in it.
+        Err(error) if error.source.is_newer_format() => Err(error),
+        Err(error) => {
+            tracing::warn!("{error}: {}; the configured bundle is used", error.source);
+            Ok(None)
+        }
+    }
 }
 
 const fn is_only_old(error: &BundleFileError) -> bool {

@@ -52,6 +52,16 @@ pub enum BundleFileError {
     Expired(UnixTime),
 }
 
+impl BundleFileError {
+    /// Returns true if a later release wrote the file.
+    pub(crate) const fn is_newer_format(&self) -> bool {
+        matches!(
+            self,
+            Self::Codec(BundleCodecError::Newer { .. }) | Self::Head(HeadError::Codec(BundleCodecError::Newer { .. }))
+        )
+    }
+}
+
 /// Error of a bundle file.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: bundle refused")]

@@ -13,7 +13,8 @@ use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId}
 use glocal_core::rate::RateLimits;
 use glocal_core::time::UnixTime;
 
-/// Encoding version of heads and sections. Any change of a body needs a new version.
+/// Encoding version of the second layout. Any change of a body needs a new version. The next one is 4, because sections of the
+/// first layout have the versions 1 to 3.
 const FORM: u16 = 1;
 
 /// Reason to refuse the bytes of a value.
@@ -41,6 +42,17 @@ pub(super) trait Form: Sized {
     fn read(from: &mut impl Decoder) -> Result<Self, Fault>;
 }
 
+/// One way to read the bytes after an encoding version.
+pub(super) trait Layout: Sized {
+    fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault>;
+}
+
+impl<T: Form> Layout for T {
+    fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
+        if form == FORM { T::read(from) } else { Err(Fault::Form(form)) }
+    }
+}
+
 /// A head or section behind its encoding version.
 pub(super) struct Versioned<T>(pub(super) T);
 
@@ -51,12 +63,10 @@ impl<T: Form> Encode for Versioned<&T> {
     }
 }
 
-impl<T: Form> Decode<()> for Versioned<Result<T, Fault>> {
+impl<T: Layout> Decode<()> for Versioned<Result<T, Fault>> {
     fn decode<D: Decoder<Context = ()>>(from: &mut D) -> Result<Self, DecodeError> {
-        Ok(Self(match u16::decode(from)? {
-            FORM => T::read(from),
-            form => Err(Fault::Form(form)),
-        }))
+        let form = u16::decode(from)?;
+        Ok(Self(T::read_body(form, from)))
     }
 }
 
@@ -106,6 +116,7 @@ macro_rules! fields {
         }
     )*};
 }
+pub(super) use fields;
 
 plain!(bool, String, u8, u32, u64, i64, [u8; 16], [u8; 32], [u32; 4], [Option<u64>; 4]);
 names!(HostPort: parse, Label: parse, NodeId: parse, RawFilter: parse, TenantId: parse_namespace);
@@ -120,7 +131,6 @@ fields! {
     NodeEntry { node, tenant, issuers, clients }
     ClientAddresses { nats, nats_ws }
     EdgeEntry { name, a, b }
-    SectionEntry { digest, id }
     Section {
         tenant, nonce, issuers, edges, grants, weight, sessions_max, limits, terms, memory_bytes, revocations, rules,
         owner_only_replies, administrators, streams
@@ -138,6 +148,18 @@ fields! {
     TenantRequest { at, change }
     TenantChange { base, part }
     TenantAnswer { version, digest, part }
+}
+
+impl Form for SectionEntry {
+    fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
+        let id = self.id.ok_or(EncodeError::Other("a section has no id"))?;
+        self.digest.write(to)?;
+        id.write(to)
+    }
+
+    fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
+        Ok(Self { digest: Form::read(from)?, id: Some(Form::read(from)?) })
+    }
 }
 
 impl<T: Form> Form for Option<T> {

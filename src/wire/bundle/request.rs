@@ -59,9 +59,9 @@ impl SignedRequest {
     /// # Errors
     /// [`BundleCodecError`] for malformed bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, BundleCodecError> {
-        let (signed, left) =
+        let (signed, rest) =
             decode(bytes, PART, TENANT_REQUEST_BYTES_MAX, limit::<{ TENANT_REQUEST_BYTES_MAX * MEMORY_FACTOR }>())?;
-        check_end(PART, left)?;
+        check_end(PART, rest)?;
         Ok(signed)
     }
 }

@@ -11,7 +11,7 @@ use glocal_core::time::UnixTime;
 use proptest::prelude::*;
 
 fn listed(mark: u8) -> SectionEntry {
-    SectionEntry { digest: [mark; 32], id: SectionId([mark + 6; 16]) }
+    SectionEntry { digest: [mark; 32], id: Some(SectionId([mark + 6; 16])) }
 }
 
 fn full_section() -> Section {
@@ -182,7 +182,7 @@ fn golden_bytes_stay() {
 #[test]
 fn bad_files_have_their_own_errors() {
     assert!(matches!(Envelope::decode(b""), Err(BundleCodecError::Magic)));
-    assert!(matches!(Envelope::decode(b"GLOCALB2\0\0\0\0"), Err(BundleCodecError::Magic)));
+    assert!(matches!(Envelope::decode(b"GLOCALX1\0\0\0\0"), Err(BundleCodecError::Magic)));
     let mut file = envelope().encode().unwrap();
     file.push(0);
     assert!(matches!(Envelope::decode(&file), Err(BundleCodecError::Trailing { bytes: 1, .. })));
@@ -220,7 +220,28 @@ fn every_truncation_is_refused() {
         (encode_head(&full_head()).unwrap(), encode_section(&full_section()).unwrap(), envelope().encode().unwrap());
     assert!((0..head.len()).all(|n| decode_head(&head[..n]).is_err()));
     assert!((0..section.len()).all(|n| decode_section(&section[..n]).is_err()));
-    assert!((0..file.len()).all(|n| Envelope::decode(&file[..n]).is_err()));
+    // A file that ends exactly after its sections is a whole file of the first layout.
+    let signed = Envelope { node: None, earlier: Vec::new(), ..envelope() };
+    let accepted: Vec<_> = (0..file.len()).filter_map(|n| Envelope::decode(&file[..n]).ok()).collect();
+    assert_eq!(accepted, [signed]);
+}
+
+#[test]
+fn newer_versions_are_refused_by_name() {
+    let refusal = |part: &str, found, known| {
+        format!("the {part} has format version {found}; this release reads up to version {known}; {UPGRADE_HINT}")
+    };
+    assert_eq!(Envelope::decode(b"GLOCALB2\0").unwrap_err().to_string(), refusal("bundle file", 2, 1));
+    assert_eq!(decode_head(&[4]).unwrap_err().to_string(), refusal("head", 4, 3));
+    assert_eq!(decode_section(&[4, 0xff]).unwrap_err().to_string(), refusal("section", 4, 3));
+}
+
+#[test]
+fn a_head_without_ids_keeps_the_first_layout() {
+    let mut head = full_head();
+    head.nodes[0].clients = glocal_core::bundle::ClientAddresses::default();
+    head.sections = vec![SectionEntry { id: None, ..listed(3) }];
+    assert_eq!(decode_head(&encode_head(&head).unwrap()).unwrap(), head);
 }
 
 proptest! {

@@ -17,7 +17,7 @@ fn held() -> Head {
         version: 4,
         resigner: Some(own()),
         superusers: vec![tenant("root-org")],
-        sections: [1, 2].map(|n| SectionEntry { digest: [n; 32], id: SectionId([n; 16]) }).to_vec(),
+        sections: [1, 2].map(|n| SectionEntry { digest: [n; 32], id: Some(SectionId([n; 16])) }).to_vec(),
         ..Head::empty(label("demo"), UnixTime(ISSUED), UnixTime(ISSUED + 30 * DAY))
     }
 }
