@@ -23,7 +23,7 @@ pub const EDGE_MODE_CODE: &str = "edge-mode";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The ends have no protocol version in common.
-    #[error("no protocol version in common, this node speaks {PROTOCOL_VERSION}")]
+    #[error("no protocol version in common, this node speaks {PROTOCOL_VERSION}: upgrade glocal on the older broker")]
     Version,
     /// The peer belongs to another fabric.
     #[error("the peer belongs to another fabric")]

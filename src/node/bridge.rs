@@ -33,6 +33,7 @@ mod dial;
 mod follow;
 mod path;
 mod reader;
+mod version;
 mod writer;
 
 pub(crate) use accept::serve;
@@ -66,7 +67,11 @@ impl Ended {
 
 impl From<HandshakeError> for Ended {
     fn from(error: HandshakeError) -> Self {
-        let failure = if error.code() == EDGE_MODE_CODE { Failure::EdgeMode } else { Failure::Handshake };
+        let failure = match error {
+            HandshakeError::Mode { .. } => Failure::EdgeMode,
+            HandshakeError::Version => Failure::Version,
+            _ => Failure::Handshake,
+        };
         Self::new(failure, format!("{}: {error}", error.code()))
     }
 }
@@ -75,6 +80,8 @@ impl From<HandshakeError> for Ended {
 fn reported_by_peer(error: &BridgeError) -> Ended {
     if error.code == EDGE_MODE_CODE {
         Ended::new(Failure::EdgeMode, format!("{EDGE_MODE_CODE}: the peer says: {}", error.text))
+    } else if error.code == Failure::Version.code() {
+        Ended::new(Failure::Version, &error.text)
     } else {
         Ended::new(Failure::Handshake, &error.text)
     }
@@ -117,11 +124,16 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
 }
 
 /// Runs the bridge of a known edge, unless another bridge keeps the edge.
-async fn hold_edge(context: &Context, candidate: &Candidate, introduction: Introduction) -> Ended {
+async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: Introduction) -> Ended {
     let Some(status) = context.edges.get(introduction.edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
     let status = &status;
+    let incarnation = introduction.peer.incarnation;
+    if *status.outdated_peer.lock() == Some(incarnation) {
+        introduction.control.writer.send_last(&version::notice().into()).await;
+        return version::outdated_peer();
+    }
     let (cancel, number) = match take_edge(context, status, candidate, &introduction) {
         Ok(taken) => taken,
         Err(ended) => return ended,
@@ -136,6 +148,9 @@ async fn hold_edge(context: &Context, candidate: &Candidate, introduction: Intro
         Some(_turn) => serve_bridge(context, status, candidate, introduction, cancel).await,
         None => replaced(),
     };
+    if ended.failure == Failure::Version {
+        *status.outdated_peer.lock() = Some(incarnation);
+    }
     status.holder.lock().take_if(|h| h.number == number);
     ended
 }

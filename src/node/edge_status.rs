@@ -43,6 +43,8 @@ reasons! {
         HalfDead = "half-dead",
         /// The clocks of the two ends differ by hours.
         Clock = "clock",
+        /// The releases of the two ends have no protocol in common.
+        Version = "version",
     }
 }
 
@@ -111,6 +113,8 @@ pub struct EdgeStatus {
     pub holder: Mutex<Option<Holder>>,
     /// Lock that a bridge of this edge holds until it has ended. The next bridge waits for it.
     pub turn: tokio::sync::Mutex<()>,
+    /// Incarnation in which the peer has turned out to be of a release that is too old.
+    pub(crate) outdated_peer: Mutex<Option<u64>>,
     /// Attempts to dial.
     pub dials: Counter,
     /// Bridges that came up.
@@ -215,6 +219,7 @@ impl EdgeStatuses {
             state: Mutex::default(),
             holder: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
+            outdated_peer: Mutex::default(),
             dials: Counter::default(),
             ups: Counter::default(),
             failures: std::array::from_fn(|_| Counter::default()),

@@ -144,6 +144,9 @@ control! {
     PresenceSum = 0x3d;
 }
 
+/// Kind of the keep-alive frame of release ccba7be. No later release sends it, and the number is never used again.
+pub const RETIRED_PROBE_KIND: u8 = 0x13;
+
 /// Returns true if receivers skip this kind when they do not know it.
 #[must_use]
 pub const fn is_skippable(kind: u8) -> bool {

@@ -21,9 +21,9 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Interval;
 
-use super::Ended;
 use super::follow::Follower;
 use super::path::Path;
+use super::{Ended, version};
 use crate::context::Context;
 use crate::edge_status::{EdgeStatus, Failure};
 use crate::trust::PeerChain;
@@ -118,7 +118,7 @@ impl ControlReader {
     /// Returns the next frame. Cancel-safe.
     pub(super) async fn receive(&mut self) -> Result<Control, Ended> {
         loop {
-            match next_frame(&self.buffer, &self.limits).map_err(|error| Ended::new(Failure::Fault, error))? {
+            match next_frame(&self.buffer, &self.limits).map_err(|error| version::of_bad_frame(&error))? {
                 Next::Control { kind, body, frame_bytes } => {
                     let control = Control::decode(kind, body, CONTROL_BYTES_MAX);
                     let control = control.map_err(|error| Ended::new(Failure::Fault, error))?;

@@ -1,0 +1,30 @@
+//! Edges to brokers of release ccba7be, which cannot keep a bridge with later releases.
+//!
+//! Such a broker sends the same hello as later ones. It gives itself away by a frame that it sends as soon as the bridge
+//! is up. The edge then remembers the peer's incarnation and refuses its hellos, so that the bridge does not come and go.
+//! An upgrade restarts the peer, which gives it a new incarnation.
+
+use glocal_wire::FrameError;
+use glocal_wire::control::{BridgeError, RETIRED_PROBE_KIND};
+
+use super::Ended;
+use crate::edge_status::Failure;
+
+/// Returns the reason to end a bridge to an outdated peer.
+pub(super) fn outdated_peer() -> Ended {
+    Ended::new(Failure::Version, "the peer's release is too old for a bridge to this one: upgrade glocal on the peer")
+}
+
+/// Returns the same reason in words for the peer's operator.
+pub(super) fn notice() -> BridgeError {
+    let text = "version: this release is too old for a bridge to the peer: upgrade glocal on this broker";
+    BridgeError { code: Failure::Version.code().to_owned(), text: text.to_owned() }
+}
+
+/// Converts the error of a frame on the control stream.
+pub(super) fn of_bad_frame(error: &FrameError) -> Ended {
+    match error {
+        FrameError::UnknownKind(RETIRED_PROBE_KIND) => outdated_peer(),
+        _ => Ended::new(Failure::Fault, error),
+    }
+}
