@@ -36,6 +36,9 @@ mod whoami;
 
 pub(crate) use failure::{Failure, WithHint, usage};
 
+/// Version with the commit, which `build.rs` finds out.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
     .usage(AnsiColor::Green.on_default().bold())
@@ -54,7 +57,7 @@ Exit codes: 0 ok, 1 refused or failed, 2 wrong usage.";
 
 /// One fabric, many organisations: a federated mTLS message mesh.
 #[derive(Debug, Parser)]
-#[command(name = "glocal", version, styles = STYLES, after_help = EXAMPLES, max_term_width = 100)]
+#[command(name = "glocal", version = VERSION, styles = STYLES, after_help = EXAMPLES, max_term_width = 100)]
 #[command(subcommand_required = true, arg_required_else_help = true, propagate_version = true)]
 pub(crate) struct Cli {
     /// Prints more log lines on standard error; repeat for more.

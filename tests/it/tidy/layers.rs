@@ -317,7 +317,7 @@ fn every_quic_connection_has_windows_of_its_own() {
 /// code for this.
 #[test]
 fn brokers_run_and_load_nothing_by_name() {
-    let tools = ["src/cli/", "src/load/"];
+    let tools = ["src/cli/", "src/load/", "src/build.rs"];
     let mut breaches = Vec::new();
     for source in scan::sources().iter().filter(|source| !tools.iter().any(|tool| source.file.starts_with(tool))) {
         for word in ["Command::new", "process::Command", "libloading", "dlopen", "reqwest", "typetag", "dyn Any"] {
