@@ -60,6 +60,8 @@ mod mesh_streams;
 mod mesh_tenant;
 mod mesh_terms;
 mod mesh_timing;
+mod mesh_versions;
+mod samples;
 mod stream_store;
 mod support;
 mod tidy;

@@ -26,6 +26,9 @@ use super::peer::frame;
 use super::{PATIENCE, soon};
 use crate::fixtures;
 
+/// Incarnation in the hello, above that of any real broker.
+const INCARNATION: u64 = u64::MAX / 2;
+
 /// Number of received bytes by tenant and class.
 pub(crate) type Lanes = Arc<Mutex<BTreeMap<(String, Class), usize>>>;
 /// Received control frames of lanes, each with the lane's tenant.
@@ -57,6 +60,7 @@ pub(crate) struct Opening<'a> {
 pub(crate) struct Manner {
     /// Number of the dial within the broker's incarnation.
     pub(crate) dial: u64,
+    pub(crate) incarnation: u64,
     pub(crate) features: u64,
     /// True while it reads data streams.
     pub(crate) reads: Arc<AtomicBool>,
@@ -66,7 +70,7 @@ pub(crate) struct Manner {
 
 impl Default for Manner {
     fn default() -> Self {
-        Self { dial: 1, features: 0, reads: Arc::new(AtomicBool::new(true)), macs: None }
+        Self { dial: 1, incarnation: INCARNATION, features: 0, reads: Arc::new(AtomicBool::new(true)), macs: None }
     }
 }
 
@@ -98,11 +102,11 @@ impl Hostile {
         peer: &str,
         at: SocketAddr,
         opening: &Opening<'_>,
-        Manner { dial, features, reads, macs: replayed }: Manner,
+        Manner { dial, incarnation, features, reads, macs: replayed }: Manner,
     ) -> Option<Self> {
         let connection = connect(fabric, opening.node, peer, at).await;
         let (mut send, mut receive) = connection.open_bi().await.ok()?;
-        send.write_all(&frame(BridgeHello { dial, features, ..bridge_hello(opening) })).await.ok()?;
+        send.write_all(&frame(BridgeHello { dial, incarnation, features, ..bridge_hello(opening) })).await.ok()?;
         let mut buffer = BytesMut::new();
         let Control::BridgeHello(_) = next(&mut receive, &mut buffer).await? else { return None };
         let macs = replayed.unwrap_or_else(|| macs(&connection, opening));
@@ -221,7 +225,7 @@ pub(crate) fn bridge_hello(opening: &Opening<'_>) -> BridgeHello {
         features: 0,
         fabric: "trial".to_owned(),
         node: opening.node.to_owned(),
-        incarnation: u64::MAX / 2,
+        incarnation: INCARNATION,
         edge: opening.edge.to_owned(),
         dial: 1,
         max_payload: 1024 * 1024,

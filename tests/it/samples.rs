@@ -1,0 +1,90 @@
+//! Opens the files in `tests/samples`, which released binaries wrote, and compares their contents.
+
+mod bundles;
+mod directories;
+mod frames;
+mod streams;
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use base64::Engine as _;
+use glocal_core::time::UnixTime;
+use tempfile::TempDir;
+
+use crate::tidy::root;
+
+/// The release without streams, whose bundles have the first layout.
+const FIRST: &str = "ccba7be";
+/// The first release with streams.
+const SECOND: &str = "5abe148";
+
+/// PKCS #8 up to the 32 secret bytes.
+const ED25519_PREFIX: &str = "302e020100300506032b657004220420";
+const P256_PREFIX: &str = "3041020100301306072a8648ce3d020106082a8648ce3d030107042730250201010420";
+
+/// Copy of the fabric directory of one release, with its keys.
+struct Sample {
+    release: String,
+    /// Time at which the release stopped its brokers.
+    now: UnixTime,
+    copy: TempDir,
+}
+
+impl Sample {
+    fn of(release: &str) -> Self {
+        let copy = tempfile::tempdir().unwrap();
+        let copied = Command::new("cp").arg("-R").arg(saved(release, "fabric/.")).arg(copy.path()).status();
+        assert!(copied.unwrap().success());
+        for line in saved_text(release, "keys.txt").lines() {
+            let (kind, path) = line.split_once(' ').unwrap();
+            let file = copy.path().join(path);
+            std::fs::write(&file, key_text(kind, path)).unwrap();
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        let now = UnixTime(saved_text(release, "clock.txt").trim().parse().unwrap());
+        Self { release: release.to_owned(), now, copy }
+    }
+
+    /// Returns the samples of all releases.
+    fn all() -> Vec<Self> {
+        releases().iter().map(|release| Self::of(release)).collect()
+    }
+
+    fn dir(&self) -> &Path {
+        self.copy.path()
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.dir().join(file)
+    }
+}
+
+fn releases() -> Vec<String> {
+    saved_text(".", "releases.txt").lines().map(str::to_owned).collect()
+}
+
+fn saved(release: &str, file: &str) -> PathBuf {
+    root().join("tests/samples").join(release).join(file)
+}
+
+fn saved_text(release: &str, file: &str) -> String {
+    std::fs::read_to_string(saved(release, file)).unwrap()
+}
+
+/// Returns the text of a key file, as `tests/upgrade/make_samples.py` derives it.
+fn key_text(kind: &str, path: &str) -> String {
+    let secret = glocal_pki::sha256(format!("glocal sample {path}").as_bytes());
+    let prefix = match kind {
+        "streams" => return secret.iter().map(|byte| format!("{byte:02x}")).collect(),
+        "ed25519" => ED25519_PREFIX,
+        _ => P256_PREFIX,
+    };
+    let body = base64::engine::general_purpose::STANDARD.encode([&unhex(prefix)[..], &secret].concat());
+    format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n")
+}
+
+fn unhex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+}

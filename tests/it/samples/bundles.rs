@@ -1,0 +1,187 @@
+//! Bundles of both layouts have the contents of their plans.
+
+use glocal_core::bundle::{
+    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, IssuerEntry, Revocation, Section, StreamTerms,
+};
+use glocal_core::identity::KeyId;
+use glocal_core::rate::RateLimits;
+use glocal_core::time::UnixTime;
+use glocal_fabric::pki;
+use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
+use glocal_wire::bundle::encode_head;
+
+use super::{FIRST, SECOND, Sample};
+use crate::fixtures::{filter, grant, label, node, tenant};
+
+const MIB: u64 = 1024 * 1024;
+const MAY_2026: UnixTime = UnixTime(1_777_593_600);
+const YEAR_2099: UnixTime = UnixTime(4_070_908_800);
+
+impl Sample {
+    /// Reads and verifies a bundle file as a broker does.
+    pub(super) fn bundle_file(&self, file: &str) -> BundleFile {
+        let roots = load_roots(&self.path("root/root.pem"), self.now).unwrap();
+        read_bundle_file(&self.path(file), &roots, 0, self.now).unwrap()
+    }
+
+    pub(super) fn holding(&self, file: &str) -> Holding {
+        let file = self.bundle_file(file);
+        Holding::new(file.signed, file.pieces).unwrap().restored(file.earlier, self.now).unwrap()
+    }
+
+    fn key(&self, certificate: &str) -> KeyId {
+        let chain = pki::certificates(&std::fs::read(self.path(certificate)).unwrap()).unwrap();
+        pki::key_id(&chain[0]).unwrap()
+    }
+
+    fn issuer(&self, region: &str) -> IssuerEntry {
+        IssuerEntry { key: self.key(&format!("regions/{region}/ca.pem")), regions: vec![label(region)] }
+    }
+
+    /// Returns a section of the main bundle, with zeros for its random nonce.
+    fn section(&self, id: &str) -> Section {
+        Section { nonce: [0; 32], ..self.holding("bundle/bundle.glocal").bundle().section(id).unwrap().clone() }
+    }
+
+    /// Returns the section of `acme` with the keys that all releases have.
+    fn planned_acme(&self) -> Section {
+        Section {
+            issuers: vec![self.issuer("east"), self.issuer("west")],
+            edges: vec![label("hub-east"), label("hub-west")],
+            grants: vec![grant("tips", "beta", "write", "tips.*"), grant("weather", "beta", "read", "weather.>")],
+            weight: 3,
+            sessions_max: 500,
+            limits: RateLimits {
+                messages_per_s: Some(50_000),
+                bytes_per_s: Some(50 * MIB),
+                burst_ms: 2000,
+                live_percent: 90,
+                ctrl_percent: 80,
+                session_messages_per_s: Some(10_000),
+                session_bytes_per_s: Some(10 * MIB),
+            },
+            terms: EdgeTerms {
+                class_weights: [5, 6, 7, 8],
+                bytes_per_s: Some(20 * MIB),
+                class_bytes_per_s: [None, None, None, Some(4 * MIB)],
+            },
+            memory_bytes: Some(256 * MIB),
+            revocations: vec![
+                Revocation::Serial { issuer: self.issuer("east").key, serial: vec![0x0b, 0xad, 0xc0, 0xde] },
+                Revocation::IssuedBefore { region: label("west"), agent: Some(label("thief")), before: MAY_2026 },
+            ],
+            owner_only_replies: true,
+            ..Section::new(tenant("acme"), [0; 32])
+        }
+    }
+}
+
+#[test]
+fn heads_have_the_contents_of_the_plan() {
+    for sample in Sample::all() {
+        let head = sample.bundle_file("bundle/bundle.glocal").signed.head;
+        assert_eq!((head.fabric.as_str(), head.epoch, head.max_payload_bytes), ("sample", 1, 512 * 1024));
+        assert_eq!(head.roots, [sample.key("root/root.pem")]);
+        assert_eq!(head.superusers, [tenant("system")]);
+        assert_eq!(head.resigner, Some(node("global/hub")));
+        assert_eq!(head.expires.0 - head.issued.0, 30 * 86_400);
+        assert_eq!(head.sections.len(), 4);
+        let revoked = Revocation::Serial { issuer: sample.issuer("west").key, serial: vec![0x0d, 0xea, 0xd0] };
+        assert_eq!(head.revocations, [revoked]);
+        let east = EdgeEntry { name: label("hub-east"), a: node("east/broker"), b: node("global/hub") };
+        let west = EdgeEntry { name: label("hub-west"), a: node("global/hub"), b: node("west/broker") };
+        assert_eq!(head.edges, [east, west]);
+
+        let brokers: Vec<_> = head.nodes.iter().map(|entry| entry.node.to_string()).collect();
+        assert_eq!(brokers, ["east/broker", "global/hub", "west/broker"]);
+        for entry in &head.nodes {
+            assert_eq!(entry.tenant, tenant("operator"));
+            assert_eq!(entry.issuers, [sample.issuer(entry.node.region().as_str()).key]);
+        }
+        let nats_port = head.nodes[1].clients.nats.as_ref().map(|address| address.port());
+        assert_eq!(nats_port, (sample.release != FIRST).then_some(31403));
+    }
+}
+
+#[test]
+fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
+    let sample = Sample::of(FIRST);
+    let mut forms: Vec<_> = sample.bundle_file("bundle/bundle.glocal").pieces.iter().map(|p| p.bytes[0]).collect();
+    forms.sort_unstable();
+    assert_eq!(forms, [1, 1, 2, 3]);
+    assert_eq!(sample.section("acme"), sample.planned_acme());
+    let beta = Section {
+        issuers: vec![sample.issuer("east")],
+        edges: vec![label("hub-east")],
+        limits: RateLimits { messages_per_s: Some(1000), ..RateLimits::NONE },
+        revocations: vec![Revocation::IssuedBefore { region: label("east"), agent: None, before: MAY_2026 }],
+        ..Section::new(tenant("beta"), [0; 32])
+    };
+    assert_eq!(sample.section("beta"), beta);
+    let local = Section {
+        issuers: vec![sample.issuer("east"), sample.issuer("west")],
+        edges: vec![label("hub-east")],
+        ..Section::new(tenant("local"), [0; 32])
+    };
+    assert_eq!(sample.section("local"), local);
+}
+
+#[test]
+fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
+    let sample = Sample::of(SECOND);
+    let mut acme = sample.planned_acme();
+    acme.grants.insert(0, Grant { expires: Some(YEAR_2099), ..grant("chat", "beta", "any", "chat") });
+    let deny = AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("forbidden.>") };
+    let allow = AgentRule {
+        region: Some(label("west")),
+        agent: Some(label("guest")),
+        deny: false,
+        write: false,
+        filter: filter("public.>"),
+    };
+    acme.rules = vec![deny, allow];
+    acme.streams = Some(StreamTerms {
+        stream_bytes: 64 * MIB,
+        streams_max: 20,
+        consumers_max: 50,
+        ..StreamTerms::new(node("global/hub"))
+    });
+    assert_eq!(sample.section("acme"), acme);
+    assert_eq!(sample.section("local").administrators.agents, [node("east/lena")]);
+}
+
+#[test]
+fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
+    let sample = Sample::of(SECOND);
+    let hub = sample.holding("nodes/global-hub/state/bundle.glocal");
+    let changed = hub.bundle().section("local").unwrap();
+    assert_eq!(changed.administrators.revision, 1);
+    assert_eq!(changed.rules[0].filter, filter("vault.>"));
+
+    let west = sample.holding("nodes/west-broker/state/bundle.glocal");
+    let awaited: Vec<_> = west.awaited().map(|section| section.tenant.as_str()).collect();
+    assert_eq!(awaited, ["local"]);
+    assert_eq!(west.bundle().section("local").unwrap().administrators.revision, 0);
+}
+
+#[test]
+fn each_broker_has_its_sections_before_and_after_a_renewal() {
+    for sample in Sample::all() {
+        let configured = sample.holding("nodes/west-broker/bundle.glocal");
+        let renewed = sample.holding("nodes/west-broker/state/bundle.glocal");
+        assert!(renewed.signed().head.version > configured.signed().head.version);
+        for holding in [configured, renewed] {
+            let tenants: Vec<_> = holding.bundle().sections().map(|section| section.tenant.as_str()).collect();
+            assert_eq!(tenants, ["acme", "local", "system"], "{}", sample.release);
+        }
+    }
+}
+
+/// A re-signer encodes the head that it has read, with new dates.
+#[test]
+fn heads_are_written_again_in_their_own_layout() {
+    for sample in Sample::all() {
+        let signed = sample.bundle_file("bundle/bundle.glocal").signed;
+        assert_eq!(encode_head(&signed.head).unwrap(), signed.bytes, "{}", sample.release);
+    }
+}

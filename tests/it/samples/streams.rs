@@ -1,0 +1,227 @@
+//! A stored database and an export give the answers that their release gave, and their leases and schedules continue.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use bytes::Bytes;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::memory::{MemoryBounds, Pool};
+use glocal_core::name::{RawFilter, RawName, TenantId};
+use glocal_core::time::Time;
+use glocal_store::{Import, Keys, Local};
+use glocal_stream::Now;
+use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::key::Kind;
+use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
+use serde_json::Value;
+
+use super::{SECOND, Sample, saved, saved_text};
+use crate::fixtures::tenant;
+
+const TENANT: TenantKey = TenantKey(0);
+const MINUTE_MS: u64 = 60_000;
+/// Fields of answers that depend on the time of the question.
+const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
+
+struct Everything;
+
+impl Rights for Everything {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+}
+
+/// Home of one tenant on a real store. Its clock begins at the sample's time, and moves only when a test says so.
+struct Site {
+    home: Home,
+    store: Local,
+    tenant: TenantId,
+    elapsed_ms: u64,
+    sample: Sample,
+}
+
+impl Site {
+    fn stored(id: &str) -> Self {
+        Self::open(Sample::of(SECOND), "nodes/global-hub/state", id)
+    }
+
+    async fn imported() -> Self {
+        let site = Self::open(Sample::of(SECOND), "nodes/east-broker/state", "acme");
+        let key = Keys::read(&site.sample.path("export.key")).unwrap();
+        let mut export = File::open(saved(SECOND, "acme.streams")).unwrap();
+        let imported = site.store.run(move |store| {
+            store.import(&tenant("acme"), Import { generation: 1, replaces: false, key: key.as_ref() }, &mut export)
+        });
+        imported.await.unwrap();
+        site
+    }
+
+    fn open(sample: Sample, state_dir: &str, id: &str) -> Self {
+        let state_dir = sample.path(state_dir);
+        let store = Local::new(&state_dir, state_dir.join("stream-key"));
+        store.set_generation(&tenant(id), 1);
+        let memory = Arc::new(Pool::new(MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 1 << 30 }));
+        let quota = Quota { bytes: 1 << 26, streams: 20, consumers: 50, payload_bytes: 1 << 19 };
+        let mut home = Home::default();
+        home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
+        Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
+    }
+
+    fn now(&self) -> Now {
+        let unix_ms = u64::try_from(self.sample.now.0).unwrap() * 1000 + self.elapsed_ms;
+        Now { time: Time::from_millis(self.elapsed_ms), unix_ns: unix_ms * 1_000_000 }
+    }
+
+    /// Lets the home work for one second of its clock. Returns the messages that it sends to requesters.
+    async fn work(&mut self) -> Vec<Answer> {
+        let mut sent = Vec::new();
+        for _ in 0..200 {
+            self.elapsed_ms += 5;
+            let now = self.now();
+            for action in self.home.poll(now) {
+                match action {
+                    Action::Own(_) => self.home.owned(TENANT, self.store.own(&self.tenant).await, now),
+                    Action::Read(_, ranges) => {
+                        self.home.read(TENANT, self.store.read(&self.tenant, &ranges, STREAM_READ_BYTES).await, now);
+                    }
+                    Action::Commit(changes) => {
+                        let changes: Vec<_> = changes.into_iter().map(|changes| self.named(changes)).collect();
+                        self.home.stored(&self.store.commit(&changes).await, now);
+                    }
+                    Action::Send(_, answers) => sent.extend(answers),
+                    Action::Subscribe(..) => {}
+                    Action::Report(_, problem) => panic!("{problem}"),
+                }
+            }
+        }
+        sent.retain(|answer| matches!(answer.target, Target::Requester { .. }));
+        sent
+    }
+
+    fn named(&self, Changes { term, deleted, written, .. }: Changes) -> TenantChanges {
+        TenantChanges { tenant: self.tenant.clone(), term, deleted, written }
+    }
+
+    async fn send(&mut self, subject: &str, headers: &str, payload: &str) -> Vec<Answer> {
+        let operation = Operation {
+            subject: subject.into(),
+            headers: Bytes::from(headers.to_owned()),
+            payload: Bytes::from(payload.to_owned()),
+            reply: Some(Address { inbox: "_INBOX.sample".into(), origin: 0, token: 0 }),
+            rights: Arc::new(Everything),
+        };
+        self.home.offer(TENANT, operation);
+        self.work().await
+    }
+
+    async fn ask(&mut self, request: &str, body: &str) -> Value {
+        serde_json::from_slice(&self.send(&format!("$JS.API.{request}"), "", body).await[0].payload).unwrap()
+    }
+
+    /// Takes and acknowledges all jobs that are ready. Returns their payloads.
+    async fn finish_jobs(&mut self) -> Vec<Bytes> {
+        let answers = self.send("$JS.API.CONSUMER.MSG.NEXT.orders.workers", "", r#"{"batch":9,"no_wait":true}"#).await;
+        let mut payloads = Vec::new();
+        for job in answers.into_iter().filter(|answer| !answer.reply.is_empty()) {
+            self.send(&job.reply, "", "+ACK").await;
+            payloads.push(job.payload);
+        }
+        payloads
+    }
+
+    async fn wait_minutes(&mut self, minutes: u64) {
+        self.elapsed_ms += minutes * MINUTE_MS;
+        self.work().await;
+    }
+
+    async fn last_payload(&mut self, stream: &str, subject: &str) -> Option<Vec<u8>> {
+        let body = format!(r#"{{"last_by_subj":"{subject}"}}"#);
+        let answer = self.ask(&format!("STREAM.MSG.GET.{stream}"), &body).await;
+        Some(base64::engine::general_purpose::STANDARD.decode(answer["message"]["data"].as_str()?).unwrap())
+    }
+}
+
+fn recorded() -> Value {
+    serde_json::from_str(&saved_text(SECOND, "streams.json")).unwrap()
+}
+
+/// Asserts that today's answer has every field of the recorded one. It may have more.
+fn assert_keeps(recorded: &Value, today: &Value, place: &str) {
+    match (recorded, today) {
+        (Value::Object(fields), Value::Object(_)) => {
+            for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
+                assert_keeps(value, &today[name], &format!("{place}.{name}"));
+            }
+        }
+        (Value::Array(recorded), Value::Array(today)) if recorded.len() == today.len() => {
+            for (index, (recorded, today)) in recorded.iter().zip(today).enumerate() {
+                assert_keeps(recorded, today, &format!("{place}[{index}]"));
+            }
+        }
+        _ => assert_eq!(recorded, today, "{place}"),
+    }
+}
+
+async fn has_the_recorded_contents_and_continues(mut site: Site) {
+    let recorded = recorded();
+    for exchange in recorded["answers"].as_array().unwrap() {
+        let request = exchange["request"].as_str().unwrap();
+        let answer = site.ask(request, exchange["body"].as_str().unwrap()).await;
+        assert_keeps(&exchange["answer"], &answer, request);
+    }
+
+    let repeated = site.send("events.door", "NATS/1.0\r\nNats-Msg-Id: 4711\r\n\r\n", "open").await;
+    let repeated: Value = serde_json::from_slice(&repeated[0].payload).unwrap();
+    assert_eq!((repeated["duplicate"].as_bool(), repeated["seq"].as_u64()), (Some(true), Some(1)));
+    assert_eq!(site.last_payload("latest", "latest.price").await.unwrap(), b"42");
+
+    assert_eq!(site.finish_jobs().await, ["waiting"], "one job is leased, and one delayed");
+    assert_eq!(site.send(recorded["lease"].as_str().unwrap(), "", "+ACK").await.len(), 1);
+    site.wait_minutes(31).await;
+    assert_eq!(site.finish_jobs().await, ["delayed"]);
+    site.wait_minutes(31).await;
+    assert_eq!(site.finish_jobs().await, ["scheduled"]);
+    assert_eq!(site.ask("STREAM.INFO.orders", "").await["state"]["messages"], 0);
+
+    assert_eq!(site.last_payload("events", "events.tick").await, None);
+    site.wait_minutes(60).await;
+    assert_eq!(site.last_payload("events", "events.tick").await.unwrap(), b"repeated");
+}
+
+#[tokio::test]
+async fn a_database_has_its_contents_and_continues() {
+    has_the_recorded_contents_and_continues(Site::stored("acme")).await;
+}
+
+#[tokio::test]
+async fn an_export_has_its_contents_and_continues() {
+    has_the_recorded_contents_and_continues(Site::imported().await).await;
+}
+
+#[tokio::test]
+async fn another_tenant_has_its_own_stream_of_the_same_name() {
+    assert_eq!(Site::stored("beta").last_payload("events", "events.door").await.unwrap(), b"of beta");
+}
+
+#[tokio::test]
+async fn the_samples_have_every_kind_of_row() {
+    for site in [Site::stored("acme"), Site::imported().await] {
+        site.store.own(&site.tenant).await.unwrap();
+        let read = site.store.read(&site.tenant, &[KeyRange::ALL], usize::MAX).await.unwrap();
+        let kinds: BTreeSet<_> = read.rows.iter().map(|row| row.key.kind).collect();
+        // The embedded store keeps data keys in the tenant's head, not in a row.
+        assert_eq!(kinds, Kind::ALL.into_iter().filter(|kind| *kind != Kind::Keys).collect());
+    }
+}
