@@ -19,6 +19,8 @@ mod demo;
 mod edges;
 mod fabric;
 mod failure;
+mod input;
+mod lines;
 mod message;
 mod output;
 mod pki;
@@ -32,9 +34,10 @@ mod status;
 mod stream;
 mod subscribe;
 mod tenant;
+mod units;
 mod whoami;
 
-pub(crate) use failure::{Failure, WithHint, usage};
+pub(crate) use failure::{WithHint, usage};
 
 /// Version with the commit, which `build.rs` finds out.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
@@ -48,7 +51,7 @@ const STYLES: Styles = Styles::styled()
 const EXAMPLES: &str = "\
 Try it:
   glocal demo                              run a small mesh, with attacks that it refuses
-  glocal context add dev --server 127.0.0.1:32010 --root root.pem \\
+  glocal context add dev --server localhost:32010 --root root.pem \\
          --cert agent.pem --key agent.key --use
   glocal sub 'orders.>'                    in one terminal
   glocal pub orders.new 'hello'            in another
@@ -223,7 +226,7 @@ mod tests {
         for line in [
             "glocal pub a.b hello",
             "glocal publish a.b hello --class bulk --header K=V --header X=Y --ack",
-            "glocal pub a.b --lines --rate 100/s",
+            "glocal pub a.b --lines --raw --rate 100/s --ttl 500ms --connect-timeout 5s",
             "glocal pub a.b msg-{{n}} --count 10",
             "glocal pub a.b --file payload.bin --reply r.s",
             "glocal sub a.> b.* --count 3 --json --timeout 2.5 --ready-file /tmp/r",
@@ -259,6 +262,7 @@ mod tests {
             "glocal pub",
             "glocal pub a b --file f",
             "glocal pub a --lines --count 2",
+            "glocal pub a b --raw",
             "glocal pub a b --class urgent",
             "glocal pub a b --header novalue",
             "glocal pub a b --rate 0",

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource};
+use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource, ServerError};
 use tokio::sync::broadcast::error::RecvError;
 
 use super::context::{self, Saved, Store};
 use super::output::{complain, escape};
+use super::units::seconds;
 use super::{WithHint as _, usage};
 
 /// Connection flags.
@@ -34,8 +35,8 @@ pub(crate) struct ConnectArgs {
     /// Name of the only acceptable broker, `<region>/<agent>`.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Maximum number of seconds for a connection.
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    /// Maximum time for a connection, such as 500ms; a number alone means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     connect_timeout: Duration,
 }
 
@@ -115,13 +116,35 @@ pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectO
 
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
-    match Client::connect(options).await {
-        Ok(client) => Ok(client),
-        Err(error) => match advice(&error) {
-            Some(text) => Err(error).hint(text),
-            None => Err(error.into()),
-        },
+    let error = match Client::connect(options.clone()).await {
+        Ok(client) => return Ok(client),
+        Err(error) => error,
+    };
+    match advice_on_hosts(&options, &error).await.or_else(|| advice(&error).map(str::to_owned)) {
+        Some(text) => Err(error).hint(text),
+        None => Err(error.into()),
     }
+}
+
+/// Lists the hosts in the certificate of a broker that was dialled by another name.
+async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
+    let errors = match error {
+        ConnectError::Exhausted(errors) => errors.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    let address = errors.iter().find_map(|error| match error {
+        ConnectError::Server { address, source: ServerError::Host(_) } => Some(address),
+        _ => None,
+    })?;
+    let certificate = Box::pin(options.certificate_for_other_hosts(address)).await?;
+    let names = glocal_fabric::inspect::inspect(&certificate).ok()?.names;
+    let hosts: Vec<&str> =
+        names.iter().filter_map(|name| name.strip_prefix("DNS:").or(name.strip_prefix("IP:"))).collect();
+    let hosts = if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") };
+    Some(format!(
+        "the broker's certificate is for {hosts}; dial one of its hosts, or add \"{}\" to the broker's hosts in the plan",
+        address.host()
+    ))
 }
 
 /// Returns advice about an error, where there is any.
@@ -136,6 +159,10 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
             "check the path in the flag, the environment or 'glocal context show'"
         }
         ConnectError::KeyMismatch { .. } => "use the private key that belongs to the certificate",
+        ConnectError::Server { source: ServerError::Host(_), .. } => {
+            "dial one of the broker's hosts in the plan, or add this host to them"
+        }
+        ConnectError::Server { source: ServerError::OtherBroker { .. }, .. } => "check --server and --node",
         ConnectError::Server { .. } => {
             "check --server and --root: the address may belong to another fabric, or not \
          to a broker"
@@ -206,15 +233,6 @@ pub(crate) async fn narrate(client: Client) {
     }
 }
 
-/// Parses a number of seconds, with or without a fraction.
-pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    text.parse::<f64>()
-        .ok()
-        .and_then(|s| Duration::try_from_secs_f64(s).ok())
-        .filter(|d| *d <= Duration::from_secs(365 * 86_400))
-        .ok_or_else(|| "a number of seconds, such as 2.5, is needed".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,13 +262,5 @@ mod tests {
     #[test]
     fn a_context_with_half_an_identity_is_refused() {
         assert!(saved_options("dev", saved(None)).unwrap_err().to_string().contains("belong together"));
-    }
-
-    #[test]
-    fn seconds_are_finite_and_not_negative() {
-        assert_eq!(seconds("2.5"), Ok(Duration::from_millis(2500)));
-        for bad in ["", "-1", "nan", "inf", "1e30", "1s"] {
-            assert!(seconds(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -12,6 +12,7 @@ use clap::Subcommand;
 use glocal_client::Address;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::Label;
+use glocal_settings::ConfigErrors;
 use serde::{Deserialize, Serialize};
 
 use super::connect;
@@ -20,7 +21,7 @@ use super::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal context add dev --server 127.0.0.1:32010 --root certs/root.pem \\
+  glocal context add dev --server localhost:32010 --root certs/root.pem \\
          --cert certs/agent.pem --key certs/agent.key --use
   glocal context list
   glocal context validate dev --connect
@@ -150,6 +151,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn add(store: &Store, args: AddArgs) -> anyhow::Result<ExitCode> {
+    store.refuse_newer(&args.name)?;
     if store.path(&args.name).exists() && !args.force {
         return Err(usage(
             format!("context '{}' exists", args.name),
@@ -167,7 +169,27 @@ fn add(store: &Store, args: AddArgs) -> anyhow::Result<ExitCode> {
     if args.make_current {
         store.set_current(&args.name)?;
     }
+    // The files may be copied later, so their faults are no errors.
+    for fault in faults(&args.name, saved) {
+        output::complain("warning", &format!("context '{}' is saved, but cannot connect yet: {fault}", args.name));
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes each missing file of a context. If all exist, describes why they cannot be used.
+fn faults(name: &str, saved: Saved) -> Vec<String> {
+    let files = [("--root", Some(&saved.root)), ("--cert", saved.cert.as_ref()), ("--key", saved.key.as_ref())];
+    let mut faults = Vec::new();
+    for (flag, path) in files {
+        if let Some(path) = path.filter(|path| matches!(path.try_exists(), Ok(false))) {
+            faults.push(format!("the file '{}' of {flag} does not exist", path.display()));
+        }
+    }
+    if faults.is_empty() {
+        let checked = connect::saved_options(name, saved).and_then(|options| Ok(options.check()?));
+        faults.extend(checked.err().map(|error| format!("{error:#}")));
+    }
+    faults
 }
 
 fn list(store: &Store, json: bool) -> anyhow::Result<ExitCode> {
@@ -282,9 +304,15 @@ impl Store {
         let text = read(&path)?
             .with_context(|| format!("there is no context '{name}'"))
             .hint("see 'glocal context list', or make it with 'glocal context add'")?;
-        let first_line = |error: &toml::de::Error| error.message().lines().next().unwrap_or_default().to_owned();
-        toml::from_str(&text)
-            .map_err(|error| anyhow::anyhow!("context file '{}': {}", path.display(), first_line(&error)))
+        let problems = glocal_settings::parse(&text, &path)?.problems;
+        if !problems.is_empty() {
+            return Err(ConfigErrors::sorted(problems).into());
+        }
+        let mut table: toml::Table = text.parse()?;
+        // The version is checked above.
+        table.remove("format");
+        let one_line = |error: &toml::de::Error| error.to_string().lines().collect::<Vec<_>>().join(" ");
+        table.try_into().map_err(|error| anyhow::anyhow!("context file '{}': {}", path.display(), one_line(&error)))
     }
 
     fn named_or_current(&self, name: Option<&str>) -> anyhow::Result<(String, Saved)> {
@@ -308,7 +336,16 @@ impl Store {
         write_private(&self.current_path(), &format!("{name}\n"))
     }
 
+    /// Refuses to touch a context that a later release wrote. A damaged one may be replaced or deleted.
+    fn refuse_newer(&self, name: &str) -> anyhow::Result<()> {
+        match self.load(name) {
+            Err(error) if error.downcast_ref().is_some_and(ConfigErrors::is_newer_format) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     fn remove(&self, name: &str) -> anyhow::Result<()> {
+        self.refuse_newer(name)?;
         let path = self.path(name);
         match std::fs::remove_file(&path) {
             Ok(()) => {}
@@ -345,7 +382,7 @@ impl Store {
 fn read(path: &Path) -> anyhow::Result<Option<String>> {
     let bytes = glocal_fabric::files::read(path, CONFIG_BYTES_MAX);
     let bytes = bytes.with_context(|| format!("cannot read '{}'", path.display()))?;
-    bytes.map(String::from_utf8).transpose().with_context(|| format!("'{}' is not text", path.display()))
+    Ok(bytes.map(|bytes| glocal_settings::decode(&bytes, path)).transpose()?)
 }
 
 fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use glocal_core::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Section};
-use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{Class, Label};
 use glocal_core::rate::RateLimits;
 use glocal_fabric::apply::now;
@@ -90,7 +89,7 @@ running broker, which forwards it to all other brokers.")]
         /// Output directory of an apply.
         directory: PathBuf,
         /// Validity in days; the same as before by default.
-        #[arg(long)]
+        #[arg(long, value_parser = super::units::days)]
         days: Option<u32>,
         /// Makes the bundle's version greater than this. Needed if a re-signer has signed; give the version in use.
         #[arg(long, value_name = "VERSION", default_value_t = 0)]
@@ -154,11 +153,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn read_plan(file: &Path) -> anyhow::Result<Plan> {
     let name = file.display().to_string();
-    let length = std::fs::metadata(file).with_context(|| name.clone())?.len();
-    if length > PLAN_BYTES_MAX as u64 {
-        anyhow::bail!("{name}: is larger than {PLAN_BYTES_MAX} bytes");
-    }
-    let text = std::fs::read_to_string(file).with_context(|| name.clone())?;
+    let text = super::input::read_plan_text(file)?;
     let plan = Plan::parse(&text, &name).map_err(|error| all_at_once(&error.to_string(), "nothing was written"))?;
     for (_, grant) in plan.grants.iter().filter(|(_, grant)| grant.has_expired(now())) {
         output::complain("warning", &format!("{name}: grant '{}' has expired", grant.name));

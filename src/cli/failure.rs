@@ -5,6 +5,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use glocal_client::RequestError;
+
 /// An error with a hint for the user and an exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -56,6 +58,16 @@ pub(crate) fn with_hint(error: anyhow::Error, hint: impl Into<String>) -> anyhow
         return error;
     }
     Failure { message: format!("{error:#}"), hint: Some(hint.into()), code: 1 }.into()
+}
+
+/// Returns the error for a time-out or a lost connection after something was sent. It may still take effect.
+pub(crate) fn outcome_unknown(about: &str, cause: impl fmt::Display, hint: &str) -> anyhow::Error {
+    with_hint(anyhow::anyhow!("{about}: {cause}; the outcome is unknown"), hint)
+}
+
+/// Returns true if a request that ended with this error may have reached its service.
+pub(crate) const fn may_have_arrived(error: &RequestError) -> bool {
+    matches!(error, RequestError::Timeout | RequestError::Disconnected)
 }
 
 /// Prints an error and returns its exit code. A closed standard output is the ordinary end of a pipe, not a failure.

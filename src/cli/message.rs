@@ -9,8 +9,8 @@ use glocal_core::name::Class;
 use glocal_fabric::pki::base64;
 use serde_json::{Value, json};
 
-use super::connect::seconds;
 use super::output::{Out, escape};
+use super::units::seconds;
 
 /// Flags of a message to send.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -22,8 +22,8 @@ pub(crate) struct MessageArgs {
     /// Header of the message; repeat for more.
     #[arg(short = 'H', long, value_name = "NAME=VALUE", value_parser = header)]
     header: Vec<(String, String)>,
-    /// Time to live of the message, in seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Time to live of the message, such as 500ms; a number alone means seconds.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<Duration>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn print(out: &mut Out, message: &Message, form: Form) -> anyhow::Res
         }
         Form::Payload => out.line(&escape(message.payload())),
         Form::Raw => {
-            out.bytes(message.payload())?;
+            out.raw(message.payload())?;
             out.bytes(b"\n")
         }
         Form::Json => out.json(&members(message)),

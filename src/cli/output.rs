@@ -1,11 +1,15 @@
 //! Output: standard output with support for closed pipes, tables, and escaped text.
 //!
-//! One message is one line, except in raw output. No data from a peer can control the terminal. A closed pipe causes no
-//! panic.
+//! One message is one line, except in raw output. No data from a peer can control the terminal: only raw output into a
+//! pipe or file is not escaped. A closed pipe causes no panic.
 
 use std::fmt::Write as _;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
+
+pub(crate) use glocal_core::text::printable as escape;
+use glocal_core::text::{printable_json, printable_lines};
 
 /// Error: the reader of standard output has closed the pipe.
 #[derive(Debug)]
@@ -28,9 +32,9 @@ impl Out {
         Self(BufWriter::with_capacity(64 * 1024, io::stdout()))
     }
 
-    /// Writes `text` and a line end.
+    /// Writes `text` and a line end. Unprintable characters are escaped, except line feeds and tabs.
     pub(crate) fn line(&mut self, text: &str) -> anyhow::Result<()> {
-        self.bytes(text.as_bytes())?;
+        self.bytes(printable_lines(text.as_bytes()).as_bytes())?;
         self.bytes(b"\n")
     }
 
@@ -39,7 +43,12 @@ impl Out {
         texts.into_iter().try_for_each(|text| self.line(text.as_ref()))
     }
 
-    /// Writes unchanged bytes.
+    /// Writes users' bytes: unchanged into a pipe or file, and escaped on a terminal.
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        if stdout_is_terminal() { self.bytes(printable_lines(bytes).as_bytes()) } else { self.bytes(bytes) }
+    }
+
+    /// Writes unchanged bytes. They must be safe for a terminal.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.0.write_all(bytes).map_err(stdout_error)
     }
@@ -57,12 +66,15 @@ impl Out {
 
     /// Writes one JSON value on one line.
     pub(crate) fn json(&mut self, value: &serde_json::Value) -> anyhow::Result<()> {
-        self.line(&value.to_string())
+        self.bytes(printable_json(&value.to_string()).as_bytes())?;
+        self.bytes(b"\n")
     }
 
     /// Writes rows. On a terminal, columns are aligned and have a header. In a pipe, they are separated by tabs.
     pub(crate) fn table(&mut self, header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
-        let text = if stdout_is_terminal() { aligned(header, rows) } else { tabbed(rows) };
+        let escaped = |row: &Vec<String>| row.iter().map(|cell| escape(cell.as_bytes())).collect();
+        let rows: Vec<Vec<String>> = rows.iter().map(escaped).collect();
+        let text = if stdout_is_terminal() { aligned(header, &rows) } else { tabbed(&rows) };
         self.bytes(text.as_bytes())
     }
 }
@@ -87,7 +99,9 @@ fn stdout_error(error: io::Error) -> anyhow::Error {
 
 /// Returns true if standard output is a terminal.
 pub(crate) fn stdout_is_terminal() -> bool {
-    io::stdout().is_terminal()
+    // Raw output asks for each message.
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    *IS_TERMINAL
 }
 
 /// Returns true if standard error is a terminal.
@@ -111,31 +125,9 @@ pub(crate) fn complain(kind: &str, text: &str) {
     };
 }
 
-/// Writes one plain line to standard error.
+/// Writes one plain line to standard error. Unprintable characters are escaped.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
-}
-
-/// Converts bytes to one line of text. Escapes control characters and invalid UTF-8.
-pub(crate) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\n' => text.push_str("\\n"),
-                '\r' => text.push_str("\\r"),
-                '\t' => text.push_str("\\t"),
-                c if c.is_control() => {
-                    let _ = write!(text, "\\u{{{:x}}}", u32::from(c));
-                }
-                c => text.push(c),
-            }
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
-        }
-    }
-    text
+    let _ = writeln!(io::stderr(), "{}", printable_lines(text.as_bytes()));
 }
 
 /// Returns a number and a noun in the matching form, such as `2 messages`.

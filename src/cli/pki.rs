@@ -92,7 +92,7 @@ struct IssueArgs {
     #[arg(long, requires = "node", conflicts_with = "dedicated", value_parser = host)]
     host: Vec<String>,
     /// Validity in days.
-    #[arg(long, default_value_t = plan::LEAF_DAYS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=825))]
+    #[arg(long, default_value_t = plan::LEAF_DAYS_DEFAULT, value_parser = super::units::days)]
     days: u32,
     /// Directory for <agent>@<region>.pem and .key.
     #[arg(long, value_name = "DIR", value_parser = new_path)]

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use glocal_client::{Client, Event, Publish, PublishError, Published};
 use indicatif::{ProgressBar, ProgressStyle};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Stdin};
+use tokio::io::{AsyncReadExt as _, BufReader, Stdin};
 use tokio::sync::broadcast;
 
 use super::connect::{ConnectArgs, block_on};
-use super::failure::with_hint;
+use super::failure::{outcome_unknown, with_hint};
+use super::lines::Lines;
 use super::message::MessageArgs;
 use super::output::{Out, escape, note, stderr_is_terminal};
 
@@ -21,12 +22,16 @@ Examples:
   glocal pub orders.new 'one coffee'
   echo 'from a pipe' | glocal pub orders.new         all of standard input is the payload
   tail -f log | glocal pub logs.web --lines          one message per line
+  glocal pub logs.web --lines --raw < log            also empty lines, and every byte of each line
   glocal pub images.new --file cat.png --class bulk --ack
   glocal pub load.test 'message {{\x1b[0mn}}' --count 100000 --rate 20000/s
   glocal pub orders.new hi -H trace=42 --reply orders.answers
 
 '{{\x1b[0mn}}' in subject and payload is the message's number when --count is given. The command waits
 until the broker has accepted all messages. If it refuses one, the exit code is 1.";
+
+const MAY_ARRIVE: &str =
+    "messages that were sent may have arrived, or may still arrive; a repetition can deliver them twice";
 
 /// Number of messages between two checks for refusals.
 const LOOK_EVERY: u64 = 256;
@@ -42,9 +47,12 @@ pub(crate) struct Args {
     /// Publishes the contents of a file.
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
     file: Option<PathBuf>,
-    /// Publishes each line of standard input.
+    /// Publishes each line of standard input that is not empty, without a byte order mark and CR.
     #[arg(short, long, conflicts_with_all = ["payload", "count"])]
     lines: bool,
+    /// With --lines: keeps empty lines, and every byte except the line feeds.
+    #[arg(long, requires = "lines", conflicts_with_all = ["payload", "file", "count"])]
+    raw: bool,
     /// Number of messages to publish.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -72,14 +80,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let client = args.connect.connect(false).await?;
         let mut events = client.events();
         let result = publish_all(&client, &args, &mut events).await;
-        let lost = lost_reason(&mut events);
         client.close().await;
-        match (result, lost) {
-            (Err(error), Some(reason)) if !error.is::<super::Failure>() => {
-                Err(error.context(format!("the connection was lost: {reason}")))
-            }
-            (result, _) => result,
-        }
+        result
     })
 }
 
@@ -100,6 +102,10 @@ async fn publish_all(
             Ok(published) if args.ack && !args.json => out.line(&acknowledgement(&subject, published))?,
             Ok(_) => {}
             Err(PublishError::Denied(denied)) => return Err(refused(denied)),
+            Err(error @ (PublishError::Timeout | PublishError::Disconnected | PublishError::Closed)) => {
+                refusal(events)?;
+                return Err(outcome_unknown(&format!("message {}", sent + 1), error, MAY_ARRIVE));
+            }
             Err(error) => {
                 refusal(events)?;
                 return Err(error).with_context(|| format!("message {} was not published", sent + 1));
@@ -112,16 +118,28 @@ async fn publish_all(
             out.flush()?;
         }
     }
-    client.flush().await.context("the broker did not confirm the messages")?;
-    client.acknowledged(Duration::from_secs(30)).await.context("messages are without an acknowledgement")?;
+    let confirmed = confirm(client).await;
+    // The broker's own reason says more than a missing confirmation.
     refusal(events)?;
+    confirmed?;
     progress.finish_and_clear();
     report(client, args, out, sent, start.elapsed())
 }
 
+/// Waits until the broker has accepted all messages.
+async fn confirm(client: &Client) -> anyhow::Result<()> {
+    let flushed = client.flush().await;
+    flushed.map_err(|error| outcome_unknown("the broker did not confirm the messages", error, MAY_ARRIVE))?;
+    let acknowledged = client.acknowledged(Duration::from_secs(30)).await;
+    acknowledged.map_err(|error| outcome_unknown("messages are without an acknowledgement", error, MAY_ARRIVE))
+}
+
 fn report(client: &Client, args: &Args, mut out: Out, sent: u64, elapsed: Duration) -> anyhow::Result<ExitCode> {
     let statistics = client.statistics();
-    anyhow::ensure!(statistics.unacknowledged == 0, "{} messages were not acknowledged", statistics.unacknowledged);
+    if statistics.unacknowledged > 0 {
+        let about = format!("{} messages", statistics.unacknowledged);
+        return Err(outcome_unknown(&about, "no acknowledgement", MAY_ARRIVE));
+    }
     if args.json {
         out.json(&serde_json::json!({
             "published": sent,
@@ -149,7 +167,9 @@ fn refusal(events: &mut broadcast::Receiver<Event>) -> anyhow::Result<()> {
     loop {
         match events.try_recv() {
             Ok(Event::Denied(denied)) => return Err(refused(denied)),
-            Ok(Event::Disconnected { reason }) => anyhow::bail!("the connection was lost: {reason}"),
+            Ok(Event::Disconnected { reason }) => {
+                return Err(outcome_unknown("the connection was lost", reason, MAY_ARRIVE));
+            }
             Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
             Err(_) => return Ok(()),
         }
@@ -158,16 +178,6 @@ fn refusal(events: &mut broadcast::Receiver<Event>) -> anyhow::Result<()> {
 
 fn refused(denied: glocal_client::Denied) -> anyhow::Error {
     with_hint(denied.into(), "'glocal whoami' shows the identity that the broker sees")
-}
-
-fn lost_reason(events: &mut broadcast::Receiver<Event>) -> Option<String> {
-    loop {
-        match events.try_recv() {
-            Ok(Event::Disconnected { reason }) => return Some(reason),
-            Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
-            Err(_) => return None,
-        }
-    }
 }
 
 /// Waits until message number `sent` is due.
@@ -195,13 +205,13 @@ fn progress(args: &Args) -> ProgressBar {
 /// Source of messages.
 enum Source {
     Repeated { subject: Template, payload: Template, done: u64, count: u64 },
-    Lines { stdin: BufReader<Stdin>, payload_max: usize },
+    Lines(Lines<BufReader<Stdin>>),
 }
 
 impl Source {
     async fn open(args: &Args, payload_max: usize) -> anyhow::Result<Self> {
         if args.lines {
-            return Ok(Self::Lines { stdin: BufReader::new(tokio::io::stdin()), payload_max });
+            return Ok(Self::Lines(Lines::new(BufReader::new(tokio::io::stdin()), payload_max, args.raw)));
         }
         let numbered = args.count.is_some();
         let payload = read_payload(args.payload.as_deref(), args.file.as_deref(), payload_max).await?;
@@ -217,8 +227,8 @@ impl Source {
                 *done += 1;
                 (String::from_utf8_lossy(&subject.fill(*done)).into_owned(), payload.fill(*done))
             }
-            Self::Lines { stdin, payload_max } => match next_line(stdin, *payload_max).await? {
-                Some(line) => (args.subject.clone(), line),
+            Self::Lines(lines) => match lines.next().await? {
+                Some(line) => (args.subject.clone(), line.payload),
                 None => return Ok(None),
             },
         };
@@ -257,20 +267,6 @@ async fn read_all(reader: impl tokio::io::AsyncRead + Unpin, payload_max: usize)
     reader.take(payload_max as u64 + 1).read_to_end(&mut bytes).await.context("cannot be read")?;
     anyhow::ensure!(bytes.len() <= payload_max, "larger than the fabric's {payload_max} bytes per message");
     Ok(bytes)
-}
-
-/// Reads one line without its end. Returns `None` at the end of the input.
-pub(crate) async fn next_line(stdin: &mut BufReader<Stdin>, payload_max: usize) -> anyhow::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    let read = stdin.take(payload_max as u64 + 2).read_until(b'\n', &mut line).await.context("standard input")?;
-    if read == 0 {
-        return Ok(None);
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    anyhow::ensure!(line.len() <= payload_max, "a line is larger than the fabric's {payload_max} bytes per message");
-    Ok(Some(line))
 }
 
 /// Text with placeholders for a number.

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::WithHint as _;
 use super::connect::{ConnectArgs, block_on, interrupted, narrate};
-use super::failure::new_path;
+use super::failure::{new_path, outcome_unknown};
 use super::message::{Form, print, report_ready};
 use super::output::{Out, complain};
 
@@ -100,7 +100,8 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         }
         answered += 1;
     }
-    client.flush().await.context("cannot send the last answer")?;
+    let flushed = client.flush().await;
+    flushed.map_err(|error| outcome_unknown("the last answer", error, "it may have reached the requester"))?;
     Ok(ExitCode::SUCCESS)
 }
 

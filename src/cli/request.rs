@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use glocal_client::{Client, RequestError};
 
-use super::connect::{ConnectArgs, block_on, seconds};
-use super::failure::with_hint;
+use super::connect::{ConnectArgs, block_on};
+use super::failure::{may_have_arrived, outcome_unknown, with_hint};
 use super::message::{Form, MessageArgs, print};
 use super::output::{self, Out};
+use super::units::seconds;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,8 +27,8 @@ pub(crate) struct Args {
     /// Payload of the request.
     #[arg(default_value = "")]
     payload: String,
-    /// Maximum number of seconds for the replies.
-    #[arg(short, long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
+    /// Maximum time for the replies, such as 500ms; a number alone means seconds.
+    #[arg(short, long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
     timeout: Duration,
     /// Maximum number of replies to print; one is sufficient for success.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
@@ -86,10 +87,13 @@ async fn ask(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 fn advised(error: RequestError) -> anyhow::Error {
+    if may_have_arrived(&error) {
+        let hint = "a service may have received the request; if it is slow, set a longer --timeout";
+        return outcome_unknown("the request", error, hint);
+    }
     let hint = match &error {
         RequestError::NoResponders(_) => "start a service of the same tenant with 'glocal reply'",
         RequestError::Denied(_) => "'glocal whoami' shows the identity that the broker sees",
-        RequestError::Timeout => "set a longer --timeout",
         _ => return error.into(),
     };
     with_hint(error.into(), hint)

@@ -9,10 +9,11 @@ use glocal_core::limits::COMMAND_MERGE_MAX;
 use tokio::sync::mpsc;
 
 use super::WithHint as _;
-use super::connect::{ConnectArgs, block_on, interrupted, narrate, seconds};
+use super::connect::{ConnectArgs, block_on, interrupted, narrate};
 use super::failure::new_path;
 use super::message::{Form, print, report_ready};
 use super::output::Out;
+use super::units::seconds;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -38,8 +39,8 @@ pub(crate) struct Args {
     /// Exits after this number of messages.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Exits after this number of seconds; with --count, this is a failure.
-    #[arg(short, long, value_name = "SECONDS", value_parser = seconds)]
+    /// Exits after this time, such as 5s; with --count, this is a failure.
+    #[arg(short, long, value_name = "DURATION", value_parser = seconds)]
     timeout: Option<Duration>,
     /// Prints one JSON object per message.
     #[arg(long)]

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use glocal_client::{Client, Identity, Publish, RequestError};
 use glocal_core::bundle::{Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::name::{Class, TenantId};
@@ -15,10 +14,12 @@ use glocal_fabric::plan::{parse_part, render_part};
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 use serde_json::json;
 
-use super::connect::{ConnectArgs, block_on, connect, seconds};
+use super::connect::{ConnectArgs, block_on, connect};
 use super::fabric::{grants_document, rules_document};
-use super::failure::with_hint;
+use super::failure::{may_have_arrived, outcome_unknown, with_hint};
+use super::input::read_plan_text;
 use super::output::{self, escape};
+use super::units::seconds;
 use super::usage;
 
 const EXAMPLES: &str = "\
@@ -70,8 +71,8 @@ line 'base'. Without this line, it replaces every version. Revocations can only 
 
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Maximum number of seconds for each answer.
-    #[arg(short, long, value_name = "SECONDS", default_value = "15", value_parser = seconds)]
+    /// Maximum time for each answer, such as 1m; a number alone means seconds.
+    #[arg(short, long, value_name = "DURATION", default_value = "15", value_parser = seconds)]
     timeout: Duration,
     /// Prints one JSON document.
     #[arg(long)]
@@ -123,12 +124,12 @@ impl Desk {
             "grants": grants_document(&part.grants),
             "revocations": part.revocations.len(),
         });
-        output::print(json, &value, |out| out.bytes(render_part(&answer).as_bytes()))
+        output::print(json, &value, |out| out.raw(render_part(&answer).as_bytes()))
     }
 
     async fn change(&self, file: &Path, applies: bool, json: bool) -> anyhow::Result<ExitCode> {
         let name = file.display().to_string();
-        let text = std::fs::read_to_string(file).with_context(|| name.clone())?;
+        let text = read_plan_text(file)?;
         let (base, part) = parse_part(&text, &name)?;
         let held = self.ask(None).await?;
         // Only the tenant's own part is compared.
@@ -153,15 +154,19 @@ impl Desk {
 
     /// Sends a signed request to the re-signer, over any broker.
     async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
+        let is_change = change.is_some();
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
         let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
-        let reply = self.client.request_with(publish, self.timeout).await.map_err(advised)?;
+        let reply = self.client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
         decode_answer(reply.payload())?.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
     }
 }
 
-fn advised(error: RequestError) -> anyhow::Error {
+fn advised(error: RequestError, is_change: bool) -> anyhow::Error {
+    if is_change && may_have_arrived(&error) {
+        return outcome_unknown("the change", error, "'glocal tenant diff' with the same file shows if it is in force");
+    }
     let error = match error {
         RequestError::NoResponders(_) => anyhow::anyhow!("no broker takes requests about this tenant's rules"),
         RequestError::Timeout => error.into(),

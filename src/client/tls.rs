@@ -25,7 +25,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::error::{ConnectError, ServerError};
-use crate::options::{ConnectOptions, Identity, PemSource};
+use crate::options::{Address, ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
 
 /// ALPN protocol of the native edge.
@@ -80,6 +80,17 @@ pub(crate) fn config(options: &ConnectOptions) -> Result<TlsConfig, ConnectError
     Ok(TlsConfig { rustls: Arc::new(rustls), verifier })
 }
 
+impl ConnectOptions {
+    /// Dials an address once more, to explain [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
+    /// has issued it, but for other hosts. The handshake ends before this client presents its own certificate.
+    pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
+        let tls = config(self).ok()?;
+        let patience = self.timeouts.connect;
+        let _ = tokio::time::timeout(patience, crate::transport::dial(address, &tls, patience)).await;
+        lock(&tls.verifier.outcome).for_other_hosts.take()
+    }
+}
+
 /// Returns the certificate chain of an identity in DER, leaf first.
 pub(crate) fn chain(identity: &Identity) -> Result<Vec<Vec<u8>>, ConnectError> {
     let mut chain = certificates("certificate", &identity.certificate)?;
@@ -104,16 +115,17 @@ fn roots(source: &PemSource) -> Result<Roots, ConnectError> {
 
 fn certificates(what: &'static str, source: &PemSource) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
     let text = read(what, source)?;
-    pem::certificates(&text).map_err(|error| pem_error(what, source, &error.to_string()))?;
-    CertificateDer::pem_slice_iter(&text)
+    let text = pem::certificates(&text).map_err(|error| pem_error(what, source, &error.to_string()))?;
+    CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| pem_error(what, source, &format!("is damaged: {error}")))
 }
 
 fn key(source: &PemSource) -> Result<PrivateKeyDer<'static>, ConnectError> {
     let text = read("key", source)?;
-    pem::private_key(&text).map_err(|error| pem_error("key", source, &error.to_string()))?;
-    PrivateKeyDer::from_pem_slice(&text).map_err(|error| pem_error("key", source, &format!("is damaged: {error}")))
+    let text = pem::private_key(&text).map_err(|error| pem_error("key", source, &error.to_string()))?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes())
+        .map_err(|error| pem_error("key", source, &format!("is damaged: {error}")))
 }
 
 fn read(what: &'static str, source: &PemSource) -> Result<Vec<u8>, ConnectError> {
@@ -150,6 +162,8 @@ pub(crate) struct BrokerVerifier {
 struct Outcome {
     refusal: Option<ServerError>,
     node: Option<NodeId>,
+    /// Leaf that was refused only because of its hosts.
+    for_other_hosts: Option<Vec<u8>>,
 }
 
 impl BrokerVerifier {
@@ -189,7 +203,7 @@ impl ServerCertVerifier for BrokerVerifier {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         match self.verify(&chain, server_name, now) {
             Ok(node) => {
-                *lock(&self.outcome) = Outcome { refusal: None, node: Some(node) };
+                *lock(&self.outcome) = Outcome { refusal: None, node: Some(node), for_other_hosts: None };
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
@@ -200,7 +214,8 @@ impl ServerCertVerifier for BrokerVerifier {
                     ServerError::Certificate(Deny::CertUsage) => CertificateError::InvalidPurpose,
                     _ => CertificateError::ApplicationVerificationFailure,
                 };
-                *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None };
+                let for_other_hosts = matches!(refusal, ServerError::Host(_)).then(|| end_entity.to_vec());
+                *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts };
                 Err(rustls::Error::InvalidCertificate(alert))
             }
         }

@@ -38,6 +38,7 @@ pub mod sched;
 pub mod sink;
 pub mod table;
 pub mod tenant;
+pub mod text;
 pub mod time;
 pub mod topology;
 pub mod turns;

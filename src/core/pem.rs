@@ -1,15 +1,14 @@
 //! Checks for PEM files (RFC 7468) that explain why a parser would not read them.
 //!
 //! Parsers silently skip text outside of a block. So a certificate gets lost if a byte order mark precedes it, or if
-//! its first line is joined to the last line of another block. [`certificates`] and [`private_key`] find that before a
-//! parser does.
+//! its first line is joined to the last line of another block. [`certificates`] and [`private_key`] return a text without
+//! byte order marks for the parser, and report the other cases.
+
+use crate::text::decode;
 
 /// Error in a PEM text. Lines count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// The text begins with a byte order mark.
-    #[error("begins with a byte order mark: save it as UTF-8 without one")]
-    ByteOrderMark,
     /// The bytes are not text.
     #[error(
         "is in binary form: convert it to PEM, for example by `openssl x509 -inform der` or `openssl pkey -inform der`"
@@ -37,24 +36,26 @@ pub enum PemError {
     Missing(&'static str),
 }
 
-/// Checks that a parser will find every certificate of a text, and that there is one.
+/// Decodes a file, and checks that a parser will find every certificate in the returned text, and that there is one.
 ///
 /// # Errors
 /// The first error in the text.
-pub fn certificates(text: &[u8]) -> Result<(), PemError> {
-    let is_there = blocks(text)?.iter().any(|block| block.label == "CERTIFICATE");
-    if is_there { Ok(()) } else { Err(PemError::Missing("certificate")) }
+pub fn certificates(bytes: &[u8]) -> Result<String, PemError> {
+    let text = text_of(bytes)?;
+    let is_there = blocks(&text)?.iter().any(|block| block.label == "CERTIFICATE");
+    if is_there { Ok(text) } else { Err(PemError::Missing("certificate")) }
 }
 
-/// Checks that a parser will find a private key in a text.
+/// Decodes a file, and checks that a parser will find a private key in the returned text.
 ///
 /// # Errors
 /// The first error in the text.
-pub fn private_key(text: &[u8]) -> Result<(), PemError> {
-    let blocks = blocks(text)?;
+pub fn private_key(bytes: &[u8]) -> Result<String, PemError> {
+    let text = text_of(bytes)?;
+    let blocks = blocks(&text)?;
     let keys = || blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
     if keys().any(|key| !key.is_encrypted) {
-        return Ok(());
+        return Ok(text);
     }
     Err(keys().next().map_or(PemError::Missing("private key"), |key| PemError::Encrypted(key.line)))
 }
@@ -69,18 +70,18 @@ struct Block {
     is_encrypted: bool,
 }
 
-fn blocks(text: &[u8]) -> Result<Vec<Block>, PemError> {
-    if [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].iter().any(|mark| text.starts_with(mark)) {
-        return Err(PemError::ByteOrderMark);
-    }
-    // Text beside the blocks may be in any encoding, but it has no zeros; an ASN.1 sequence begins with 0x30 and its length.
-    if text.contains(&0) || matches!(text, [0x30, length, ..] if *length >= 0x80) {
+fn text_of(bytes: &[u8]) -> Result<String, PemError> {
+    // An ASN.1 sequence begins with 0x30 and its length.
+    if matches!(bytes, [0x30, length, ..] if *length >= 0x80) {
         return Err(PemError::Binary);
     }
-    let text = String::from_utf8_lossy(text).replace("\r\n", "\n");
+    decode(bytes).map(|decoded| decoded.text).map_err(|_| PemError::Binary)
+}
+
+fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     let mut blocks: Vec<Block> = Vec::new();
     let mut is_open = false;
-    for (line, number) in text.split(['\n', '\r']).zip(1..) {
+    for (line, number) in text.lines().zip(1..) {
         if let Some((before, label)) = line.split_once(BEGIN) {
             if before.starts_with(END) {
                 return Err(PemError::Joined(number));
@@ -130,12 +131,17 @@ mod tests {
             format!("{KEY}{CERTIFICATE}"),
         ];
         for text in texts {
-            assert_eq!(certificates(text.as_bytes()), Ok(()), "{text}");
+            assert!(certificates(text.as_bytes()).is_ok(), "{text}");
+        }
+        let windows = format!("\u{feff}{CERTIFICATE}").replace('\n', "\r\n").repeat(2);
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [windows.as_bytes(), &utf16] {
+            assert_eq!(certificates(bytes).as_ref(), Ok(&two));
         }
         let curve = "-----BEGIN EC PARAMETERS-----\nBggq\n-----END EC PARAMETERS-----\n";
         let classic = KEY.replace("PRIVATE", "EC PRIVATE");
         for text in [KEY.to_owned(), format!("{curve}{classic}"), format!("{CERTIFICATE}{KEY}")] {
-            assert_eq!(private_key(text.as_bytes()), Ok(()), "{text}");
+            assert_eq!(private_key(text.as_bytes()).as_ref(), Ok(&text));
         }
     }
 
@@ -143,8 +149,7 @@ mod tests {
     fn text_that_a_parser_would_skip_is_reported() {
         let two = format!("{CERTIFICATE}{CERTIFICATE}");
         let cases = [
-            (format!("\u{feff}{two}").into_bytes(), PemError::ByteOrderMark),
-            (two.encode_utf16().flat_map(u16::to_le_bytes).collect(), PemError::Binary),
+            (vec![0x30, 0x2e, 2, 1, 0], PemError::Binary),
             (vec![0x30, 0x82, 1, 1], PemError::Binary),
             (two.replace("-----\n-----", "----------").into_bytes(), PemError::Joined(3)),
             (two.replace("-----BEGIN", "  -----BEGIN").into_bytes(), PemError::Indented(1)),

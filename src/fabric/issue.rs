@@ -56,7 +56,7 @@ pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError
         let text = format!("is a private key that other users can read (mode {mode:04o}); run chmod 600");
         return Err(FileError::at(path)(text));
     }
-    pki::key_from_pem(&String::from_utf8_lossy(&pem)).map(Some).map_err(FileError::at(path))
+    pki::key_from_pem(&pem).map(Some).map_err(FileError::at(path))
 }
 
 /// Opens a CA. Also returns its region, if its name contains one.
@@ -67,7 +67,7 @@ pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), Fi
     let der = read_certificates(certificate)?.into_iter().next();
     let der = der.ok_or(PkiError::NoCertificate).map_err(FileError::at(certificate))?;
     let text = files::read_existing(key, PEM_BYTES_MAX).map_err(FileError::at(key))?;
-    let key_pair = pki::key_from_pem(&String::from_utf8_lossy(&text)).map_err(FileError::at(key))?;
+    let key_pair = pki::key_from_pem(&text).map_err(FileError::at(key))?;
     let region = pki::common_name(&der).and_then(|name| Label::parse(name.strip_suffix(" CA")?).ok());
     Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?, region))
 }

@@ -108,8 +108,8 @@ pub fn is_signed_by(child: &[u8], parent: &[u8]) -> bool {
 /// # Errors
 /// [`PkiError::Pem`], or [`PkiError::Malformed`] if a certificate is not valid base64.
 pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    pem::certificates(text)?;
-    let list: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let text = pem::certificates(text)?;
+    let list: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let mut list = list.map_err(|_| PkiError::Malformed)?;
     put_leaf_first(&mut list);
     Ok(list)
@@ -142,9 +142,9 @@ pub fn to_pem(der: &[u8]) -> String {
 ///
 /// # Errors
 /// [`PkiError::Pem`] or [`PkiError::Key`].
-pub fn key_from_pem(text: &str) -> Result<KeyPair, PkiError> {
-    pem::private_key(text.as_bytes())?;
-    KeyPair::from_pem(text).map_err(PkiError::Key)
+pub fn key_from_pem(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Result<KeyPair, PkiError> {
+    let text = pem::private_key(bytes.as_ref())?;
+    KeyPair::from_pem(&text).map_err(PkiError::Key)
 }
 
 /// Makes a P-256 key.

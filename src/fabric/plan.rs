@@ -19,7 +19,6 @@ mod read;
 mod topology;
 
 pub use part::{parse_part, render_part};
-pub use read::parse_size;
 
 /// Default validity of leaves, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 90;

@@ -13,6 +13,7 @@ mod docs;
 mod glob;
 mod keys;
 mod kind;
+mod kubernetes;
 mod value;
 mod walk;
 
@@ -265,7 +266,7 @@ impl Config {
     /// Reads and compiles one file.
     ///
     /// # Errors
-    /// An error if the file cannot be read, is too large or is not UTF-8, or an error of [`compile`].
+    /// An error if the file cannot be read, is too large or is no text, or an error of [`compile`].
     pub fn load(
         file: &Path,
         overrides: &[(String, String)],
@@ -273,7 +274,7 @@ impl Config {
     ) -> Result<Loaded, ConfigErrors> {
         let whole = |message: String| ConfigErrors::one(Problem::new(Place::file(file), "", message));
         let bytes = read_bounded(file).map_err(|error| whole(format!("cannot be read: {error}")))?;
-        let text = String::from_utf8(bytes).map_err(|_| whole("is not UTF-8 text".to_owned()))?;
+        let text = glocal_settings::decode(&bytes, file)?;
         compile(&text, file, overrides, env)
     }
 
@@ -319,7 +320,7 @@ pub fn compile(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Loaded, ConfigErrors> {
     let parsed = if glocal_settings::has_pairs(file) {
-        glocal_settings::parse_pairs(text, file)
+        glocal_settings::parse_pairs(text, file, |key| cresco::ignored(key).is_some())?
     } else {
         glocal_settings::parse(text, file).map_err(|errors| named_toml(file, errors))?
     };
@@ -329,7 +330,7 @@ pub fn compile(
 
 /// Adds to the syntax errors of a file how its name decides about its form, unless the name ends in `.toml`.
 fn named_toml(file: &Path, errors: ConfigErrors) -> ConfigErrors {
-    if file.extension().is_some_and(|extension| extension == "toml") {
+    if errors.is_newer_format() || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
         return errors;
     }
     let hint = "is read as TOML; the name of a file with Cresco's key=value lines must end in .ini or .properties";

@@ -4,18 +4,23 @@
 //! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that they are
 //! reported at once. Errors about duplicate keys contain the key. This crate does not access files.
 
+mod encoding;
+mod format;
 mod pairs;
 mod problem;
 mod suggest;
+pub mod units;
 
 use std::ops::RangeInclusive;
 use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
+pub use encoding::decode;
 pub use pairs::{has_pairs, parse_pairs};
 pub use problem::{ConfigErrors, Place, Problem};
 pub use suggest::suggest;
+use units::UnitError;
 
 /// Unchecked value with its line number.
 #[derive(Clone, Debug)]
@@ -37,8 +42,10 @@ pub enum RawValue {
     Text(String),
     /// Text from the environment, from `-D` or from a `key=value` line. These sources have no types.
     Loose(String),
-    /// Float or date. No key has these types.
-    Other(&'static str),
+    /// A date, a time or both without quotes, in the form of RFC 3339.
+    Datetime(String),
+    /// A float. No key has this type.
+    Float,
     /// An array.
     List(Vec<Raw>),
     /// A table, in the order of the file.
@@ -66,6 +73,12 @@ impl RawValue {
         }
     }
 
+    /// Returns true for a list that begins with a table.
+    #[must_use]
+    pub fn is_list_of_tables(&self) -> bool {
+        matches!(self, Self::List(items) if matches!(items.first(), Some(Raw { value: Self::Table(_), .. })))
+    }
+
     /// Returns an integer within a range.
     #[must_use]
     pub fn integer(&self, range: &RangeInclusive<u64>) -> Option<u64> {
@@ -75,6 +88,22 @@ impl RawValue {
             _ => return None,
         };
         range.contains(&value).then_some(value)
+    }
+
+    /// Returns a number within a range, from an integer or from a text with a unit.
+    ///
+    /// # Errors
+    /// The error of `parse`, or [`UnitError::Malformed`] for another type or a number out of range.
+    pub fn quantity(
+        &self,
+        range: &RangeInclusive<u64>,
+        parse: impl FnOnce(&str) -> Result<u64, UnitError>,
+    ) -> Result<u64, UnitError> {
+        let number = match self.text() {
+            Some(text) => Some(parse(text)?).filter(|number| range.contains(number)),
+            None => self.integer(range),
+        };
+        number.ok_or(UnitError::Malformed)
     }
 
     /// Describes the value for an error message. For a secret, only its type.
@@ -87,7 +116,8 @@ impl RawValue {
             Self::Integer(_) => "an integer".to_owned(),
             Self::Text(text) => format!("the string \"{}\"", shown(text)),
             Self::Loose(text) => format!("\"{}\"", shown(text)),
-            Self::Other(name) => (*name).to_owned(),
+            Self::Datetime(_) => "a date".to_owned(),
+            Self::Float => "a float".to_owned(),
             Self::List(_) => "a list".to_owned(),
             Self::Table(_) => "a table".to_owned(),
         }
@@ -117,18 +147,25 @@ pub struct Parsed {
 /// Parses the text of a TOML file.
 ///
 /// # Errors
-/// All syntax errors and duplicate keys. Duplicate keys alone are returned in [`Parsed::problems`].
+/// A newer `format`, or else all syntax errors and duplicate keys. Duplicate keys alone are returned in
+/// [`Parsed::problems`].
 pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let lines = Lines::of(text);
     let (table, errors) = DeTable::parse_recoverable(text);
     let mut positions = Vec::new();
-    let entries = convert_table(table.get_ref(), &lines, "", &mut positions);
+    let mut entries = convert_table(table.get_ref(), &lines, "", &mut positions);
     let mut problems = Vec::new();
+    format::take(&mut entries, file, &mut problems)?;
     let mut only_duplicates = true;
     for error in errors {
         let span = error.span().unwrap_or(0..0);
         let place = Place::line(file, lines.line(span.start));
-        if error.message() == DUPLICATE {
+        if error.message() == DUPLICATE
+            && let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place)
+        {
+            // The parser adds the keys of this table to another one, so all further errors would mislead.
+            return Err(ConfigErrors::one(problem));
+        } else if error.message() == DUPLICATE {
             problems.push(duplicate(text, &lines, &positions, span, place));
         } else {
             only_duplicates = false;
@@ -148,12 +185,39 @@ type Positions = Vec<(usize, String, String)>;
 fn duplicate(text: &str, lines: &Lines, positions: &Positions, span: std::ops::Range<usize>, place: Place) -> Problem {
     let name = text.get(span.clone()).unwrap_or("").trim_matches(['"', '\'']);
     let first = positions.iter().filter(|(at, key, _)| *at < span.start && key == name).max_by_key(|(at, ..)| *at);
+    let after_key = text.get(span.end..).unwrap_or("");
+    let is_list_of_tables = after_key.chars().filter(|c| !c.is_whitespace()).take(3).eq("=[{".chars());
     match first {
+        // Such as `tenant = [{ … }]` at the end of a plan, where it repeats the key `tenant` of the last `[[agent]]`.
+        Some((_, _, path)) if is_list_of_tables && path.contains('.') => {
+            let name = shown(name);
+            let message =
+                format!("{name} = […] below a [[table]] repeats a key of that table; write [[{name}]] tables");
+            Problem::new(place, path.clone(), message)
+        }
         Some((at, _, path)) => {
             Problem::new(place, path.clone(), format!("duplicate key, first given on line {}", lines.line(*at)))
         }
         None => Problem::new(place, shown(name), DUPLICATE),
     }
+}
+
+/// Describes a header `[[key]]` at `offset`, if an earlier line has given the same key as `key = […]` or `[key]`.
+fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, place: &Place) -> Option<Problem> {
+    let line_at = |offset| text.lines().nth(lines.line(offset) - 1).unwrap_or_default().trim_start();
+    let (header, _) = line_at(offset).strip_prefix("[[")?.split_once("]]")?;
+    let names: Vec<&str> = header.split('.').map(|name| name.trim().trim_matches(['"', '\''])).collect();
+    let is_same_key = |path: &str| path.split('.').filter_map(|name| name.split('[').next()).eq(names.iter().copied());
+    let earlier = positions.iter().filter(|(at, _, path)| *at < offset && is_same_key(path));
+    let (first, name, path) = earlier.max_by_key(|(at, ..)| *at)?;
+    let header = shown(&names.join("."));
+    let other =
+        if line_at(*first).starts_with('[') { format!("[{header}]") } else { format!("{} = […]", shown(name)) };
+    let message = format!(
+        "[[{header}]] cannot be mixed with {other} on line {}; write each entry as a [[{header}]] table",
+        lines.line(*first)
+    );
+    Some(Problem::new(place.clone(), path.clone(), message))
 }
 
 fn convert_table(table: &DeTable<'_>, lines: &Lines, parent: &str, positions: &mut Positions) -> Vec<Entry> {
@@ -177,8 +241,8 @@ fn convert_value(value: &DeValue<'_>, lines: &Lines, line: usize, path: &str, po
         DeValue::Boolean(value) => RawValue::Bool(*value),
         DeValue::Integer(value) => RawValue::Integer(i128::from_str_radix(value.as_str(), value.radix()).ok()),
         DeValue::String(value) => RawValue::Text(value.to_string()),
-        DeValue::Float(_) => RawValue::Other("a float"),
-        DeValue::Datetime(_) => RawValue::Other("a date"),
+        DeValue::Float(_) => RawValue::Float,
+        DeValue::Datetime(value) => RawValue::Datetime(value.to_string()),
         DeValue::Array(items) => RawValue::List(
             items
                 .iter()
@@ -211,16 +275,6 @@ pub fn shown(text: &str) -> String {
     shown
 }
 
-/// Parses a whole number and an optional unit, such as `100 Mbit/s`. Each unit has its factor.
-#[must_use]
-pub fn parse_quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let (digits, unit) = text.split_at_checked(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))?;
-    let unit = unit.trim();
-    let factor = if unit.is_empty() { 1 } else { units.iter().find(|(name, _)| *name == unit)?.1 };
-    digits.parse::<u64>().ok()?.checked_mul(factor)
-}
-
 /// Converts byte offsets to line numbers.
 #[derive(Debug)]
 struct Lines(Vec<usize>);
@@ -233,5 +287,34 @@ impl Lines {
     /// Returns the line number of an offset, from 1.
     fn line(&self, offset: usize) -> usize {
         self.0.partition_point(|newline| *newline < offset) + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn errors(text: &str) -> String {
+        match parse(text, Path::new("p")) {
+            Ok(parsed) => ConfigErrors::sorted(parsed.problems).to_string(),
+            Err(errors) => errors.to_string(),
+        }
+    }
+
+    #[test]
+    fn two_forms_of_one_list_are_named_in_one_error() {
+        assert_eq!(
+            errors("tenant = [{ id = 'a' }]\nagent = [{ tenant = 'a' }]\n\n[[tenant]]\nid = 'b'\n"),
+            "p:4: tenant: [[tenant]] cannot be mixed with tenant = […] on line 1; write each entry as a [[tenant]] table"
+        );
+        let nested = errors("[[edges]]\ncertificates = []\n[[ edges.certificates ]]\n");
+        assert!(
+            nested.starts_with("p:3: edges[0].certificates: [[edges.certificates]] cannot be mixed with cert"),
+            "{nested}"
+        );
+        let single = errors("[rule]\na = 1\n[[rule]]\n");
+        assert!(single.starts_with("p:3: rule: [[rule]] cannot be mixed with [rule] on line 1"), "{single}");
+        let appended = errors("[[agent]]\ntenant = 'a'\ntenant = [ { id = 'b' } ]\n");
+        assert!(appended.ends_with("write [[tenant]] tables"), "{appended}");
     }
 }

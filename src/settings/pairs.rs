@@ -1,63 +1,211 @@
-//! Parser for files of `key=value` lines, the form of Cresco's `agent.ini`.
+//! Parser for Cresco's files of `key=value` lines: `.ini`, and `.properties` as `java.util.Properties` reads them.
+//!
+//! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes, and
+//! white space as a separator. Unlike Java, this parser removes quotes around a value and white space behind it. It also
+//! refuses two ambiguous forms: a key that is given twice, and a comment behind a value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::{Entry, Parsed, Place, Problem, Raw, RawValue};
+use crate::{ConfigErrors, Entry, Parsed, Place, Problem, Raw, RawValue, shown};
 
-/// Section whose keys are settings of the node. Keys before the first section belong to it, too.
+/// Section whose keys are settings of the node, in any letter case. Keys before the first section belong to it, too.
 const SECTION: &str = "general";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    Ini,
+    Properties,
+}
+
+impl Dialect {
+    fn of(file: &Path) -> Option<Self> {
+        match file.extension()?.to_ascii_lowercase().to_str()? {
+            "ini" => Some(Self::Ini),
+            "properties" => Some(Self::Properties),
+            _ => None,
+        }
+    }
+}
 
 /// Returns true if a file has `key=value` lines. Only its name decides, so that a mistake in a TOML file never changes
 /// the meaning of the rest.
 #[must_use]
 pub fn has_pairs(file: &Path) -> bool {
-    file.extension().is_some_and(|extension| extension == "ini" || extension == "properties")
+    Dialect::of(file).is_some()
 }
 
 /// Parses the text of a file of `key=value` lines. Values have no types.
 ///
-/// Each section except `[general]` becomes one key with an empty table. Its lines are not read.
-#[must_use]
-pub fn parse_pairs(text: &str, file: &Path) -> Parsed {
+/// Each section except `[general]` becomes one key with an empty table. Its lines are not read. A key for which
+/// `is_ignored` is true gets an empty value, so that no form of its real one is an error.
+///
+/// # Errors
+/// A newer `format`. All other errors are returned in [`Parsed::problems`].
+pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -> Result<Parsed, ConfigErrors> {
+    let dialect = Dialect::of(file).unwrap_or(Dialect::Ini);
     let mut parsed = Parsed { entries: Vec::new(), problems: Vec::new() };
     let mut lines_of_keys = BTreeMap::new();
     let mut is_read = true;
-    for (text, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-        let mut report =
-            |key: &str, message: String| parsed.problems.push(Problem::new(Place::line(file, line), key, message));
-        let text = text.trim();
-        if text.is_empty() || text.starts_with(['#', ';', '!']) {
-            continue;
-        }
-        if text.contains("-----BEGIN ") {
+    for Line { number, text, is_ambiguous } in logical_lines(text, dialect) {
+        let mut report = |key: &str, message: &str| {
+            parsed.problems.push(Problem::new(Place::line(file, number), shown(key), message));
+        };
+        let is_whole_pem = dialect == Dialect::Properties && text.contains("-----END ");
+        if text.contains("-----BEGIN ") && !is_whole_pem {
             // The next lines belong to the PEM text, and may be secret.
-            report("", "contains PEM text; write it into a file, and the path of this file here".to_owned());
+            report("", "contains PEM text; write it into a file, and the path of this file here");
             break;
         }
-        if let Some(section) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
-            is_read = section.trim() == SECTION;
+        if is_ambiguous {
+            report("", "ends in '\\', which joins the next line to it; remove the '\\', or indent the next line");
+        }
+        if let Some(section) = section(&text) {
+            is_read = section.eq_ignore_ascii_case(SECTION);
             if !is_read {
-                parsed.entries.push(entry(section.trim(), line, RawValue::Table(Vec::new())));
+                parsed.entries.push(entry(section, number, RawValue::Table(Vec::new())));
             }
             continue;
         }
         if !is_read {
             continue;
         }
-        let Some((key, value)) = text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) else {
-            report("", "is not of the form key=value".to_owned());
+        let Some(Pair { key, value }) = Pair::split(&text, dialect) else {
+            report("", "is not of the form key=value");
             continue;
         };
-        if has_comment(value) {
-            report(key, "has a comment behind its value; a comment needs a line of its own".to_owned());
-        } else if let Some(first) = lines_of_keys.insert(key, line) {
-            report(key, format!("duplicate key, first given on line {first}"));
+        let Some(key) = unescaped(key, dialect) else {
+            report(key, BAD_ESCAPE);
+            continue;
+        };
+        if is_ignored(&key) {
+            parsed.entries.push(entry(&key, number, RawValue::Loose(String::new())));
+        } else if has_comment(value) {
+            report(&key, "has a comment behind its value; a comment needs a line of its own");
+        } else if let Some(first) = lines_of_keys.insert(key.clone(), number) {
+            report(&key, &format!("duplicate key, first given on line {first}"));
+        } else if let Some(value) = unescaped(unquoted(value), dialect) {
+            parsed.entries.push(entry(&key, number, RawValue::Loose(value)));
         } else {
-            parsed.entries.push(entry(key, line, RawValue::Loose(unquoted(value).to_owned())));
+            report(&key, BAD_ESCAPE);
         }
     }
-    parsed
+    crate::format::take(&mut parsed.entries, file, &mut parsed.problems)?;
+    Ok(parsed)
+}
+
+const BAD_ESCAPE: &str = r"has a \u without the four hex digits of a character; write \\ for a backslash";
+
+/// Line with all its continuations, without leading white space.
+struct Line {
+    /// Number of its first line in the file.
+    number: usize,
+    text: String,
+    /// True if a continuation looks like a key or a section, as after the Windows path `C:\data\`.
+    is_ambiguous: bool,
+}
+
+/// Joins continued lines. Leaves out empty lines and comments, which are never continued.
+fn logical_lines(text: &str, dialect: Dialect) -> Vec<Line> {
+    let mut lines = Vec::new();
+    let mut open: Option<Line> = None;
+    for (physical, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
+        let trimmed = physical.trim_start();
+        let mut line = match open.take() {
+            Some(mut line) if !line.text.is_empty() => {
+                line.is_ambiguous |= dialect == Dialect::Ini && looks_like_key_or_section(physical);
+                line
+            }
+            _ if trimmed.is_empty() || trimmed.starts_with(['#', ';', '!']) => continue,
+            _ => Line { number, text: String::new(), is_ambiguous: false },
+        };
+        let continued = match dialect {
+            Dialect::Ini => trimmed.trim_end().strip_suffix('\\'),
+            Dialect::Properties => trimmed.strip_suffix('\\').filter(|_| ends_in_escape(trimmed)),
+        };
+        line.text.push_str(continued.unwrap_or(trimmed));
+        if continued.is_some() {
+            open = Some(line);
+        } else {
+            lines.push(line);
+        }
+    }
+    lines.extend(open.filter(|line| !line.text.is_empty()));
+    lines
+}
+
+fn looks_like_key_or_section(line: &str) -> bool {
+    let after_key = line.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.');
+    line.starts_with('[') || (after_key.len() < line.len() && after_key.trim_start().starts_with('='))
+}
+
+/// Returns true if the last character is a backslash that is not escaped itself.
+fn ends_in_escape(text: &str) -> bool {
+    text.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
+}
+
+/// Returns the name in a line `[name]`, which may have a comment behind it.
+fn section(line: &str) -> Option<&str> {
+    let (name, rest) = line.strip_prefix('[')?.split_once(']')?;
+    let rest = rest.trim();
+    (rest.is_empty() || rest.starts_with(['#', ';'])).then(|| name.trim())
+}
+
+/// Key and value as they are written, with escapes and quotes.
+struct Pair<'a> {
+    key: &'a str,
+    value: &'a str,
+}
+
+impl<'a> Pair<'a> {
+    fn split(line: &'a str, dialect: Dialect) -> Option<Self> {
+        if dialect == Dialect::Ini {
+            return line.split_once(['=', ':']).map(|(key, value)| Self { key: key.trim(), value: value.trim() });
+        }
+        let mut is_escaped = false;
+        let end = line.find(|c: char| {
+            let ends_key = !is_escaped && (c == '=' || c == ':' || c.is_whitespace());
+            is_escaped = !is_escaped && c == '\\';
+            ends_key
+        });
+        let (key, rest) = line.split_at(end.unwrap_or(line.len()));
+        let rest = rest.trim_start();
+        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
+        let trimmed = value.trim_end();
+        let kept = if ends_in_escape(trimmed) { value.get(..=trimmed.len()).unwrap_or(value) } else { trimmed };
+        Some(Self { key, value: kept })
+    }
+}
+
+/// Replaces the escapes of `.properties`. Returns `None` for a bad `\u`.
+fn unescaped(text: &str, dialect: Dialect) -> Option<String> {
+    if dialect == Dialect::Ini {
+        return Some(text.to_owned());
+    }
+    // Java writes a character beyond U+FFFF as the two escapes of its units in UTF-16.
+    let mut units: Vec<u16> = Vec::new();
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        let meant = match (c == '\\').then(|| chars.next()).flatten() {
+            Some('u') => {
+                units.push(hex_unit(&mut chars)?);
+                continue;
+            }
+            Some('t') => '\t',
+            Some('n') => '\n',
+            Some('r') => '\r',
+            Some('f') => '\u{c}',
+            Some(other) => other,
+            None => c,
+        };
+        units.extend_from_slice(meant.encode_utf16(&mut [0; 2]));
+    }
+    String::from_utf16(&units).ok()
+}
+
+fn hex_unit(chars: &mut impl Iterator<Item = char>) -> Option<u16> {
+    let unit = (0..4).try_fold(0, |unit, _| Some(unit * 16 + chars.next()?.to_digit(16)?))?;
+    u16::try_from(unit).ok()
 }
 
 fn entry(key: &str, line: usize, value: RawValue) -> Entry {
@@ -77,65 +225,4 @@ fn has_comment(value: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(text: &str) -> (Vec<String>, Vec<String>) {
-        let Parsed { entries, problems } = parse_pairs(text, Path::new("agent.ini"));
-        let entries = entries.iter().map(|e| format!("{}:{}={}", e.line, e.key, e.raw.value.describe(false)));
-        (entries.collect(), problems.iter().map(ToString::to_string).collect())
-    }
-
-    #[test]
-    fn lines_are_keys_and_values() {
-        let text = "\u{feff}# one\r\n; two\r\n! three\r\n\r\n[general]\r\n regionname = east \r\nempty=\r\n\
-                    quoted=\"a b\"\r\nsinks=a->b ; c->d\r\nlist=a;b#c\r\n[plugins]\r\nplugin/0=1\r\nbroken\r\n[ general ]\r\nx=y=z\r\n";
-        let (entries, problems) = parsed(text);
-        assert_eq!(
-            entries,
-            [
-                "6:regionname=\"east\"",
-                "7:empty=\"\"",
-                "8:quoted=\"a b\"",
-                "9:sinks=\"a->b ; c->d\"",
-                "10:list=\"a;b#c\"",
-                "11:plugins=a table",
-                "15:x=\"y=z\"",
-            ]
-        );
-        assert!(problems.is_empty(), "{problems:?}");
-    }
-
-    #[test]
-    fn errors_have_their_lines_and_show_no_values() {
-        let (entries, problems) = parsed(
-            "a=1\nno pair\na=2\nport=7 # the port\npath=/x ; old\nsinks=a->b # old\nkey=-----BEGIN KEY-----\nhush==\n",
-        );
-        assert_eq!(entries, ["1:a=\"1\""]);
-        assert_eq!(
-            problems,
-            [
-                "agent.ini:2: is not of the form key=value",
-                "agent.ini:3: a: duplicate key, first given on line 1",
-                "agent.ini:4: port: has a comment behind its value; a comment needs a line of its own",
-                "agent.ini:5: path: has a comment behind its value; a comment needs a line of its own",
-                "agent.ini:6: sinks: has a comment behind its value; a comment needs a line of its own",
-                "agent.ini:7: contains PEM text; write it into a file, and the path of this file here",
-            ]
-        );
-    }
-
-    #[test]
-    fn the_name_of_a_file_decides() {
-        for (name, expected) in [
-            ("conf/agent.ini", true),
-            ("x.properties", true),
-            ("node.toml", false),
-            ("node", false),
-            ("ini", false),
-            ("a.ini.toml", false),
-        ] {
-            assert_eq!(has_pairs(Path::new(name)), expected, "{name}");
-        }
-    }
-}
+mod tests;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use glocal_core::format::{NewerFormat, UPGRADE_HINT};
+
 /// Source of a value. Errors are sorted by it: lines of the file, the environment, the overrides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
@@ -62,20 +64,29 @@ pub struct Problem {
     pub path: String,
     /// Text of the message, without secrets.
     pub message: String,
+    /// True for the refusal of a newer format, whose message continues the name of the file.
+    is_newer_format: bool,
 }
 
 impl Problem {
     /// Creates a message.
     #[must_use]
     pub fn new(place: Place, path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { place, path: path.into(), message: message.into() }
+        Self { place, path: path.into(), message: message.into(), is_newer_format: false }
+    }
+
+    /// Creates the refusal of a file that a later release wrote.
+    pub(crate) fn newer_format(file: &Path, newer: NewerFormat) -> Self {
+        Self { is_newer_format: true, ..Self::new(Place::file(file), "", format!("{newer}; {UPGRADE_HINT}")) }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_named = matches!(&self.place, Place::Override(name) if *name == self.path);
-        if self.path.is_empty() || is_named {
+        if self.is_newer_format {
+            write!(f, "{} {}", self.place, self.message)
+        } else if self.path.is_empty() || is_named {
             write!(f, "{}: {}", self.place, self.message)
         } else {
             write!(f, "{}: {}: {}", self.place, self.path, self.message)
@@ -102,6 +113,12 @@ impl ConfigErrors {
         problems.sort();
         problems.dedup();
         Self { problems }
+    }
+
+    /// Returns true if a later release wrote the file.
+    #[must_use]
+    pub fn is_newer_format(&self) -> bool {
+        self.problems.iter().any(|problem| problem.is_newer_format)
     }
 
     /// Returns the errors.

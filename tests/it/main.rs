@@ -41,6 +41,7 @@ mod mesh_hostile_broker;
 mod mesh_hostile_bundle;
 mod mesh_hostile_interest;
 mod mesh_incarnations;
+mod mesh_input;
 mod mesh_log;
 mod mesh_memory;
 mod mesh_quic;

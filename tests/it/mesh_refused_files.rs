@@ -155,12 +155,7 @@ fn a_file_that_is_not_understood_is_named_by_the_check_and_at_the_start() {
         (own.pem.replace('\n', "\r\n"), key.replace('\n', "\r\n"), None),
         (format!("{authority}{leaf}"), key.to_owned(), None),
         (format!("Subject: é\n{leaf}\nIssuer:\n{authority}"), format!("{}{key}", own.pem), None),
-        (
-            format!("\u{feff}{}", own.pem),
-            key.to_owned(),
-            Some("node_certificate: node.pem: begins with a byte order mark"),
-        ),
-        (own.pem.clone(), format!("\u{feff}{key}"), Some("node_key: node.key: begins with a byte order mark")),
+        (format!("\u{feff}{leaf}\u{feff}{authority}"), format!("\u{feff}{key}"), None),
         (joined, key.to_owned(), Some("node_certificate: node.pem: joins two blocks in line")),
         (own.pem.clone(), sealed.to_owned(), Some("node_key: node.key: has an encrypted private key in line 1")),
         (authority.to_owned(), key.to_owned(), Some("node_certificate: node.pem: contains only CA certificates")),

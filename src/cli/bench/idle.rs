@@ -11,7 +11,7 @@ use super::advised;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, check_process, runtime};
-use crate::cli::connect::seconds;
+use crate::cli::units::seconds;
 use crate::cli::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
@@ -32,8 +32,8 @@ pub(crate) struct Args {
     /// Sessions.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=i64::from(BENCH_SESSIONS_MAX)))]
     sessions: u32,
-    /// Seconds to hold them.
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    /// Time to hold them, such as 30s.
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     hold: Duration,
     /// The broker's process on this machine.
     #[arg(long, value_name = "PID")]

@@ -15,8 +15,8 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::connect::seconds;
 use crate::cli::failure::with_hint;
+use crate::cli::units::seconds;
 use crate::cli::{message, publish, usage};
 
 const EXAMPLES: &str = "\
@@ -45,8 +45,8 @@ pub(crate) struct Args {
     /// Messages of all publishers together.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=u64::from(BENCH_FLOW_MESSAGES_MAX)))]
     count: Option<u64>,
-    /// Seconds to publish; 10 when there is no --count.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Time to publish; 10s when there is no --count.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
     duration: Option<Duration>,
     /// Messages per second of all publishers together; by default as fast as the system accepts them.
     #[arg(long, value_name = "N/s", value_parser = publish::rate)]

@@ -4,13 +4,12 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_core::limits::MAX_PAYLOAD_BYTES_CEILING;
-use glocal_fabric::plan::parse_size;
 use glocal_load::cpu::{Cpu, named_process};
 use glocal_load::head::HEAD_BYTES;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::cli::{output, usage};
+use crate::cli::{output, units, usage};
 
 /// Flags about output.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -68,10 +67,10 @@ pub(crate) fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
         .context("cannot start a runtime")
 }
 
-/// Parses a payload's size: bytes, or a number of KiB or MiB.
+/// Parses a payload's size: bytes, or a number with a unit.
 pub(crate) fn size(text: &str) -> Result<usize, String> {
-    parse_size(text)
-        .and_then(|bytes| usize::try_from(bytes).ok())
+    usize::try_from(units::size(text)?)
+        .ok()
         .filter(|bytes| *bytes <= MAX_PAYLOAD_BYTES_CEILING as usize)
         .ok_or_else(|| format!("a size such as 256 or 64KiB is needed, at most {MAX_PAYLOAD_BYTES_CEILING} bytes"))
 }
@@ -95,7 +94,7 @@ mod tests {
         for (text, bytes) in [("16", 16), ("16B", 16), ("1KiB", 1024), ("1 MiB", 1_048_576), ("0", 0)] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for bad in ["", "-1", "1.5", "1KB", "9999999999999999999MiB", "17MiB"] {
+        for bad in ["", "-1", "1.5", "1K", "9999999999999999999MiB", "17MiB"] {
             assert!(size(bad).is_err(), "{bad}");
         }
         assert_eq!(size_with_head("16"), Ok(16));

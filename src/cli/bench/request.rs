@@ -17,7 +17,7 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
-use crate::cli::connect::seconds;
+use crate::cli::units::seconds;
 use crate::cli::{WithHint as _, context, message, publish};
 
 const EXAMPLES: &str = "\
@@ -48,8 +48,8 @@ pub(crate) struct Args {
     /// Requests.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=u64::from(BENCH_FLOW_MESSAGES_MAX)))]
     requests: Option<u64>,
-    /// Seconds to send requests; 10 without --requests.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Time to send requests; 10s without --requests.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
     duration: Option<Duration>,
     /// Requests per second, even if earlier ones are not answered.
     #[arg(long, value_name = "N/s", value_parser = publish::rate, conflicts_with = "in_flight")]
@@ -57,8 +57,8 @@ pub(crate) struct Args {
     /// Requests in flight; each one starts when an earlier one is answered.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// Seconds to wait for a reply.
-    #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
+    /// Time to wait for a reply, such as 500ms.
+    #[arg(long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
     timeout: Duration,
     /// The class.
     #[arg(long, value_name = "CLASS", default_value = "live", value_parser = message::class)]

@@ -15,10 +15,11 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::connect::{interrupted, seconds};
+use crate::cli::connect::interrupted;
 use crate::cli::failure::new_path;
 use crate::cli::message::report_ready;
 use crate::cli::subscribe::sleep_or_never;
+use crate::cli::units::seconds;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,7 +42,7 @@ pub(crate) struct Args {
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Ends after this many seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
     duration: Option<Duration>,
     /// Writes this file when the subscription is active.
     #[arg(long, value_name = "PATH", value_parser = new_path)]

@@ -17,8 +17,8 @@ use tokio::runtime::Runtime;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::connect::seconds;
 use crate::cli::output::complain;
+use crate::cli::units::seconds;
 use crate::cli::{context, message, publish, usage};
 
 const EXAMPLES: &str = "\
@@ -51,14 +51,14 @@ pub(crate) struct Args {
     /// The victim's class.
     #[arg(long, value_name = "CLASS", default_value = "live", value_parser = message::class)]
     victim_class: Class,
-    /// Seconds of each phase.
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    /// Length of each phase, such as 1m.
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     duration: Duration,
-    /// Seconds before each phase that are not counted.
-    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
+    /// Time before each phase that is not counted.
+    #[arg(long, value_name = "DURATION", default_value = "1", value_parser = seconds)]
     warm_up: Duration,
-    /// Seconds after each phase in which late messages still count, while the flood continues.
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    /// Time after each phase in which late messages still count, while the flood continues.
+    #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     grace: Duration,
     /// Bytes of each of a flood's payloads.
     #[arg(long, value_name = "BYTES", default_value = "1024", value_parser = report::size)]

@@ -1,6 +1,10 @@
 //! Leaving the mesh to the user: contexts for all agents, and commands to copy.
 
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
 use anyhow::Context as _;
+use glocal_core::text::shell_word;
 
 use super::Folder;
 use super::mesh::{Mesh, program};
@@ -29,28 +33,63 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
         let (server, root) = (vec![format!("tls://{}", mesh.ready(agent.node())?.native_tcp)], fabric.root());
         store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), node: None })?;
     }
-    let socket = mesh.ready(REGION_A)?.socket.display().to_string();
+    let socket = word(&mesh.ready(REGION_A)?.socket);
     let pids: Vec<String> = mesh.keep().iter().map(ToString::to_string).collect();
     let (pids, stop) = (pids.join(" "), dir.join("stop.sh"));
-    let (dir, contexts, program) = (dir.display(), contexts.display(), program.display());
-    let (end, and_remove) = if folder.is_temporary() { ("rm -rf \"$dir\"\n", " and remove it") } else { ("", "") };
-    let script = STOP.replacen('\n', &format!("\ndir='{dir}'\npids='{pids}'\n"), 1) + end;
+    let dir = word(dir);
+    let contexts_word = word(&contexts);
+    // A shell reads the value of an alias twice: when it is defined, and when it is used.
+    let program = shell_word(word(&program));
+    let and_remove = if folder.is_temporary() { " and remove it" } else { "" };
+    let script = stop_script(&folder.path, &pids, folder.is_temporary());
     std::fs::write(&stop, script).with_context(|| format!("cannot write '{}'", stop.display()))?;
-    let stop = format!("sh '{}'", stop.display());
+    let stop = format!("sh {}", word(&stop));
     let commands = format!(
         "\nThe mesh is running. Try:\n  \
-         export {CONFIG_DIR}='{contexts}'\n  \
-         alias glocal='{program}'\n  \
+         export {CONFIG_DIR}={contexts_word}\n  \
+         alias glocal={program}\n  \
          glocal sub --context anna 'orders.>'                # tenantA in region-b, in one terminal\n  \
          glocal pub --context alice orders.new hello         # tenantA in region-a, in another\n  \
          glocal pub --context bob orders.new hello           # tenantB: the same name, nothing arrives\n  \
          glocal sub --context bob 'T.tenantA.>'              # DENY\n  \
          glocal sub --context admin 'T.*.>'                  # the superuser sees both\n  \
          glocal stream dead --context alice invoices         # the job that no worker completed\n  \
-         glocal status --socket '{socket}'\n  \
-         tail -f '{dir}'/*.log\n\
+         glocal status --socket {socket}\n  \
+         tail -f {dir}/*.log\n\
          Stop it{and_remove} (processes {pids}):\n  \
          {stop}"
     );
-    story.finale(&commands, &serde_json::json!({ "pids": pids, "contexts": contexts.to_string(), "stop": stop }))
+    story.finale(
+        &commands,
+        &serde_json::json!({ "pids": pids, "contexts": contexts.display().to_string(), "stop": stop }),
+    )
+}
+
+fn stop_script(dir: &Path, pids: &str, removes: bool) -> String {
+    let variables = format!("\ndir={}\npids='{pids}'\n", word(dir));
+    STOP.replacen('\n', &variables, 1) + if removes { "rm -rf \"$dir\"\n" } else { "" }
+}
+
+fn word(path: &Path) -> String {
+    shell_word(path.as_os_str().as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn the_script_stops_and_removes_a_mesh_in_a_folder_of_any_name() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("o'brien; $x");
+        std::fs::create_dir(&dir).unwrap();
+        let mut broker =
+            Command::new("sh").args(["-c", "read -r line"]).arg(&dir).stdin(Stdio::piped()).spawn().unwrap();
+        let script = stop_script(&dir, &broker.id().to_string(), true);
+        assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
+        assert_eq!(broker.wait().unwrap().code(), None, "a signal ends the broker");
+        assert!(!dir.exists());
+    }
 }

@@ -43,7 +43,7 @@ impl Story {
             return Ok(());
         }
         let (bold, plain) = if self.colour { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
-        self.out.line(&format!("\n{bold}{title}{plain}"))?;
+        self.out.bytes(format!("\n{bold}{title}{plain}\n").as_bytes())?;
         self.out.flush()
     }
 
@@ -80,7 +80,8 @@ impl Story {
                 (true, false) => ("\x1b[1;31m", "\x1b[0m"),
             };
             let mark = if ok { '✓' } else { '✗' };
-            self.out.line(&format!("  {start}{mark}{end} {what:<WHAT_WIDTH$}  {outcome}"))?;
+            self.out.bytes(format!("  {start}{mark}{end} ").as_bytes())?;
+            self.out.line(&format!("{what:<WHAT_WIDTH$}  {outcome}"))?;
         }
         self.out.flush()
     }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use glocal_core::text::shell_word;
 use serde_json::{Value, json};
 
 use super::home::{Home, name, number};
@@ -43,9 +44,9 @@ impl Choice {
         let name = match names.iter().filter_map(Value::as_str).collect::<Vec<_>>().as_slice() {
             [one] => (*one).to_owned(),
             [] => {
-                let hint = format!(
-                    "'glocal stream create {stream} --consumer NAME' makes one; 'glocal stream get' needs none"
-                );
+                let word = shell_word(&stream);
+                let hint =
+                    format!("'glocal stream get' needs none; to make one: glocal stream create {word} --consumer NAME");
                 return Err(with_hint(anyhow!("stream {stream} has no consumer"), hint));
             }
             all => {

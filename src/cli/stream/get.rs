@@ -104,7 +104,7 @@ impl Entry {
     /// Prints the message and flushes the output. With `raw_end`, it prints only the payload and this text.
     pub(super) fn print(&self, out: &mut Out, is_json: bool, raw_end: Option<&str>) -> anyhow::Result<()> {
         match raw_end {
-            Some(end) => out.bytes(&self.payload).and_then(|()| out.bytes(end.as_bytes())),
+            Some(end) => out.raw(&self.payload).and_then(|()| out.bytes(end.as_bytes())),
             None if is_json => out.json(&self.json()),
             None => out.line(&format!("{} {} {}", self.seq, escape(self.subject.as_bytes()), escape(&self.payload))),
         }?;

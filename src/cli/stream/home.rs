@@ -7,9 +7,10 @@ use anyhow::anyhow;
 use glocal_client::{Client, RequestError, StreamError, Streams};
 use serde_json::{Value, json};
 
-use crate::cli::connect::{ConnectArgs, block_on, seconds};
-use crate::cli::failure::with_hint;
+use crate::cli::connect::{ConnectArgs, block_on};
+use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::output::{self, escape};
+use crate::cli::units::seconds;
 
 /// Error numbers of the JetStream API for things that do not exist.
 pub(super) const NO_CONSUMER: u64 = 10014;
@@ -22,8 +23,8 @@ pub(super) struct Remote<A: clap::Args> {
     /// Prints JSON: one object per line.
     #[arg(long, display_order = 900)]
     json: bool,
-    /// Maximum number of seconds for each answer.
-    #[arg(short, long, value_name = "SECONDS", default_value = "15", value_parser = seconds, display_order = 901)]
+    /// Maximum time for each answer, such as 1m; a number alone means seconds.
+    #[arg(short, long, value_name = "DURATION", default_value = "15", value_parser = seconds, display_order = 901)]
     timeout: Duration,
     #[command(flatten)]
     args: Box<A>,
@@ -101,6 +102,9 @@ impl Home {
                         edges to it must allow the tenant";
             return with_hint(error, hint);
         }
+        if matches!(&error, StreamError::Request(error) if may_have_arrived(error)) {
+            return outcome_unknown(about, error, "check that the home is up, or set a longer --timeout");
+        }
         let named = anyhow!("{about}: {error}");
         match advice(&error) {
             Some(hint) => with_hint(named, hint),
@@ -139,9 +143,6 @@ fn advice(error: &StreamError) -> Option<&'static str> {
             _ => return None,
         },
         StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => RULES,
-        StreamError::Request(RequestError::Timeout | RequestError::Disconnected) => {
-            "the outcome is unknown; check that the home is up, or set a longer --timeout"
-        }
         StreamError::Stale => "set a longer lease with 'glocal stream create --update --lease'",
         StreamError::Malformed => "another service answers on this subject; give the stream subjects of its own",
         _ => return None,

@@ -178,7 +178,8 @@ fn receive(socket: UnixStream, out: &mut impl Write) -> anyhow::Result<Value> {
     loop {
         let mut line = Vec::new();
         let answer = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
-        let answer: Value = answer.context("the broker did not answer; read its log, and repeat the command")?;
+        let answer: Value = answer
+            .context("the broker did not answer, so the outcome is unknown; read its log, and repeat the command")?;
         if let Some(error) = answer.get("error").and_then(Value::as_str) {
             bail!("{error}");
         }

@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use futures_util::future::join_all;
 use glocal_client::{Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
+use glocal_core::text::shell_word;
 
 use super::consumer::{Choice, Consumer, state};
 use super::get::Entry;
@@ -109,7 +110,11 @@ fn entry(Pulled { message, seq, deliveries }: &Pulled) -> Entry {
 /// Returns the error for a pull without messages.
 fn nothing(Consumer { title, stream, name, info }: &Consumer, wait_ns: u64) -> anyhow::Error {
     if at(info, "/paused") == true {
-        let hint = format!("'glocal stream pause {stream} --consumer {name} --resume' ends the pause");
+        let hint = format!(
+            "to end the pause: glocal stream pause {} --consumer {} --resume",
+            shell_word(stream),
+            shell_word(name)
+        );
         return with_hint(anyhow!("{title} is {}", state(info)), hint);
     }
     let hint = match number(info, "/num_ack_pending") {

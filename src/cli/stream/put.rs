@@ -7,21 +7,24 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow};
 use glocal_client::{Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
+use glocal_core::text::shell_word;
 use serde_json::json;
 use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc};
 
 use super::home::Home;
 use super::units::{duration, from_now, time};
-use crate::cli::failure::with_hint;
+use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::cli::lines::Lines;
 use crate::cli::message::header;
-use crate::cli::publish::{next_line, read_payload};
+use crate::cli::publish::read_payload;
 
 const EXAMPLES: &str = "\
 Examples:
   glocal stream put orders.new 'one coffee'
   glocal stream put orders.new 'one coffee' --id 4711     a repetition is not stored again
   glocal stream put orders.new --lines < orders.txt       one message per line
+  glocal stream put orders.new --lines --raw < log        also empty lines, and every byte
   glocal stream put orders.remind 'table 4' --in 10m      is delivered in ten minutes
   glocal stream put orders.count now --every 1h --schedule orders-scheduled.count
   glocal stream purge orders --subject orders-scheduled.count     cancels this schedule
@@ -39,9 +42,12 @@ pub(super) struct Args {
     /// Stores the contents of a file.
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
     file: Option<PathBuf>,
-    /// Stores each line of standard input.
+    /// Stores each line of standard input that is not empty, without a byte order mark and CR.
     #[arg(short, long, conflicts_with_all = ["payload", "schedule"])]
     lines: bool,
+    /// With --lines: keeps empty lines, and every byte except the line feeds.
+    #[arg(long, requires = "lines", conflicts_with_all = ["payload", "file", "schedule"])]
+    raw: bool,
     /// Id by which the stream recognises a repeated message. With --lines, the line number is appended.
     #[arg(long)]
     id: Option<String>,
@@ -51,7 +57,7 @@ pub(super) struct Args {
     /// Schedules the message after a delay, such as 10m.
     #[arg(long = "in", value_name = "DURATION", value_parser = duration, group = "when")]
     delay: Option<u64>,
-    /// Schedules the message at a time, such as 2030-01-31T08:00:00Z.
+    /// Schedules the message at a time, such as 2030-01-31T08:00:00Z. A date alone means its start in UTC.
     #[arg(long, value_name = "TIME", value_parser = time, group = "when")]
     at: Option<String>,
     /// Schedules the message again and again, at this interval.
@@ -134,18 +140,18 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<(u64, String, Sto
     if !args.lines {
         return send(1, read_payload(args.payload.as_deref(), args.file.as_deref(), payload_max).await?).await;
     }
-    let (mut stdin, mut line) = (BufReader::new(tokio::io::stdin()), 0);
-    while let Some(payload) = next_line(&mut stdin, payload_max).await? {
-        line += 1;
-        send(line, payload).await?;
+    let mut lines = Lines::new(BufReader::new(tokio::io::stdin()), payload_max, args.raw);
+    while let Some(line) = lines.next().await? {
+        send(line.number, line.payload).await?;
     }
     Ok(())
 }
 
 async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
     home.stream_of(subject).await?.ok_or_else(|| {
-        let first = subject.split('.').next().unwrap_or(subject);
-        let hint = format!("'glocal stream create {first}' makes one; 'glocal stream list' shows the stored subjects");
+        let first = shell_word(subject.split('.').next().unwrap_or(subject));
+        let hint =
+            format!("'glocal stream list' shows the stored subjects; to store this one: glocal stream create {first}");
         with_hint(anyhow!("no stream stores the subject '{subject}'"), hint)
     })
 }
@@ -160,9 +166,9 @@ async fn advised(home: &Home, args: &Args, (about, subject): (&str, &str), error
             }
             Ok(_) => home.advised(about, error),
         },
-        StreamError::Request(RequestError::Timeout | RequestError::Disconnected) => {
+        StreamError::Request(error) if may_have_arrived(&error) => {
             let hint = "the message may be stored, if a stream has this subject; with --id, a repetition is safe";
-            with_hint(anyhow!("{about}: {error}"), hint)
+            outcome_unknown(about, error, hint)
         }
         _ => home.advised(about, error),
     }

@@ -5,6 +5,9 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::cli::units;
+pub(super) use crate::cli::units::{size, time};
+
 const SECOND: u64 = 1_000_000_000;
 /// Units of time with their nanoseconds, in rising order.
 const TIMES: [(&str, u64); 5] =
@@ -15,24 +18,8 @@ pub(super) const CENTURY: u64 = 36_500 * 86_400 * SECOND;
 
 /// Parses a duration into nanoseconds. A number without a unit means seconds, as in all other commands.
 pub(super) fn duration(text: &str) -> Result<u64, String> {
-    let with_unit = TIMES.iter().find_map(|(unit, ns)| Some((text.strip_suffix(unit)?, *ns)));
-    let (count, ns) = with_unit.unwrap_or((text, SECOND));
-    let seconds = count.parse::<f64>().ok().map(|count| count * ns as f64 / 1e9);
-    seconds
-        .and_then(|seconds| u64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_nanos()).ok())
-        .filter(|ns| *ns <= CENTURY)
-        .ok_or_else(|| "a duration such as 500ms, 30s, 10m, 2h or 7d is needed".to_owned())
-}
-
-/// Parses a number of bytes.
-pub(super) fn size(text: &str) -> Result<u64, String> {
-    glocal_fabric::plan::parse_size(text).ok_or_else(|| "a size such as 4096, 512KiB or 2GiB is needed".to_owned())
-}
-
-/// Checks a time in RFC 3339.
-pub(super) fn time(text: &str) -> Result<String, String> {
-    let checked = OffsetDateTime::parse(text, &Rfc3339).map(|_| text.to_owned());
-    checked.map_err(|_| "a time such as 2030-01-31T08:00:00Z is needed".to_owned())
+    let duration = units::duration(text, Duration::from_nanos(CENTURY))?;
+    Ok(u64::try_from(duration.as_nanos()).unwrap_or(CENTURY))
 }
 
 /// Returns the time `ns` nanoseconds from now, in RFC 3339.

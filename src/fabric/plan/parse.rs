@@ -15,10 +15,8 @@ use glocal_core::limits::{
 };
 use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
 use glocal_core::rate::RateLimits;
-use glocal_core::time::UnixTime;
+use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::read::{At, Problems, Reader};
 use super::topology::{known_node, node_name, read_edges, read_nodes};
@@ -73,7 +71,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         Some(text) => text.parse(|t| node_name(t)).and_then(|at| known_node(&at, &nodes)),
     };
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
-    let days = |key, default| root.number(key, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
+    let days = |key, default| root.duration(key, DAY, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
     let mut plan = Plan {
         superusers: distinct(&superusers, "superuser"),
         max_payload_bytes: root
@@ -173,11 +171,6 @@ pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&st
 
 fn filter(table: &Reader<'_>) -> Option<RawFilter> {
     Some(table.required("filter")?.parse(|text| RawFilter::parse(text.as_bytes()))?.value)
-}
-
-/// Parses a date and time as in RFC 3339.
-fn date(text: &str) -> Option<UnixTime> {
-    OffsetDateTime::parse(text, &Rfc3339).ok().map(|date| UnixTime(date.unix_timestamp()))
 }
 
 /// Parses the texts of a list, if there is one. Reports failures.
@@ -337,7 +330,7 @@ fn read_limits(table: &Reader<'_>) -> RateLimits {
     RateLimits {
         messages_per_s: table.number("messages_per_s", 1..=RATE_MESSAGES_MAX),
         bytes_per_s: table.size("bytes_per_s", 1..=RATE_BYTES_MAX),
-        burst_ms: table.number("burst_ms", 1..=RATE_BURST_MS_MAX).unwrap_or(none.burst_ms),
+        burst_ms: table.duration("burst_ms", MILLISECOND, 1..=RATE_BURST_MS_MAX).unwrap_or(none.burst_ms),
         live_percent: table.number("live_percent", 1..=100).unwrap_or(none.live_percent),
         ctrl_percent: table.number("ctrl_percent", 1..=100).unwrap_or(none.ctrl_percent),
         session_messages_per_s: table.number("session_messages_per_s", 1..=RATE_MESSAGES_MAX),
@@ -380,9 +373,7 @@ pub(super) fn read_grant(table: &Reader<'_>, receiver: Option<TenantId>, seen: &
     let name = label(table, "name", true);
     let access = word(table, "access", &[("read", (true, false)), ("write", (false, true)), ("any", (true, true))]);
     let filter = filter(table);
-    let expires = table
-        .string("expires")
-        .and_then(|t| t.parse(|t| date(&format!("{t}T00:00:00Z")).ok_or("is not a date such as \"2026-05-01\"")));
+    let expires = table.time("expires");
     if let Some(name) = &name {
         is_new(name, seen, "grant");
     }
@@ -420,7 +411,7 @@ fn read_revocation(
     });
     let region = label(table, "region", true).and_then(|r| known_region(&r, regions));
     let agent = label(table, "agent", false);
-    let before = read_before(table.string("before"));
+    let before = table.time("before");
     let serial = table.string("serial").and_then(|t| t.parse(|t| parse_serial(t)));
     // Keys may be present with an invalid value.
     let what = match ["serial", "before", "agent"].map(|key| table.value(key).is_some()) {
@@ -432,11 +423,6 @@ fn read_revocation(
         }
     };
     Some(RevocationPlan { tenant: tenant?, region: region?, what })
-}
-
-/// Reads the date of a revocation.
-pub(super) fn read_before<'a>(text: Option<At<'a, String>>) -> Option<At<'a, UnixTime>> {
-    text?.parse(|t| date(t).ok_or("is not a date such as \"2026-05-01T00:00:00Z\""))
 }
 
 /// Parses a serial number in hex digits, with or without colons. Removes leading zeros.

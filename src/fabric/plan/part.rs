@@ -11,7 +11,7 @@ use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::Label;
 use glocal_settings::ConfigErrors;
 
-use super::parse::{each, label, parse_with, read_before, read_grant, read_rule_in, tenant};
+use super::parse::{each, label, parse_with, read_grant, read_rule_in, tenant};
 use crate::inspect::{date, hex};
 use crate::node_config::quoted;
 
@@ -33,7 +33,7 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
             }),
             revocations: each(root, "revocation", TENANTS_MAX, |table| {
                 let (region, agent) = (label(table, "region", true), label(table, "agent", false));
-                let before = read_before(table.required("before"));
+                let before = table.required_time("before");
                 let agent = agent.map(|agent| agent.value);
                 Some(Revocation::IssuedBefore { region: region?.value, agent, before: before?.value })
             }),
@@ -65,11 +65,10 @@ pub fn render_part(answer: &TenantAnswer) -> String {
         push(&mut text, "rule", ["region", "agent", "effect", "access", "filter"], values);
     }
     for grant in &part.grants {
-        // Grants end at the beginning of a day.
         let end = grant.expires.map(date);
         let [name, to, access, filter] =
             [grant.name.as_str(), grant.tenant.as_str(), grant.access(), grant.filter.as_str()].map(Some);
-        let values = [name, to, access, filter, end.as_ref().and_then(|end| end.get(..10))];
+        let values = [name, to, access, filter, end.as_deref().map(|end| end.trim_end_matches("T00:00:00Z"))];
         push(&mut text, "grant", ["name", "to", "access", "filter", "expires"], values);
     }
     for revocation in &part.revocations {

@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
-use glocal_settings::{Entry, Place, Problem, Raw, RawValue, join, parse_quantity, suggest};
+use glocal_core::time::UnixTime;
+use glocal_settings::units::{UnitError, parse_duration_in, parse_size, parse_size_per_second, parse_time};
+use glocal_settings::{Entry, Place, Problem, Raw, RawValue, join, shown, suggest};
 
 /// Mistakes found so far.
 #[derive(Debug)]
@@ -51,6 +54,17 @@ impl<'a> At<'a, &'a RawValue> {
     /// Returns the value as another type. Reports a value that does not have it.
     fn typed<U>(self, wanted: &str, get: impl FnOnce(&'a RawValue) -> Option<U>) -> Option<At<'a, U>> {
         self.parse(|value| get(value).ok_or_else(|| format!("expected {wanted}, found {}", value.describe(false))))
+    }
+
+    /// Like [`Self::typed`], for values with units. Reports the meanings of an ambiguous one.
+    fn measured<U>(self, wanted: &str, get: impl FnOnce(&RawValue) -> Result<U, UnitError>) -> Option<At<'a, U>> {
+        self.parse(|value| {
+            let found = value.describe(false);
+            get(value).map_err(|error| match error {
+                UnitError::Malformed => format!("expected {wanted}, found {found}"),
+                UnitError::Ambiguous(reason) => format!("{found} {reason}"),
+            })
+        })
     }
 
     fn string(self) -> Option<At<'a, String>> {
@@ -130,14 +144,40 @@ impl<'a> Reader<'a> {
         self.value(key)?.typed("true or false", RawValue::boolean).map(|at| at.value)
     }
 
-    /// Returns a size in bytes, from a number or a text such as `"1 MiB"` or `"512 KiB"`.
+    /// Returns a size in bytes, from a number or a text such as `"1.5 MiB"` or `"10 GB"`. A rate may end in `/s`.
     pub(super) fn size(&self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
         let wanted = format!("a size from {} to {} bytes, such as \"1 MiB\"", range.start(), range.end());
-        let size = |value: &RawValue| match value.text() {
-            Some(text) => parse_size(text).filter(|size| range.contains(size)),
-            None => value.integer(&range),
+        let is_rate = key.ends_with("_per_s") || self.at.key.ends_with("_per_s");
+        let parse = if is_rate { parse_size_per_second } else { parse_size };
+        self.value(key)?.measured(&wanted, |value| value.quantity(&range, parse)).map(|at| at.value)
+    }
+
+    /// Returns a duration as a number of `unit`, from such a number or a text such as `"2 weeks"`.
+    pub(super) fn duration<N>(&self, key: &'static str, unit: Duration, range: RangeInclusive<N>) -> Option<N>
+    where
+        N: Copy + Into<u64> + TryFrom<u64>,
+    {
+        let range = (*range.start()).into()..=(*range.end()).into();
+        let wanted = format!("an integer from {} to {}, or as much time with a unit", range.start(), range.end());
+        let count = |value: &RawValue| value.quantity(&range, |text| parse_duration_in(text, unit));
+        self.value(key)?.measured(&wanted, count)?.value.try_into().ok()
+    }
+
+    /// Returns a time, from a date or a time with a zone, each with or without quotes.
+    pub(super) fn time(&self, key: &'static str) -> Option<At<'a, UnixTime>> {
+        let time = |value: &RawValue| match value {
+            RawValue::Text(text) | RawValue::Datetime(text) => Ok(UnixTime(parse_time(text)?.unix_timestamp())),
+            _ => Err(UnitError::Malformed),
         };
-        self.value(key)?.typed(&wanted, size).map(|at| at.value)
+        self.value(key)?.measured("a date such as 2026-05-01 or a time such as 2026-05-01T08:00:00Z", time)
+    }
+
+    /// Returns a time. Reports a missing key.
+    pub(super) fn required_time(&self, key: &'static str) -> Option<At<'a, UnixTime>> {
+        if self.value(key).is_none() {
+            self.at.report_key(key, "missing");
+        }
+        self.time(key)
     }
 
     /// Returns a list of strings, or `None` if the key is missing.
@@ -160,36 +200,20 @@ impl<'a> Reader<'a> {
     /// Reports the keys that the caller never requested.
     pub(super) fn finish(&self) {
         let known = self.known.borrow();
-        for Entry { key, line, .. } in self.entries.iter().filter(|entry| !known.contains(entry.key.as_str())) {
+        for Entry { key, line, raw } in self.entries.iter().filter(|entry| !known.contains(entry.key.as_str())) {
             let text = match suggest(key, known.iter().copied()) {
+                _ if !self.at.key.is_empty() && raw.value.is_list_of_tables() => {
+                    let key = shown(key);
+                    format!(
+                        "{key} = […] below a [[table]] belongs to that table; write each entry as a [[{key}]] table"
+                    )
+                }
                 Some(near) => format!("unknown key; did you mean {near}?"),
                 None => {
                     format!("unknown key; the keys here are: {}", known.iter().copied().collect::<Vec<_>>().join(", "))
                 }
             };
             At { line: *line, ..self.at.clone() }.report_key(key, text);
-        }
-    }
-}
-
-/// Parses a number of bytes with an optional binary unit, such as `512 KiB`.
-#[must_use]
-pub fn parse_size(text: &str) -> Option<u64> {
-    parse_quantity(text, &[("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_have_binary_units() {
-        assert_eq!(parse_size("1 MiB"), Some(1 << 20));
-        assert_eq!(parse_size("512KiB"), Some(512 << 10));
-        assert_eq!(parse_size("9 GiB"), Some(9 << 30));
-        assert_eq!(parse_size("77"), Some(77));
-        for bad in ["", "MiB", "1 MB", "-1", "1.5 MiB", "99999999999999999 MiB", "1 mib"] {
-            assert_eq!(parse_size(bad), None, "{bad}");
         }
     }
 }

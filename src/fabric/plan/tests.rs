@@ -4,6 +4,7 @@ use glocal_core::identity::KeyId;
 use super::*;
 use crate::fixtures;
 
+mod forms;
 mod reference;
 
 /// A valid plan with every kind of entry.
@@ -243,7 +244,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "weight = 3",
         "burst_ms = 60001",
-        "20: tenant[0].burst_ms: expected an integer from 1 to 60000, found the integer 60001",
+        "20: tenant[0].burst_ms: expected an integer from 1 to 60000, or as much time with a unit, found the integer 60001",
     ),
     (
         "owner_only_replies = true",
@@ -356,7 +357,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "access = \"read\"",
         "access = \"read\"\nexpires = \"2026-02-30\"",
-        "48: grant[0].expires: is not a date such as \"2026-05-01\"",
+        "48: grant[0].expires: expected a date such as 2026-05-01 or a time such as 2026-05-01T08:00:00Z, found the string \"2026-02-30\"",
     ),
     ("effect = \"deny\"", "effect = \"refuse\"", "65: rule[0].effect: 'refuse' is none of allow, deny"),
     ("access = \"write\"", "access = \"any\"", "66: rule[0].access: 'any' is none of read, write"),
@@ -372,7 +373,11 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "administrators = [\"alice\"]",
         "20: tenant[0].administrators[0]: 'alice' is not <region>/<agent>, each of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}",
     ),
-    ("\"2026-05-01T00:00:00Z\"", "\"May\"", "54: revocation[0].before: is not a date such as \"2026-05-01T00:00:00Z\""),
+    (
+        "\"2026-05-01T00:00:00Z\"",
+        "\"May\"",
+        "54: revocation[0].before: expected a date such as 2026-05-01 or a time such as 2026-05-01T08:00:00Z, found the string \"May\"",
+    ),
     (
         "serial = \"00:ab:cd\"",
         "agent = \"a\"",

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId, check_host};
 use glocal_core::sink::Sink;
-use glocal_settings::{Raw, RawValue, parse_quantity, shown, suggest};
+use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
+use glocal_settings::{Raw, RawValue, shown, suggest};
 
 use super::glob::TenantGlob;
 use super::keys::Key;
@@ -119,16 +120,25 @@ enum Wrong {
     Value(String),
 }
 
+impl From<UnitError> for Wrong {
+    fn from(error: UnitError) -> Self {
+        match error {
+            UnitError::Malformed => Self::Type,
+            UnitError::Ambiguous(reason) => Self::Value(reason),
+        }
+    }
+}
+
 fn scalar(kind: &Kind, raw: &RawValue, context: &Context<'_>) -> Result<Value, Wrong> {
     match kind {
         Kind::Bool => raw.boolean().map(Value::Bool).ok_or(Wrong::Type),
         Kind::Integer { min, max } => raw.integer(&(*min..=*max)).map(Value::Integer).ok_or(Wrong::Type),
-        Kind::Rate => match raw {
-            RawValue::Integer(_) => {
-                raw.integer(&(CONFIG_RATE_BITS_MIN..=CONFIG_RATE_BITS_MAX)).map(Value::Integer).ok_or(Wrong::Type)
-            }
-            _ => rate(text(raw)?).map(Value::Integer).ok_or(Wrong::Type),
-        },
+        Kind::Size { min, max } => Ok(Value::Integer(raw.quantity(&(*min..=*max), parse_size)?)),
+        Kind::SizePerSecond { max } => Ok(Value::Integer(raw.quantity(&(1..=*max), parse_size_per_second)?)),
+        Kind::Duration { unit, max } => {
+            Ok(Value::Integer(raw.quantity(&(0..=*max), |text| parse_duration_in(text, *unit))?))
+        }
+        Kind::Rate => Ok(Value::Integer(raw.quantity(&(CONFIG_RATE_BITS_MIN..=CONFIG_RATE_BITS_MAX), parse_bit_rate)?)),
         _ => textual(kind, text(raw)?, context),
     }
 }
@@ -255,12 +265,6 @@ fn list_items<'a>(key: &Key, raw: &'a Raw, path: &str, context: &mut Context<'_>
 
 fn text(raw: &RawValue) -> Result<&str, Wrong> {
     raw.text().ok_or(Wrong::Type)
-}
-
-/// Parses `100 Mbit/s` or plain bits per second.
-fn rate(text: &str) -> Option<u64> {
-    const UNITS: &[(&str, u64)] = &[("bit/s", 1), ("kbit/s", 1_000), ("Mbit/s", 1_000_000), ("Gbit/s", 1_000_000_000)];
-    parse_quantity(text, UNITS).filter(|bits| (CONFIG_RATE_BITS_MIN..=CONFIG_RATE_BITS_MAX).contains(bits))
 }
 
 /// Checks a web origin: scheme, host and optional port, in the form that browsers send (RFC 6454 section 6.2).

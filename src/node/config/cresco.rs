@@ -54,6 +54,11 @@ const IGNORED: &[(&str, &[&str])] = &[
             "truststore*",
         ],
     ),
+    ("brokers do not report descriptions of their hosts", &["environment", "location", "platform"]),
+    (
+        "there is no Java or OSGi runtime",
+        &["agentconfig", "derby.*", "ds.*", "felix.*", "obr.*", "org.osgi.*", "versionconfig"],
+    ),
     (
         "there are no plugins",
         &["enable_*", "localpluginrepo", "plugin*", "repo_*", "stunnel_*", "sysinfo_*", "wsapi_*"],

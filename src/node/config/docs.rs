@@ -36,14 +36,9 @@ const INTRODUCTION: &str = "\
 A node reads one file. `glocal check FILE` checks it without opening a port and prints all errors at once, each as
 `file:line: key: message`. `glocal run` refuses the same errors. Unknown and duplicate keys are errors in every table.
 
-**Format.** The name of the file decides. A name that ends in `.ini` or `.properties` means Cresco's form:
-
-- Each line is `key=value`. The value is the rest of the line. It needs no quotes.
-- Lines that begin with `#`, `;` or `!` are comments. A comment behind a value is an error.
-- Keys come before any section, or in the section `[general]`.
-- There are no `[[edges]]`, so the node uses [those of the bundle](#edges).
-
-Any other file is TOML.
+**Format.** The name of the file decides, in any letter case. A name that ends in `.ini` or `.properties` means
+[Cresco's form](#crescos-files). Any other file is TOML. The key `format` gives the version of the file's layout. It is 1
+if it is absent, and a release refuses a version that it does not know.
 
 **Precedence**, strongest first:
 
@@ -57,7 +52,10 @@ A value in the file is checked even if a stronger source replaces it. An unknown
 error. An unknown `CRESCO_` variable causes only a note, because it may be meant for Cresco. `[[edges]]` can only be
 given in a TOML file.
 
-**Keys of Cresco** for parts that do not exist here, such as `discovery_port` or `activemq_persistent`, are ignored in
+**Kubernetes** sets variables for each service, such as `GLOCAL_SERVICE_HOST` and `GLOCAL_PORT_32010_TCP` for a service
+named `glocal`. They are ignored. So is any variable that ends in `_PORT` and has a value such as `tcp://10.0.0.11:32010`.
+
+**Keys of Cresco** for parts that do not exist here, such as `location` or `activemq_persistent`, are ignored in
 every source. `glocal check` and the log name them.
 
 **Types.** In a TOML file, values have TOML's types. Everywhere else, all values are text: `true` and `false` (or `1` and
@@ -76,6 +74,35 @@ keys only, and only for this broker: `broker_cross_tenant_sinks` and `broker_sha
 
 **Difference from Cresco.** A new node starts secure: security, client certificates and namespacing are on. Cresco's
 defaults are in `mesh-configs/cresco-compat.toml` and, in Cresco's form, in `mesh-configs/cresco-compat.ini`.
+
+## Encodings
+
+Configurations, plans, tenants' rule files, contexts and PEM files may be in UTF-8 or UTF-16, with or without a byte order
+mark. Lines may end with LF, CRLF or CR. A line that is not UTF-8 is read as Latin-1. In TOML, only comments may be in
+Latin-1, because a wrong guess of the encoding would change a value.
+
+## Sizes, durations and times
+
+Configurations, plans and flags accept the same forms. In TOML, a value with a unit needs quotes.
+
+| value | examples | a number alone | refused as ambiguous |
+| --- | --- | --- | --- |
+| size | `10 GB` (`kB` to `PB`, powers of 1000), `1.5 GiB` (`KiB` to `PiB`, or `Ki` to `Pi`, powers of 1024) | bytes | `10G`, `10 Gb`, `1,5 GB` |
+| size per second | a size, or `10 MB/s` | bytes per second | the same |
+| bit rate | `64 kbit/s`, `1.5 Gbit/s`, `100 Mbps` | bits per second | `1,5 Gbit/s` |
+| duration | `500ms`, `1.5h`, `1h 30m`, `2 days`; the units are `ns`, `us`, `ms`, `s`, `m`, `h`, `d`, `w` and their names | the unit in the name, as in `lame_duck_ms` or `--days`; otherwise seconds | `1M`, months, years |
+| time | `2026-05-01T08:00:00Z`, `2026-05-01 10:00+02:00`, or `2026-05-01` for the start of that day in UTC; quotes are optional | refused | a time without a zone, `01/05/2026` |
+
+## Cresco's files
+
+- Each line is `key=value` or `key: value`. The value is the rest of the line. It needs no quotes.
+- A line that ends in `\\` continues in the next one. In an `.ini` file, a continuation that looks like a key must be indented.
+- Lines that begin with `#`, `;` or `!` are comments.
+- Keys come before any section, or in the section `[general]`, in any letter case.
+- A `.properties` file also has the escapes of `java.util.Properties`, such as `\\:` and `\\u00fc`, and may have `key value`.
+- Unlike Java, Glocal removes quotes around a value and white space behind it. A key that is given twice and a comment
+  behind a value are errors, unless the key is ignored.
+- There are no `[[edges]]`, so the node uses [those of the bundle](#edges).
 
 ## Names
 

@@ -6,6 +6,7 @@ use glocal_core::limits::{
     BUSY_POLL_US_MAX, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, LAME_DUCK_MS_MAX, MEMORY_BYTES_MAX,
     MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
 };
+use glocal_settings::units::{MICROSECOND, MILLISECOND};
 
 use super::kind::Kind;
 
@@ -70,8 +71,8 @@ pub const OTHER_VARIABLES: &[(&str, &str)] = &[
 const PORT: Kind = Kind::Integer { min: 0, max: 65_535 };
 const SET_PORT: Kind = Kind::Integer { min: 1, max: 65_535 };
 const MESSAGES_PER_S: Kind = Kind::Integer { min: 1, max: RATE_MESSAGES_MAX };
-const BYTES_PER_S: Kind = Kind::Integer { min: 1, max: RATE_BYTES_MAX };
-const MEMORY_BYTES: Kind = Kind::Integer { min: MEMORY_BYTES_MIN as u64, max: MEMORY_BYTES_MAX as u64 };
+const BYTES_PER_S: Kind = Kind::SizePerSecond { max: RATE_BYTES_MAX };
+const MEMORY_BYTES: Kind = Kind::Size { min: MEMORY_BYTES_MIN as u64, max: MEMORY_BYTES_MAX as u64 };
 const FALSE: Presence = Presence::Default("false");
 const TRUE: Presence = Presence::Default("true");
 
@@ -245,7 +246,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "nats_tls_first_ms",
-        Kind::Integer { min: 0, max: NATS_TLS_FIRST_MS_MAX },
+        Kind::Duration { unit: MILLISECOND, max: NATS_TLS_FIRST_MS_MAX },
         Presence::Default("50"),
         "Time in milliseconds that the broker waits on `nats_port` for a TLS handshake before it sends `INFO` in \
          clear text. Clients in TLS-first mode fail if they begin later. All other clients wait this long for `INFO` \
@@ -339,7 +340,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "lame_duck_ms",
-        Kind::Integer { min: 0, max: LAME_DUCK_MS_MAX },
+        Kind::Duration { unit: MILLISECOND, max: LAME_DUCK_MS_MAX },
         Presence::Default("2000"),
         "Time in milliseconds that clients and bridges have to disconnect when the node shuts down.",
     ),
@@ -405,7 +406,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "busy_poll_us",
-        Kind::Integer { min: 0, max: BUSY_POLL_US_MAX },
+        Kind::Duration { unit: MICROSECOND, max: BUSY_POLL_US_MAX },
         Presence::Default("0"),
         "Time in microseconds that a worker thread polls for the next message of a client before it sleeps. It only \
          polls for clients that usually continue as soon as they have an answer. This halves the latency of requests \
@@ -475,14 +476,14 @@ pub(super) const EDGE_KEYS: &[Key] = &[
     ),
     Key::new(
         "lane_bytes",
-        Kind::Integer { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_LANE_BYTES_MAX as u64 },
+        Kind::Size { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_LANE_BYTES_MAX as u64 },
         Presence::Default("8388608"),
         "Maximum size of one lane in bytes. A lane is the queue of one class of one tenant. The class determines the \
          effect of a full lane.",
     ),
     Key::new(
         "queue_bytes",
-        Kind::Integer { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_BYTES_MAX as u64 },
+        Kind::Size { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_BYTES_MAX as u64 },
         Presence::Default("16777216"),
         "Maximum size of all lanes of the edge together in bytes, at least `lane_bytes`. When this limit is reached, \
          the tenant that exceeds its share most loses messages first.",

@@ -1,5 +1,7 @@
 //! Kinds of values that a configuration key can have.
 
+use std::time::Duration;
+
 use glocal_core::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 
 use super::keys::Key;
@@ -14,6 +16,25 @@ pub enum Kind {
         /// Minimum value.
         min: u64,
         /// Maximum value.
+        max: u64,
+    },
+    /// A number of bytes, or a size with a unit.
+    Size {
+        /// Minimum value, in bytes.
+        min: u64,
+        /// Maximum value, in bytes.
+        max: u64,
+    },
+    /// A number of bytes per second, or a size with a unit.
+    SizePerSecond {
+        /// Maximum value, in bytes per second. The minimum is 1.
+        max: u64,
+    },
+    /// A number of `unit`, or a duration with a unit of its own.
+    Duration {
+        /// Unit of a number alone, and of the checked value.
+        unit: Duration,
+        /// Maximum value. The minimum is 0.
         max: u64,
     },
     /// One of these words.
@@ -64,6 +85,9 @@ impl Kind {
         match self {
             Self::Bool => "true or false".to_owned(),
             Self::Integer { min, max } => format!("an integer from {min} to {max}"),
+            Self::Size { min, max } => format!("a size from {min} to {max} bytes"),
+            Self::SizePerSecond { max } => format!("a size from 1 to {max} bytes, such as \"10 MB/s\""),
+            Self::Duration { max, .. } => format!("an integer from 0 to {max}, or as much time with a unit"),
             Self::Choice(words) => match words {
                 [] => "nothing".to_owned(),
                 [one] => format!("\"{one}\""),

@@ -170,7 +170,7 @@ fn an_edge_has_limits_of_its_own() {
     );
     assert_eq!(
         errors(edge("lane_bytes = 1\n")),
-        ["node.toml:7: edges[0].lane_bytes: expected an integer from 65536 to 8388608, found the integer 1"]
+        ["node.toml:7: edges[0].lane_bytes: expected a size from 65536 to 8388608 bytes, found the integer 1"]
     );
 }
 

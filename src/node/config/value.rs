@@ -62,14 +62,14 @@ impl SecretSource {
     /// Returns the secret. Reads its file if it has one.
     ///
     /// # Errors
-    /// An error if the file cannot be read, is larger than a configuration may be, or is not UTF-8.
+    /// An error if the file cannot be read, is larger than a configuration may be, or is no text.
     pub fn read(&self) -> std::io::Result<Secret> {
         match self {
             Self::Inline(secret) => Ok(secret.clone()),
             Self::File(path) => {
-                // A decoding error contains a part of the bytes, so leave it out.
                 let not_text = |_| std::io::Error::new(std::io::ErrorKind::InvalidData, "is not UTF-8 text");
-                String::from_utf8(super::read_bounded(path)?).map(Secret::new).map_err(not_text)
+                let decoded = glocal_core::text::decode(&super::read_bounded(path)?).map_err(not_text)?;
+                Ok(Secret::new(decoded.text))
             }
         }
     }

@@ -9,6 +9,7 @@ use super::convert::{Context, FromValue, Value, convert, convert_secret_file};
 use super::cresco::ignored;
 use super::keys::{FILE_SUFFIX, KEYS, Key, OTHER_VARIABLES, Presence};
 use super::kind::Kind;
+use super::kubernetes::is_service_variable;
 use super::{Note, Place, Problem};
 
 /// Prefix of Glocal's environment variables.
@@ -113,7 +114,7 @@ impl Walker<'_> {
         let mut layer: Vec<Candidate> = Vec::new();
         for (variable, text) in env {
             let Some(name) = variable.strip_prefix(prefix) else { continue };
-            if OTHER_VARIABLES.iter().any(|(other, _)| other == variable) {
+            if OTHER_VARIABLES.iter().any(|(other, _)| other == variable) || is_service_variable(variable, text) {
                 continue;
             }
             let name = name.to_ascii_lowercase();

@@ -242,8 +242,9 @@ fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, 
 
 /// Combines the chain in `file` with its private key.
 fn certified_key(chain: Vec<CertificateDer<'static>>, file: &str, pem: &[u8]) -> Result<CertifiedKey, Flaw> {
-    glocal_core::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))?;
+    let pem = glocal_core::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
+        .map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))?;
     CertifiedKey::from_der(chain, key, &super::tls::provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Flaw::KeyMismatch(file.to_owned()),
         error => Flaw::UnusableKey(error),
@@ -252,9 +253,9 @@ fn certified_key(chain: Vec<CertificateDer<'static>>, file: &str, pem: &[u8]) ->
 
 /// Returns all certificates of a PEM text, at least one.
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
-    glocal_core::pem::certificates(pem).map_err(|error| Flaw::NotPem(error.to_string()))?;
+    let pem = glocal_core::pem::certificates(pem).map_err(|error| Flaw::NotPem(error.to_string()))?;
     let mut found = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;
         if certificate.len() > CERTIFICATE_BYTES_MAX {
             return Err(Flaw::BadCertificate(Deny::Limit));

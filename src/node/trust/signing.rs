@@ -62,7 +62,7 @@ impl BundleSigner {
         let der = found.first().ok_or_else(|| Flaw::NoLeaf.of(&file))?;
         let verified = BundleKey::verify(der, roots, now).map_err(|error| Flaw::Uncertified(error).of(&file))?;
         let (key_file, pem) = key;
-        glocal_core::pem::private_key(pem.as_bytes())
+        let pem = glocal_core::pem::private_key(pem.as_bytes())
             .map_err(|error| Flaw::KeyNotPem(error.to_string()).of(key_file))?;
         let private = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
         let pair = private.and_then(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_pkcs8_der()).ok());

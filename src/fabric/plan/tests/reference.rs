@@ -117,8 +117,8 @@ The plan is a TOML file that describes a whole fabric. `glocal fabric apply` mak
 each broker's [configuration](CONFIG.md) from it. `glocal fabric plan FILE` only checks it, and prints all errors at once.
 Unknown and duplicate keys are errors. [INSTALL.md](INSTALL.md#make-a-fabric) has a small plan to start from.
 
-A *name* has up to 63 letters, digits, `_` and `-`, and begins with a letter or digit. A *size* is a number of bytes, or a
-text with `KiB`, `MiB` or `GiB`, such as `\"512 KiB\"`.
+A *name* has up to 63 letters, digits, `_` and `-`, and begins with a letter or digit. Sizes, durations and times may have
+[units and several forms](CONFIG.md#sizes-durations-and-times), such as `\"1.5 GiB\"`, `\"2 weeks\"` or `2026-05-01`.
 ";
 
 /// Returns the errors of a plan that has only this line in one table.

@@ -201,6 +201,15 @@ fn keys_of_cresco_alone_are_notes() {
 }
 
 #[test]
+fn the_descriptions_of_a_host_are_named_and_ignored() {
+    let text =
+        "[General]\nregionname: a\nagentname=b\nis_region=true\nlocation=Room #4\nplatform=pi\nenvironment=Linux\n";
+    let notes = compile(text, Path::new("AGENT.INI"), &[], []).unwrap().notes;
+    let ignored: Vec<_> = notes.iter().map(|note| note.what.path.as_str()).collect();
+    assert_eq!(ignored, ["location", "platform", "environment"]);
+}
+
+#[test]
 fn misspelled_keys_are_errors() {
     for key in KEYS {
         let letters: Vec<char> = key.name.chars().collect();

@@ -11,7 +11,7 @@ const TYPES: [&str; 7] = ["true", "7", "\"?\"", "1.5", "2020-01-01", "[7]", "{ x
 fn may_be_good(kind: &Kind, value: &str) -> bool {
     match kind {
         Kind::Bool => value == "true",
-        Kind::Integer { .. } => value == "7",
+        Kind::Integer { .. } | Kind::SizePerSecond { .. } | Kind::Duration { .. } => value == "7",
         Kind::Path | Kind::SecretPem | Kind::Names => value == "\"?\"",
         _ => false,
     }
@@ -59,8 +59,16 @@ fn types_and_values_are_checked() {
         ("log_format", "2020-01-01", r#": expected "text" or "json", found a date"#),
         ("broker_superuser_tenants", "true", ": expected a list of tenant ids, found true"),
         ("broker_superuser_tenants", r#"["a", 1]"#, "[1]: expected a string, found the integer 1"),
-        ("lame_duck_ms", "-1", ": expected an integer from 0 to 600000, found the integer -1"),
-        ("lame_duck_ms", &huge, ": expected an integer from 0 to 600000, found an integer"),
+        (
+            "lame_duck_ms",
+            "-1",
+            ": expected an integer from 0 to 600000, or as much time with a unit, found the integer -1",
+        ),
+        (
+            "lame_duck_ms",
+            &huge,
+            ": expected an integer from 0 to 600000, or as much time with a unit, found an integer",
+        ),
         (
             "log_level",
             r#""debgu""#,
@@ -96,6 +104,28 @@ fn paths_are_whole_and_short_enough_for_a_socket() {
         refusal.contains(&format!("has {bytes} bytes, and the system allows {SOCKET_PATH_BYTES_MAX}")),
         "{refusal}"
     );
+}
+
+#[test]
+fn sizes_and_durations_have_units_in_every_source() {
+    let text = format!("{BASE}memory_bytes = '1.5 GiB'\nlame_duck_ms = '1.5 s'\nnats_tls_first_ms = 70\n");
+    let overrides = [("tenant_memory_bytes", "500 MB")];
+    let config = compile_with(&text, &overrides, &[("GLOCAL_BUSY_POLL_US", "0.1ms")]).unwrap().config;
+    assert_eq!(config.memory_bytes, Some(3 << 29));
+    assert_eq!(config.tenant_memory_bytes, Some(500_000_000));
+    assert_eq!(config.lame_duck_ms, 1500);
+    assert_eq!(config.nats_tls_first_ms, 70);
+    assert_eq!(config.busy_poll_us, 100);
+    assert!(refused("memory_bytes = '2G'\n").contains("write 2 GB for powers of 1000, or 2 GiB"));
+    assert!(refused("lame_duck_ms = '1h'\n").contains("from 0 to 600000"));
+}
+
+#[test]
+fn every_key_whose_name_has_a_unit_accepts_units() {
+    for key in KEYS.iter().chain(EDGE_KEYS).filter(|key| matches!(key.kind, Kind::Integer { .. })) {
+        let has_unit = ["_bytes", "bytes_per_s", "_ms", "_us", "_days"].iter().any(|unit| key.name.ends_with(unit));
+        assert!(!has_unit, "{} needs the kind Size or Duration", key.name);
+    }
 }
 
 #[test]

@@ -207,3 +207,28 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn the_service_variables_of_kubernetes_are_ignored() {
+    let plain = format!("{:?}", with("").unwrap());
+    for service in ["GLOCAL", "GLOCAL_BROKER", "GLOCAL_NATS_WS", "GLOCAL_SERVER", "GLOCAL_0", "CRESCO_BROKER"] {
+        for (suffix, value) in [
+            ("SERVICE_HOST", "10.0.0.11"),
+            ("SERVICE_PORT", "32010"),
+            ("SERVICE_PORT_NATS_WS", "8443"),
+            ("PORT", "tcp://10.0.0.11:32010"),
+            ("PORT", "udp://[fd00::b]:32011"),
+            ("PORT_32010_TCP", "tcp://10.0.0.11:32010"),
+            ("PORT_32011_UDP_PROTO", "udp"),
+            ("PORT_32010_SCTP_PORT", "32010"),
+            ("PORT_32010_TCP_ADDR", "10.0.0.11"),
+        ] {
+            let name = format!("{service}_{suffix}");
+            assert_eq!(format!("{:?}", compile_with(BASE, &[], &[(&name, value)]).expect(&name)), plain, "{name}");
+        }
+    }
+    assert_eq!(compile_with(BASE, &[], &[("GLOCAL_BROKER_PORT", "7")]).unwrap().config.native_tcp.port(), 7);
+    for (name, value) in [("GLOCAL_PORT_X", "1"), ("GLOCAL_BROKR_PORT", "1"), ("GLOCAL_SERVICE_NAME", "x")] {
+        assert!(errors(compile_with(BASE, &[], &[(name, value)]))[0].contains("unknown key"), "{name}");
+    }
+}

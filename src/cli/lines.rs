@@ -1,0 +1,179 @@
+//! Input with one message per line, for `--lines`.
+//!
+//! A text gives the same messages whichever editor has saved it: byte order marks, the CR of CRLF and empty lines are left
+//! out, and UTF-16 becomes UTF-8. All other bytes stay, because a payload need not be UTF-8. Raw input is only split at
+//! line feeds. A line is returned as soon as it is complete, and at most one line is in memory.
+
+use anyhow::{Context as _, anyhow};
+use glocal_core::text::ByteOrder;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
+
+use super::failure::with_hint;
+
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// Bytes of a line that are not its payload: a byte order mark and CRLF, in UTF-16.
+const FRAMING_BYTES: usize = 6;
+const OTHER_ENCODING: &str = "convert the input to UTF-8, for example with iconv, or add --raw to keep its bytes";
+
+/// Payload of one message.
+pub(crate) struct Line {
+    /// Number of the line in the input, from 1. Empty lines count.
+    pub(crate) number: u64,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// Reader of lines.
+pub(crate) struct Lines<R> {
+    input: R,
+    payload_max: usize,
+    is_raw: bool,
+    /// Byte order, if the input is in UTF-16.
+    utf16: Option<ByteOrder>,
+    /// Number of the current line.
+    number: u64,
+}
+
+impl<R: AsyncBufRead + Unpin> Lines<R> {
+    pub(crate) const fn new(input: R, payload_max: usize, is_raw: bool) -> Self {
+        Self { input, payload_max, is_raw, utf16: None, number: 0 }
+    }
+
+    /// Returns the next message, or `None` at the end of the input.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Line>> {
+        loop {
+            self.number += 1;
+            let mut bytes = Vec::new();
+            if self.read_to_line_feed(&mut bytes).await? == 0 {
+                return Ok(None);
+            }
+            let payload = if self.is_raw {
+                bytes.pop_if(|last| *last == b'\n');
+                bytes
+            } else {
+                self.text(bytes).await?
+            };
+            if payload.len() > self.payload_max {
+                return Err(self.too_large());
+            }
+            if self.is_raw || !payload.is_empty() {
+                return Ok(Some(Line { number: self.number, payload }));
+            }
+        }
+    }
+
+    /// Appends the bytes up to and including the next 0x0a. Returns their number.
+    async fn read_to_line_feed(&mut self, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
+        // UTF-16 takes at most twice the bytes of UTF-8.
+        let bytes_max = 2 * self.payload_max + FRAMING_BYTES;
+        let room = (bytes_max + 1).saturating_sub(bytes.len());
+        let read = (&mut self.input).take(room as u64).read_until(b'\n', bytes).await.context("standard input")?;
+        if bytes.len() > bytes_max { Err(self.too_large()) } else { Ok(read) }
+    }
+
+    /// Returns the payload of the line that begins with `bytes`.
+    async fn text(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        if self.number == 1 {
+            self.utf16 = self.encoding(&bytes)?;
+        }
+        if let Some(order) = self.utf16 {
+            self.complete_utf16(&mut bytes, order).await?;
+            let invalid = |_| anyhow!("line {} of standard input is not valid UTF-16", self.number);
+            bytes = order.decode(&bytes).map_err(|valid| with_hint(invalid(valid), OTHER_ENCODING))?.into_bytes();
+        }
+        bytes.pop_if(|last| *last == b'\n');
+        bytes.pop_if(|last| *last == b'\r');
+        // Files that were joined have marks in later lines, too.
+        if bytes.starts_with(UTF8_MARK) {
+            bytes.drain(..UTF8_MARK.len());
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the byte order if the first line has the mark of UTF-16. Without a mark, it could be binary data as well.
+    fn encoding(&self, first: &[u8]) -> anyhow::Result<Option<ByteOrder>> {
+        let (units, _) = first.as_chunks::<2>();
+        let is_unmarked_utf16 = ByteOrder::guess(first)
+            .is_some_and(|order| units.iter().filter(|unit| order.unit(**unit) < 0x100).count() * 2 > units.len());
+        let encoding = if first.starts_with(b"\xff\xfe\0\0") || first.starts_with(b"\0\0\xfe\xff") {
+            "is in UTF-32"
+        } else if is_unmarked_utf16 {
+            "looks like UTF-16 without a byte order mark"
+        } else {
+            return Ok(ByteOrder::of_mark(first));
+        };
+        Err(with_hint(anyhow!("line {} of standard input {encoding}", self.number), OTHER_ENCODING))
+    }
+
+    /// Reads on to the end of a line in UTF-16, in which the byte 0x0a is only half of a unit, and not always a line feed.
+    async fn complete_utf16(&mut self, bytes: &mut Vec<u8>, order: ByteOrder) -> anyhow::Result<()> {
+        loop {
+            if bytes.len() % 2 == 1 {
+                (&mut self.input).take(1).read_to_end(bytes).await.context("standard input")?;
+            }
+            let is_complete = bytes.last_chunk().is_some_and(|unit| order.unit(*unit) == u16::from(b'\n'));
+            if is_complete || self.read_to_line_feed(bytes).await? == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    fn too_large(&self) -> anyhow::Error {
+        anyhow!("line {} is larger than the fabric's {} bytes per message", self.number, self.payload_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::BufReader;
+
+    use super::*;
+
+    /// Returns `number:payload` for each message. The input arrives byte by byte.
+    async fn read(input: &[u8], is_raw: bool) -> Result<Vec<String>, String> {
+        let mut lines = Lines::new(BufReader::with_capacity(1, input), 8, is_raw);
+        let mut found = Vec::new();
+        while let Some(line) = lines.next().await.map_err(|error| error.to_string())? {
+            found.push(format!("{}:{}", line.number, glocal_core::text::printable(&line.payload)));
+        }
+        Ok(found)
+    }
+
+    fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(order).collect()
+    }
+
+    #[tokio::test]
+    async fn every_form_of_a_text_gives_the_same_messages() {
+        // Both letters in the third line contain the byte of a line feed in UTF-16.
+        let plain = "12345678\n\n\u{10a}\u{a05}\n b";
+        let windows = format!("\u{feff}{}\r\n\r\n", plain.replace('\n', "\r\n"));
+        let forms =
+            [utf16(&windows, u16::to_le_bytes), utf16(&windows, u16::to_be_bytes), windows.into(), plain.into()];
+        for input in forms {
+            assert_eq!(read(&input, false).await.unwrap(), ["1:12345678", "3:\u{10a}\u{a05}", "4: b"], "{input:?}");
+        }
+        assert_eq!(read(b"M\xfc\r\0\n", false).await.unwrap(), [r"1:M\xfc\r\u{0}"]);
+        assert!(read(b"\xef\xbb\xbf", false).await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn raw_input_keeps_every_byte_and_empty_line() {
+        assert_eq!(read(b"\xef\xbb\xbfa\r\n\nb\r", true).await.unwrap(), ["1:\u{feff}a\\r", "2:", "3:b\\r"]);
+        assert_eq!(read(b"\xff\xfea\0\n", true).await.unwrap(), [r"1:\xff\xfea\u{0}"]);
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_line_and_the_cause() {
+        for (input, expected) in [
+            (b"a\n\n123456789\n".to_vec(), "line 3 is larger than"),
+            (utf16("ab\r\n", u16::to_le_bytes), "line 1 of standard input looks like UTF-16"),
+            (utf16("a\n", u16::to_be_bytes), "line 1 of standard input looks like UTF-16"),
+            (b"\xff\xfea\0\n\0b".to_vec(), "line 2 of standard input is not valid UTF-16"),
+        ] {
+            let error = read(&input, false).await.unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        let mut endless = Lines::new(BufReader::new(tokio::io::repeat(b'a')), 8, false);
+        assert!(endless.next().await.is_err());
+    }
+}

@@ -1,0 +1,67 @@
+//! Parsers for flags with sizes, durations and times. They accept the same forms as keys in files.
+
+use std::time::Duration;
+
+use glocal_core::limits::VALIDITY_DAYS_MAX;
+use glocal_settings::units::{DAY, SECOND, parse_duration, parse_duration_in, parse_size, parse_time};
+use time::format_description::well_known::Rfc3339;
+
+/// Parses a time limit of at most a year. A number alone means seconds.
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
+    duration(text, DAY * 365)
+}
+
+/// Parses a duration of at most `max`. A number alone means seconds.
+pub(crate) fn duration(text: &str, max: Duration) -> Result<Duration, String> {
+    let needed = "a duration such as 500ms, 30s, 10m, 2h or 7d is needed";
+    let duration = parse_duration(text, SECOND).map_err(|error| error.reason_or(needed))?;
+    if duration > max {
+        return Err(format!("at most {} days are allowed", max.as_secs() / DAY.as_secs()));
+    }
+    Ok(duration)
+}
+
+/// Parses the validity of a certificate or a bundle. A number alone means days.
+pub(crate) fn days(text: &str) -> Result<u32, String> {
+    let needed = format!("from 1 to {VALIDITY_DAYS_MAX} days are needed, such as 30, 30d or '2 weeks'");
+    let days = parse_duration_in(text, DAY).map_err(|error| error.reason_or(&needed))?;
+    u32::try_from(days).ok().filter(|days| (1..=VALIDITY_DAYS_MAX).contains(days)).ok_or(needed)
+}
+
+/// Parses a number of bytes.
+pub(crate) fn size(text: &str) -> Result<u64, String> {
+    parse_size(text).map_err(|error| error.reason_or("a size such as 4096, 512KiB or 1.5GB is needed"))
+}
+
+/// Parses a date, or a time with a zone. Returns it in the form of RFC 3339.
+pub(crate) fn time(text: &str) -> Result<String, String> {
+    let needed = "a date such as 2030-01-31 or a time such as 2030-01-31T08:00:00Z is needed";
+    let time = parse_time(text).map_err(|error| error.reason_or(needed))?;
+    time.format(&Rfc3339).map_err(|_| needed.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_alone_has_the_unit_of_its_flag() {
+        assert_eq!(seconds("2.5"), Ok(Duration::from_millis(2500)));
+        assert_eq!(seconds("5s"), Ok(Duration::from_secs(5)));
+        assert_eq!(days("14"), Ok(14));
+        assert_eq!(days("2 weeks"), Ok(14));
+        for bad in ["", "-1", "nan", "inf", "1e30", "366d"] {
+            assert!(seconds(bad).is_err(), "{bad}");
+        }
+        for bad in ["0", "826", "1.5", "12h"] {
+            assert!(days(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn times_reach_the_home_in_one_form() {
+        assert_eq!(time("2030-01-31").unwrap(), "2030-01-31T00:00:00Z");
+        assert_eq!(time("2030-01-31 08:00+01:00").unwrap(), "2030-01-31T08:00:00+01:00");
+        assert!(time("2030-01-31T08:00:00").unwrap_err().contains("no time zone"));
+    }
+}

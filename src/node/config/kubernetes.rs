@@ -1,0 +1,24 @@
+//! Variables that Kubernetes sets in each container, for each service of its namespace.
+//!
+//! A service named `glocal` or `glocal-broker` gives variables with the prefix of the configuration. One of them,
+//! `GLOCAL_BROKER_PORT=tcp://10.0.0.11:32010`, even has the name of a key, so its value decides.
+
+const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
+
+/// Returns true if a variable has one of the forms that Kubernetes derives from the name of a service.
+pub(super) fn is_service_variable(name: &str, value: &str) -> bool {
+    let is_port = |text: &str| text.parse::<u16>().is_ok();
+    let is_protocol = |text: &str| PROTOCOLS.iter().any(|protocol| protocol.eq_ignore_ascii_case(text));
+    let words: Vec<&str> = name.split('_').collect();
+    match words.as_slice() {
+        [.., "SERVICE", "HOST" | "PORT"] => true,
+        [.., "PORT"] if value.split_once("://").is_some_and(|(scheme, _)| is_protocol(scheme)) => true,
+        [.., "PORT", port, protocol] | [.., "PORT", port, protocol, "PROTO" | "PORT" | "ADDR"]
+            if is_port(port) && is_protocol(protocol) =>
+        {
+            true
+        }
+        // A port with a name.
+        _ => name.contains("_SERVICE_PORT_") && is_port(value),
+    }
+}

@@ -1,0 +1,243 @@
+//! Sizes, bit rates, durations and times as people write them. All keys and flags use these parsers.
+//!
+//! A form with two common meanings, such as `10G` or a time without a zone, is refused with both of them.
+
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use toml::value::Datetime;
+
+/// One microsecond.
+pub const MICROSECOND: Duration = Duration::from_micros(1);
+/// One millisecond.
+pub const MILLISECOND: Duration = Duration::from_millis(1);
+/// One second.
+pub const SECOND: Duration = Duration::from_secs(1);
+/// One day.
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+/// Reason why a text is not a size, a rate, a duration or a time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UnitError {
+    /// The text has another form, or its value is too large. The caller knows which values it accepts.
+    Malformed,
+    /// The text has no single exact value. The reason continues a sentence that begins with the text.
+    Ambiguous(String),
+}
+
+impl UnitError {
+    /// Returns the reason, or `otherwise` for a malformed text.
+    #[must_use]
+    pub fn reason_or(self, otherwise: &str) -> String {
+        match self {
+            Self::Malformed => otherwise.to_owned(),
+            Self::Ambiguous(reason) => reason,
+        }
+    }
+}
+
+/// Prefixes for the powers of 1000 or 1024, from the first power on.
+const PREFIXES: &str = "kmgtp";
+
+/// Parses a number of bytes, such as `4096`, `10 GB` (powers of 1000) or `1.5 GiB` (powers of 1024). A fraction of a byte
+/// is dropped.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_size(text: &str) -> Result<u64, UnitError> {
+    let (number, unit) = number_and_unit(text)?;
+    let lower = unit.to_ascii_lowercase();
+    if ["", "b", "byte", "bytes"].contains(&lower.as_str()) {
+        return scaled(number, 1);
+    }
+    let (power, rest) = prefixed(&lower).ok_or(UnitError::Malformed)?;
+    let prefix = unit.get(..1).unwrap_or_default().to_ascii_uppercase();
+    let ambiguous = |meanings: &str| {
+        let choice = format!("write {number} {prefix}B for powers of 1000, or {number} {prefix}iB for powers of 1024");
+        Err(UnitError::Ambiguous(format!("{meanings}; {choice}")))
+    };
+    match rest {
+        "" => ambiguous("can mean a decimal or a binary unit"),
+        "b" if unit.ends_with('b') && unit != lower => ambiguous("can mean bits or bytes"),
+        "b" => scaled(number, 1000u64.pow(power)),
+        "i" | "ib" => scaled(number, 1024u64.pow(power)),
+        _ => Err(UnitError::Malformed),
+    }
+}
+
+/// Parses bytes per second: a size, with or without `/s`.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_size_per_second(text: &str) -> Result<u64, UnitError> {
+    parse_size(text.trim().strip_suffix("/s").unwrap_or(text))
+}
+
+/// Parses bits per second, such as `64000`, `1.5 Gbit/s` or `100 Mbps`.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_bit_rate(text: &str) -> Result<u64, UnitError> {
+    let (number, unit) = number_and_unit(text)?;
+    let lower = unit.to_ascii_lowercase();
+    let (power, rest) = prefixed(&lower).unwrap_or((0, &lower));
+    // `MBps` means bytes.
+    let is_bits = unit.is_empty() || rest == "bit/s" || (rest == "bps" && unit.ends_with("bps"));
+    if is_bits { scaled(number, 1000u64.pow(power)) } else { Err(UnitError::Malformed) }
+}
+
+/// Returns the power of a unit's prefix, and the rest of the unit.
+fn prefixed(unit: &str) -> Option<(u32, &str)> {
+    PREFIXES.chars().zip(1..).find_map(|(prefix, power)| Some((power, unit.strip_prefix(prefix)?)))
+}
+
+/// Splits a text after its leading digits and point.
+fn number_and_unit(text: &str) -> Result<(&str, &str), UnitError> {
+    let text = text.trim();
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(end);
+    if !number.contains(|c: char| c.is_ascii_digit()) {
+        return Err(UnitError::Malformed);
+    }
+    if unit.strip_prefix(',').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit())) {
+        let reason = "has a comma, which can mark thousands or a fraction; write 1500 or 1.5";
+        return Err(UnitError::Ambiguous(reason.to_owned()));
+    }
+    Ok((number, unit.trim_start()))
+}
+
+/// Multiplies a decimal number exactly. A fraction needs a factor above 1.
+fn scaled(number: &str, factor: u64) -> Result<u64, UnitError> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let product = || {
+        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+        u64::try_from(digits.checked_mul(factor.into())? / divisor).ok()
+    };
+    product().filter(|_| factor > 1 || fraction.is_empty()).ok_or(UnitError::Malformed)
+}
+
+/// Units of time with their names.
+const TIME_UNITS: &[(Duration, &[&str])] = &[
+    (Duration::from_nanos(1), &["ns", "nanosecond", "nanoseconds"]),
+    (MICROSECOND, &["us", "\u{b5}s", "\u{3bc}s", "microsecond", "microseconds"]),
+    (MILLISECOND, &["ms", "msec", "millisecond", "milliseconds"]),
+    (SECOND, &["s", "sec", "secs", "second", "seconds"]),
+    (Duration::from_secs(60), &["m", "min", "mins", "minute", "minutes"]),
+    (Duration::from_secs(3600), &["h", "hr", "hrs", "hour", "hours"]),
+    (DAY, &["d", "day", "days"]),
+    (Duration::from_secs(7 * 86_400), &["w", "week", "weeks"]),
+];
+
+/// Parses a duration, such as `500ms`, `1.5h`, `2 days` or `1h 30m`. A number alone counts in `bare_unit`.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_duration(text: &str, bare_unit: Duration) -> Result<Duration, UnitError> {
+    let text = text.trim();
+    if text.parse::<f64>().is_ok() {
+        return multiple(text, bare_unit);
+    }
+    // A single number may have a sign or an exponent, as a number alone may.
+    let single = text.trim_end_matches(char::is_alphabetic);
+    if single.trim_end().parse::<f64>().is_ok() {
+        return multiple(single.trim_end(), time_unit(text.get(single.len()..).unwrap_or_default())?);
+    }
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    loop {
+        let (number, tail) = number_and_unit(rest)?;
+        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
+        sum = sum.checked_add(multiple(number, time_unit(unit)?)?).ok_or(UnitError::Malformed)?;
+        if tail.is_empty() {
+            return Ok(sum);
+        }
+        rest = tail;
+    }
+}
+
+/// Parses a duration into a whole number of `unit`, for keys whose names end in a unit.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_duration_in(text: &str, unit: Duration) -> Result<u64, UnitError> {
+    let nanos = parse_duration(text, unit)?.as_nanos();
+    if !nanos.is_multiple_of(unit.as_nanos()) {
+        let names = TIME_UNITS.iter().find(|(length, _)| *length == unit).and_then(|(_, names)| names.last());
+        return Err(UnitError::Ambiguous(format!("is not a whole number of {}", names.unwrap_or(&"units"))));
+    }
+    nanos.checked_div(unit.as_nanos()).and_then(|count| u64::try_from(count).ok()).ok_or(UnitError::Malformed)
+}
+
+fn time_unit(name: &str) -> Result<Duration, UnitError> {
+    if name == "M" {
+        return Err(UnitError::Ambiguous("can mean minutes or months; write min, or a number of days".to_owned()));
+    }
+    let name = name.to_ascii_lowercase();
+    if ["mo", "month", "months", "y", "yr", "year", "years"].contains(&name.as_str()) {
+        return Err(UnitError::Ambiguous("has no fixed length; write a number of days, such as 30d".to_owned()));
+    }
+    let found = TIME_UNITS.iter().find(|(_, names)| names.contains(&name.as_str()));
+    found.map(|(length, _)| *length).ok_or(UnitError::Malformed)
+}
+
+fn multiple(number: &str, unit: Duration) -> Result<Duration, UnitError> {
+    let count: f64 = number.parse().map_err(|_| UnitError::Malformed)?;
+    Duration::try_from_secs_f64(count * unit.as_nanos() as f64 / 1e9).map_err(|_| UnitError::Malformed)
+}
+
+/// Parses a time with a zone, as in RFC 3339 or TOML, or a date. A date means the start of this day in UTC.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn parse_time(text: &str) -> Result<OffsetDateTime, UnitError> {
+    let text = text.trim();
+    if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
+        return Ok(time);
+    }
+    let zoned = with_rfc3339_zone(text);
+    let Ok(Datetime { date: Some(date), time, offset }) = zoned.parse() else { return Err(other_date(text)) };
+    let complete = match (time, offset) {
+        (None, _) => format!("{date}T00:00:00Z"),
+        (Some(time), None) => {
+            let reason =
+                format!("has no time zone; write {date}T{time}Z for UTC, or add an offset such as +02:00 instead of Z");
+            return Err(UnitError::Ambiguous(reason));
+        }
+        (Some(mut time), Some(offset)) => {
+            time.second = time.second.or(Some(0));
+            format!("{date}T{time}{offset}")
+        }
+    };
+    OffsetDateTime::parse(&complete, &Rfc3339).map_err(|_| UnitError::Malformed)
+}
+
+/// Rewrites the zones that `date` and databases print: `UTC`, `+0200` and `+02`, also after a space.
+fn with_rfc3339_zone(text: &str) -> String {
+    if let Some(time) = text.strip_suffix("UTC").or_else(|| text.strip_suffix("GMT")) {
+        return format!("{}Z", time.trim_end());
+    }
+    let sign = text.rfind(['+', '-']).filter(|sign| text.find(':').is_some_and(|colon| colon < *sign));
+    let Some((time, zone)) = sign.map(|sign| text.split_at(sign)) else { return text.to_owned() };
+    let time = time.trim_end();
+    match zone.split_at_checked("+02".len()) {
+        Some((hours, "")) => format!("{time}{hours}:00"),
+        Some((hours, minutes)) => format!("{time}{hours}:{}", minutes.strip_prefix(':').unwrap_or(minutes)),
+        None => text.to_owned(),
+    }
+}
+
+/// Returns the error for a text that is no date of RFC 3339. Forms such as `01/02/2026` get a reason.
+fn other_date(text: &str) -> UnitError {
+    let parts: Vec<&str> = text.split([' ', 'T']).next().unwrap_or_default().split(['/', '.', '-']).collect();
+    match parts.as_slice() {
+        [first, _, _] if first.len() <= 2 && parts.iter().all(|part| part.parse::<u16>().is_ok()) => {
+            UnitError::Ambiguous("can begin with the day or the month; write year-month-day, as 2026-05-01".to_owned())
+        }
+        _ => UnitError::Malformed,
+    }
+}
+
+#[cfg(test)]
+mod tests;
