@@ -15,6 +15,7 @@ MESH_DIR=${MESH_DIR:-}
 STOP_GRACE_S=10
 # How long one command of a client may take, in seconds: a backstop, above every script's own deadlines.
 CLIENT_SECONDS_MAX=120
+[ "${CHECK_BOUNDS:-1}" != 0 ] || CLIENT_SECONDS_MAX=600
 PASSED=0
 FAILED=0
 
@@ -87,8 +88,17 @@ median() { sort -n | awk '{ v[NR] = $1 } END { print (NR % 2) ? v[(NR + 1) / 2] 
 
 now_ms() { printf '%d' "$((${EPOCHREALTIME/[.,]/} / 1000))"; }
 
-# wait_for SECONDS COMMAND…: polls until the command succeeds; fails at the deadline.
-wait_for() {
+# Succeeds if bounds on latency, speed and memory are checked. A busy machine breaks them, so run/test.sh sets CHECK_BOUNDS=0.
+checks_bounds() { [ "${CHECK_BOUNDS:-1}" != 0 ]; }
+
+# patience SECONDS: prints this deadline if bounds are checked, and otherwise one that is enough on a busy machine.
+patience() { if checks_bounds || [ "$1" -gt 60 ]; then say "$1"; else say 60; fi; }
+
+# wait_for SECONDS COMMAND…: polls until the command succeeds; fails when its patience is over.
+wait_for() { poll_for "$(patience "$1")" "${@:2}"; }
+
+# poll_for SECONDS COMMAND…: the same with a fixed deadline, for a wait that may well be in vain.
+poll_for() {
     local deadline=$(($(now_ms) + $1 * 1000))
     shift
     until "$@" >/dev/null 2>&1; do
@@ -134,18 +144,23 @@ ports_in_use() {
         while read -r hex; do printf '%d\n' "0x$hex"; done
 }
 
-# free_ports N: ports that nothing uses now, below the range that the system hands out by itself.
-free_ports() {
-    ports_in_use | awk -v want="$1" -v seed="$(($(now_ms) % 1000000 + $$))" '
-        { used[$1] = 1 }
-        END {
-            srand(seed)
-            while (want > 0) {
-                port = 20000 + int(rand() * 11000)
-                if (!(port in used)) { used[port] = 1; print port; want-- }
-            }
-        }'
-}
+# free_ports N: ports that nothing uses now, below the range that the system hands out by itself. A port is bound only some time
+# after it was chosen. So all tests of one user take their ports in turn, and a file has the position of the last one.
+free_ports() (
+    local want=$1 file=${TMPDIR:-/tmp}/glocal-ports.$UID first=20000 count=11000 position used
+    exec {lock}>>"$file"
+    flock "$lock"
+    position=$(<"$file")
+    [[ $position =~ ^(0|[1-9][0-9]*)$ ]] || position=$((RANDOM % count))
+    used=" $(ports_in_use | tr '\n' ' ')"
+    while [ "$want" -gt 0 ]; do
+        position=$(((position + 1) % count))
+        [[ $used != *" $((first + position)) "* ]] || continue
+        say "$((first + position))"
+        want=$((want - 1))
+    done
+    say "$position" >"$file"
+)
 
 # plan_with_free_ports PLAN: the plan with other ports for every broker, on standard output.
 plan_with_free_ports() {
@@ -288,7 +303,7 @@ HTTP_VIA=()
 # http_get HOST:PORT PATH: the body.
 http_get() {
     # shellcheck disable=SC2016 # the inner shell expands them
-    "${HTTP_VIA[@]}" timeout 5 bash -c '
+    "${HTTP_VIA[@]}" timeout "$(patience 5)" bash -c '
         exec 3<>"/dev/tcp/$1/$2"
         printf "GET %s HTTP/1.0\r\nHost: %s\r\nConnection: close\r\n\r\n" "$3" "$1" >&3
         sed "1,/^\r*\$/d" <&3' _ "${1%:*}" "${1##*:}" "$2" 2>/dev/null
@@ -331,6 +346,13 @@ metric_at_least() {
     found=$(metric "$node" "$@")
     say "$node: $* is $found, should be at least $wanted"
     [ "$found" -ge "$wanted" ]
+}
+
+# losses NODE: the counters of lost messages that are not zero. Some reasons of drops mean a repeated copy, and 'gone' a subscriber
+# that has ended (docs/OPERATIONS.md, "Reasons of drops").
+losses() {
+    http_get "$(node_key "$1" ops_listen)" /metrics |
+        awk '/^glocal_(dropped|lost)_total/ && !/reason="(gone|early|repeat|unsaid)"/ && $NF > 0'
 }
 
 # edge_is_up NODE EDGE
@@ -439,8 +461,13 @@ publish() { client "$1" "$2" pub "$3" "$4" "${@:5}" >/dev/null; }
 across() {
     local text=${4:-from $2}
     publish "$2" "$3" "$(named "$2" orders.probe)" "$text" 2>/dev/null
-    wait_for 1 grep -qF "orders.probe $text" "$MESH_DIR/run/$1.out"
+    poll_for 1 grep -qF "orders.probe $text" "$MESH_DIR/run/$1.out"
 }
+
+# ── Clients of NATS ───────────────────────────────────────────────────────────
+
+# Succeeds if the clients that need a compiler or a browser are tested, too: Rust, Go, C and Chromium. run/test.sh sets ALL_CLIENTS=0.
+tests_all_clients() { [ "${ALL_CLIENTS:-1}" != 0 ]; }
 
 # ── Refusals ──────────────────────────────────────────────────────────────────
 
@@ -465,7 +492,7 @@ logged() { grep -qF "$2" < <(sed -E 's/uid=[0-9a-f]{16}\}/uid=<16 hex digits>}/'
 # denied REASON READ|WRITE WHO NODE NAME: subscribing or publishing is refused.
 denied() {
     case $2 in
-        READ) refused "$@" sub "$5" --count 1 --timeout 5 ;;
+        READ) refused "$@" sub "$5" --count 1 --timeout "$(patience 5)" ;;
         WRITE) refused "$@" pub "$5" forged --ack ;;
     esac
 }

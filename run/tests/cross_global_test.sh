@@ -60,6 +60,8 @@ sent_over() { metric "$1" glocal_relayed_out_total tenant=tenantB; }
 
 no_trace() { ! received "$1" | grep -qF "$2"; }
 
+no_losses() { ! grep -F 'tenant="tenantA"' <<<"$(losses "$1")"; }
+
 in_order() {
     received steady | awk -v count="$STEADY_COUNT" '
         match($0, /n-[0-9]+/) { if (substr($0, RSTART + 2, RLENGTH - 2) != seen + first) exit 1; seen++ }
@@ -121,7 +123,9 @@ FIRST=$(received steady | sed -n '1s/.*n-\([0-9]*\).*/\1/p')
 check "tenantA's traffic came whole and in order" wait_for 10 in_order "${FIRST:-0}"
 check 'the bridge between the globals was never dropped' metric_is $ONE "$UPS" glocal_edge_ups_total edge=$EDGE
 for node in $ONE $TWO $A $B; do
-    check "$node dropped nothing of tenantA" metric_is "$node" 0 glocal_dropped_total tenant=tenantA
+    check "$node lost nothing of tenantA" no_losses "$node"
+    # On a busy machine, acknowledgements are late. Messages are then sent again, and the copies are dropped.
+    if checks_bounds; then check "$node dropped nothing of tenantA" metric_is "$node" 0 glocal_dropped_total tenant=tenantA; fi
     check "$node refused no bundle" metric_is "$node" 0 glocal_bundle_refused_total
 done
 

@@ -112,7 +112,7 @@ check 'the table shows them' in_table
 
 # from_a TENANT SUBJECT PAYLOAD [OPTION…]: publishes as the tenant's agent in region-a.
 from_a() { publish "$1/$1-a@region-a" $A "${@:2}"; }
-crosses() { from_a "$1" data.probe probe 2>/dev/null && wait_for 1 grep -qx probe "$MESH_DIR/run/$1.out"; }
+crosses() { from_a "$1" data.probe probe 2>/dev/null && poll_for 1 grep -qx probe "$MESH_DIR/run/$1.out"; }
 
 for tenant in tenantA tenantB tenantC; do subscriber "$tenant" "$tenant/$tenant-b@region-b" $B 'data.>' --raw; done
 for tenant in tenantA tenantB; do check "$tenant crosses" wait_for 10 crosses "$tenant"; done

@@ -9,8 +9,11 @@ CLIENTS=$REPO/tests/clients
 NODE=region-a-broker
 LANGUAGES=(rust python javascript)
 "$CLIENTS/install.sh" python javascript
-# With these settings, the tests of the workspace have already built it.
-(cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --profile test --workspace --example agent)
+if [ -z "${AGENT_BIN:-}" ]; then
+    # With these settings, the tests of the workspace have already built it.
+    (cd "$REPO" && GLOCAL_GUARDS_BUILD=1 cargo build --quiet --locked --profile test --workspace --example agent)
+    AGENT_BIN=$TARGET_DIR/debug/examples/agent
+fi
 
 temporary_mesh examples
 sed '/^role/a nats_port = 4222' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
@@ -26,7 +29,7 @@ ln -s "$CLIENTS/javascript/node_modules" "$MESH_DIR"
 agent() {
     local program port=nats_port
     case $1 in
-        rust) program=("$TARGET_DIR/debug/examples/agent") port=broker_port ;;
+        rust) program=("$AGENT_BIN") port=broker_port ;;
         python) program=("$CLIENTS/python/.venv/bin/python" "$REPO/docs/examples/agent.py") ;;
         javascript) program=(node "$MESH_DIR/agent.mjs") ;;
     esac

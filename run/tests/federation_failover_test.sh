@@ -17,10 +17,12 @@ source "$(dirname "${BASH_SOURCE[0]}")/../netns-lib.sh"
 usage() {
     cat <<'END'
 usage: run/tests/federation_failover_test.sh [--cycles N] [--load N] [--only kill|freeze|cut|one-way]
+       run/tests/federation_failover_test.sh --short
 
   --cycles N   how often each kind of fault happens (default 4)
   --load N     messages per second of 1 KiB that cross the edges in each direction (default 500, 0 for none)
   --only KIND  one kind alone
+  --short      one killed broker under a light load, without the bounds on silence and rates
 
 MESH_BIN and HOP_BIN name other binaries than those in target/release; KEEP=1 keeps the logs.
 END
@@ -34,6 +36,7 @@ while [ $# -gt 0 ]; do
         --cycles) CYCLES=${2:?'--cycles needs a number'} && shift ;;
         --load) LOAD=${2:?'--load needs a number'} && shift ;;
         --only) KINDS=("${2:?'--only needs a kind'}") && shift ;;
+        --short) CYCLES=1 LOAD=50 KINDS=(kill) CHECK_BOUNDS=0 ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
@@ -204,6 +207,10 @@ end_beside_freeze() {
 # percentile P: of numbers on standard input, one a line.
 percentile() { sort -n | awk -v p="$1" '{ v[NR] = $1 } END { i = int((NR * p + 99) / 100); print v[i < 1 ? 1 : i] }'; }
 
+# detoured: how many messages of the witness have taken the long way round the ring.
+detoured() { metric "$(node_of d)" glocal_relayed_out_total tenant=tenantA class=live; }
+detoured_more_than() { [ "$(detoured)" -gt "$1" ]; }
+
 for kind in "${KINDS[@]}"; do
     gaps=$MESH_DIR/gaps.$kind
     [ "$kind" != freeze ] || begin_beside_freeze
@@ -212,14 +219,16 @@ for kind in "${KINDS[@]}"; do
         wait_for 20 all_bridged || die "the ring does not close again before $kind $cycle"
         sleep 0.5
         gap >/dev/null
+        before=$(detoured)
         fault "$kind"
         sleep 2.5
+        wait_for 20 detoured_more_than "$before" || fail "$kind $cycle: traffic takes the other way"
         gap >>"$gaps"
         heal "$kind"
         [ "$CYCLES" -lt 20 ] || [ $((cycle % 10)) -ne 0 ] || say "$kind: $cycle of $CYCLES"
     done
     told="$LOAD messages/s: median $(percentile 50 <"$gaps"), p99 $(percentile 99 <"$gaps"), longest $(percentile 100 <"$gaps") ms of silence in $CYCLES cycles"
-    if [ "$(percentile 99 <"$gaps")" -lt "$BOUND_MS" ]; then pass "$kind: $told"; else fail "$kind: $told"; fi
+    if ! checks_bounds || [ "$(percentile 99 <"$gaps")" -lt "$BOUND_MS" ]; then pass "$kind: $told"; else fail "$kind: $told"; fi
     [ "$kind" != freeze ] || end_beside_freeze
 done
 wait_for 20 all_bridged || true
@@ -231,7 +240,10 @@ if [ "$LOAD" -gt 0 ]; then
     LOADER=
     load_went_on() {
         cat "$MESH_DIR/load.err" && tail -n 1 "$MESH_DIR/load.out"
-        tail -n 1 "$MESH_DIR/load.out" | tr -cs '0-9' ' ' | awk '{ exit !(NF == 3 && $3 > $2 * 0.9 && $1 > $2 / 2) }'
+        # shellcheck disable=SC2016 # fields of awk
+        local enough='$3 > $2 * 0.9 && $1 > $2 / 2' some='$3 > 0 && $1 > 0'
+        checks_bounds || enough=$some
+        tail -n 1 "$MESH_DIR/load.out" | tr -cs '0-9' ' ' | awk "{ exit !(NF == 3 && $enough) }"
     }
     check "$LOAD messages/s crossed the edges in each direction all the time" load_went_on
 fi

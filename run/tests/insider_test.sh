@@ -5,6 +5,7 @@
 #
 #   run/tests/insider_test.sh                 every attack for some seconds
 #   run/tests/insider_test.sh --long a3 h2    these two, each for 20 s
+#   run/tests/insider_test.sh --short         one attack, without the bounds on latency and memory
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -21,9 +22,10 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --long) ATTACK_S=20 ;;
+        --short) WANTED+=(a5) && export CHECK_BOUNDS=0 ;;
         a[1-9] | a10 | a12 | g1 | g3 | h[12] | j[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
@@ -88,12 +90,15 @@ beside() {
         return
     fi
     peak=$(peak_mib)
-    if late "$near_p99" "$near_before"; then wrong+=("p99 on the same broker is above its limit; before the attack it was $near_before ms"); fi
-    if late "$far_p99" "$far_before"; then wrong+=("p99 over the bridge is above its limit; before the attack it was $far_before ms"); fi
-    if above "$new" "$NEW_SESSION_MS_MAX"; then wrong+=("a new session takes more than $NEW_SESSION_MS_MAX ms"); fi
+    if checks_bounds; then
+        if late "$near_p99" "$near_before"; then wrong+=("p99 on the same broker is above its limit; before the attack it was $near_before ms"); fi
+        if late "$far_p99" "$far_before"; then wrong+=("p99 over the bridge is above its limit; before the attack it was $far_before ms"); fi
+        if above "$new" "$NEW_SESSION_MS_MAX"; then wrong+=("a new session takes more than $NEW_SESSION_MS_MAX ms"); fi
+        if [ "$peak" -gt "$RESIDENT_MIB_MAX" ]; then wrong+=("a broker took more than $RESIDENT_MIB_MAX MiB"); fi
+    fi
+    if [ "$new" = inf ]; then wrong+=("a new session failed"); fi
     if [ "$lost" -gt 0 ]; then wrong+=("messages are lost"); fi
     if [ "$(failures)" -gt "$failed" ]; then wrong+=("a bridge went down"); fi
-    if [ "$peak" -gt "$RESIDENT_MIB_MAX" ]; then wrong+=("a broker took more than $RESIDENT_MIB_MAX MiB"); fi
     line=$(printf '%-4s %s: p50/p99/max %s/%s/%s ms, over the bridge %s/%s/%s ms; lost %s of %s; new session %s ms; memory %s MiB' \
         "$name" "$what" "$near_p50" "$near_p99" "$near_max" "$far_p50" "$far_p99" "$far_max" "$lost" "$((2 * sent))" "$new" "$peak")
     if [ ${#wrong[@]} -eq 0 ]; then pass "$line"; else fail "$line" "$(printf '%s\n' "${wrong[@]}")"; fi
@@ -109,6 +114,8 @@ attack() {
 # Attackers are Python programs that would keep both cores of a small machine busy by themselves. With the lowest priority they take
 # no time from brokers and honest clients, so that the broker's scheduler is measured, and not that of the operating system.
 LOW=(nice -n 19)
+# On a busy machine, they would get no time at all.
+checks_bounds || LOW=()
 
 wanted() { [ ${#WANTED[@]} -eq 0 ] || printf '%s\n' "${WANTED[@]}" | grep -qxF "$1"; }
 

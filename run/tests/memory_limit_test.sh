@@ -2,10 +2,23 @@
 # The memory of a broker has a limit. Clients of one tenant take all that they can get, in several ways, one after the other and at
 # the same time. The process stays within memory_bytes and what docs/LIMITS.md allows beside it, new sessions and subscriptions
 # of that tenant are refused with the reason, and another tenant goes on. Ends with totals; the exit code is the number of failures.
+#
+#   run/tests/memory_limit_test.sh --short    the refusals and one flood, without the bound on the process's memory
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+
+IS_SHORT=false
+case $* in
+    '') ;;
+    --short) IS_SHORT=true CHECK_BOUNDS=0 ;;
+    *) say 'usage: run/tests/memory_limit_test.sh [--short]' >&2 && exit 2 ;;
+esac
 need_binary
+
+# Floods have the lowest priority, so that they take no time from the broker. On a busy machine, they would get no time at all.
+LOW=(nice -n 19)
+checks_bounds || LOW=()
 
 MEMORY_MIB=16
 # Memory of the store of streams (docs/LIMITS.md).
@@ -58,7 +71,7 @@ beside() {
     shift 2
     HOSTILE=()
     for flood in "$@"; do
-        nice -n 19 python3 "$REPO/tests/insider/memory.py" "$flood" "$seconds" --node $NODE >"$MESH_DIR/run/$name.$flood" 2>&1 &
+        "${LOW[@]}" python3 "$REPO/tests/insider/memory.py" "$flood" "$seconds" --node $NODE >"$MESH_DIR/run/$name.$flood" 2>&1 &
         HOSTILE+=("$!")
     done
     sleep "$((seconds - 1))"
@@ -69,7 +82,8 @@ beside() {
     HOSTILE=()
     peak=$(peak_kib)
     name="$name: at most $((peak >> 10)) of $((MOST_KIB >> 10)) MiB; another tenant subscribes, publishes and receives within $began ms"
-    if [ "$status" -eq 0 ] && [ "$peak" -le "$MOST_KIB" ]; then pass "$name"; else fail "$name" "$(cat "$MESH_DIR/run/${name%%:*}".*)"; fi
+    if checks_bounds && [ "$peak" -gt "$MOST_KIB" ]; then status=1; fi
+    if [ "$status" -eq 0 ]; then pass "$name"; else fail "$name" "$(cat "$MESH_DIR/run/${name%%:*}".*)"; fi
 }
 
 # What a client of the hostile tenant is told at the limit.
@@ -81,10 +95,16 @@ refused_with_reason() {
 }
 
 # With all subscriptions that it can have, the tenant gets no more of them, and no new session.
-nice -n 19 python3 "$REPO/tests/insider/memory.py" subscriptions 10 --node $NODE >"$MESH_DIR/run/refused" 2>&1 &
+"${LOW[@]}" python3 "$REPO/tests/insider/memory.py" subscriptions "$(patience 10)" --node $NODE >"$MESH_DIR/run/refused" 2>&1 &
 HOSTILE=("$!")
 if wait_for 9 refused_with_reason; then pass 'new sessions are refused with the reason'; else fail 'new sessions are refused with the reason' "$(refused_with_reason)"; fi
 end_children "${HOSTILE[@]}"
+
+if $IS_SHORT; then
+    beside large "$ALONE_S" large
+    summary || exit "$FAILED"
+    exit 0
+fi
 
 for flood in "${FLOODS[@]}"; do beside "$flood" "$ALONE_S" "$flood"; done
 beside together "$TOGETHER_S" "${FLOODS[@]}"

@@ -96,13 +96,6 @@ configure() {
 }
 change() { configure "$@" && "$MESH_BIN" reload --state-dir "$MESH_DIR/nodes/$1/state"; }
 
-# losses NODE: the counters of lost messages that are not zero. Some reasons of drops mean a repeated copy, and 'gone' a subscriber
-# that has ended (docs/OPERATIONS.md, "Reasons of drops").
-losses() {
-    http_get "$(node_key "$1" ops_listen)" /metrics |
-        awk '/^glocal_(dropped|lost)_total/ && !/reason="(gone|early|repeat|unsaid)"/ && $NF > 0'
-}
-
 # undisturbed: no publisher was refused, no broker has lost a message, and no tenant gets messages of the other.
 undisturbed() {
     local node lost=

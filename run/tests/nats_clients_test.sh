@@ -10,7 +10,14 @@ need_binary
 CLIENTS=$REPO/tests/clients
 temporary_mesh clients
 
-"$CLIENTS/install.sh" python javascript rust nats-server
+"$CLIENTS/install.sh" python javascript nats-server
+LIBRARIES=(--client nats-py --client nats.js)
+CHOICE=(--no-compiled)
+if tests_all_clients; then
+    "$CLIENTS/install.sh" rust
+    LIBRARIES+=(--client async-nats)
+    CHOICE=()
+fi
 
 NODE=region-a-broker
 ALICE=$MESH_DIR/agents/tenantA/alice@region-a
@@ -41,7 +48,7 @@ done
 # compare ARGUMENT…: its output is the report, so it is shown whatever comes of it.
 compare() { "$CLIENTS/compare.py" "$@"; }
 
-if compare "${OTHER[@]}" --results "$MESH_DIR/results.json"; then pass 'every library and the bare protocol'; else fail 'every library and the bare protocol'; fi
+if compare "${OTHER[@]}" "${CHOICE[@]}" --results "$MESH_DIR/results.json"; then pass 'every library and the bare protocol'; else fail 'every library and the bare protocol'; fi
 if [ ${#OTHER[@]} -gt 0 ]; then
     # The comparison sees differences: without the list of those on purpose, the same results fail.
     if "$CLIENTS/compare.py" --from-results "$MESH_DIR/results.json" --differences /dev/null >/dev/null; then
@@ -50,7 +57,9 @@ if [ ${#OTHER[@]} -gt 0 ]; then
         pass 'without the list, the differences are found'
     fi
     # TLS before INFO on every connection; nats-server of that age cannot do it.
-    if compare "${OTHER[@]}" --no-reference --tls-first --client nats-py --client nats.js --client async-nats \
+    # A busy machine may delay a client's first byte for longer than the broker waits by default.
+    checks_bounds || export GLOCAL_NATS_TLS_FIRST_MS=1500
+    if compare "${OTHER[@]}" --no-reference --tls-first "${LIBRARIES[@]}" \
         --scenario wildcards,headers,request_reply,no_responders,large_payload,certificates,reconnect; then
         pass 'every library, TLS first'
     else

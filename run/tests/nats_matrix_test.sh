@@ -10,7 +10,12 @@ need_binary
 
 temporary_mesh matrix
 
-"$REPO/tests/clients/install.sh" python javascript rust
+"$REPO/tests/clients/install.sh" python javascript
+CHOICE=(--no-compiled)
+if tests_all_clients; then
+    "$REPO/tests/clients/install.sh" rust
+    CHOICE=()
+fi
 
 # The two-region plan, with agents of both tenants at the global as well.
 {
@@ -24,5 +29,5 @@ mapfile -t NODES < <(nodes)
 for node in "${NODES[@]}"; do start_node "$node"; done
 await_bridges "${NODES[@]}"
 
-"$REPO/tests/clients/matrix.py" --mesh "$MESH_DIR" --binary "$MESH_BIN" || FAILED=$?
+"$REPO/tests/clients/matrix.py" --mesh "$MESH_DIR" --binary "$MESH_BIN" "${CHOICE[@]}" || FAILED=$?
 [ "$FAILED" -eq 0 ] || exit "$FAILED"

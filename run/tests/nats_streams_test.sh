@@ -16,7 +16,12 @@ make_fabric
 mapfile -t NODES < <(nodes)
 for node in "${NODES[@]}"; do start_node "$node"; done
 
-"$CLIENTS/install.sh" python javascript rust c go
+"$CLIENTS/install.sh" python javascript
+CHOICE=(--no-compiled)
+if tests_all_clients; then
+    "$CLIENTS/install.sh" rust c go
+    CHOICE=()
+fi
 IFS=$'\t' read -r _ version NATS_SERVER < <("$REPO/run/bench/peers/install.sh" nats-2.15)
 [ "$version" != - ] || die "nats-server 2.15 is missing: $NATS_SERVER"
 
@@ -28,7 +33,7 @@ check 'the home answers in region-b' wait_for 20 client tenantA/anna@region-b $F
 
 if "$CLIENTS/compare.py" --streams --nats-server "$NATS_SERVER" --results "$MESH_DIR/results.json" \
     --other-url "tls://127.0.0.1:$(node_key $FAR nats_port)" --other-ca "${ANNA%/*}/root.pem" \
-    --other-cert "$ANNA.pem" --other-key "$ANNA.key" "$@"; then
+    --other-cert "$ANNA.pem" --other-key "$ANNA.key" "${CHOICE[@]}" "$@"; then
     pass 'every library and the bare protocol'
 else
     fail 'every library and the bare protocol' "the transcripts are in $MESH_DIR/results.json"

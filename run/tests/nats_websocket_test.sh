@@ -10,8 +10,7 @@ need_binary
 BROWSER=$REPO/tests/clients/browser
 temporary_mesh websocket
 
-"$BROWSER/install.sh"
-CHROMIUM=$(command -v chromium || command -v chromium-browser || command -v google-chrome)
+if tests_all_clients; then "$BROWSER/install.sh"; else "$BROWSER/install.sh" --no-chromium; fi
 
 NODE=region-a-broker
 ALICE=tenantA/alice@region-a
@@ -65,16 +64,21 @@ once_in_order() {
 }
 check 'a native subscriber gets what was published over WebSocket, each once and in order' once_in_order
 
-say '-- the page in Chromium'
-subscriber page $ALICE $NODE page.out || true
-checks as_alice env "NODE_EXTRA_CA_CERTS=$ROOT" node "$BROWSER/browser.js" --url "wss://127.0.0.1:$WS_PORT" \
-    --cert "$CERT.pem" --key "$CERT.key" --tenant tenantA --binary "$MESH_BIN" --page "$REPO/docs/examples/browser.html" \
-    --port "$PAGE_PORT" --executable "$CHROMIUM" --directory "$MESH_DIR" --screenshot "$MESH_DIR/page.png"
 from_page() {
     received page
     wait_for 5 received_lines page 1 && [ "$(received page)" = 'page.out from the page' ]
 }
-check 'a native subscriber gets what the page published, once' from_page
+origin_logged() { grep -F "origin 'http://localhost:$PAGE_PORT' is not in nats_ws_allowed_origins" "$(log_file $NODE)"; }
+if tests_all_clients; then
+    say '-- the page in Chromium'
+    CHROMIUM=$(command -v chromium || command -v chromium-browser || command -v google-chrome)
+    subscriber page $ALICE $NODE page.out || true
+    checks as_alice env "NODE_EXTRA_CA_CERTS=$ROOT" node "$BROWSER/browser.js" --url "wss://127.0.0.1:$WS_PORT" \
+        --cert "$CERT.pem" --key "$CERT.key" --tenant tenantA --binary "$MESH_BIN" --page "$REPO/docs/examples/browser.html" \
+        --port "$PAGE_PORT" --executable "$CHROMIUM" --directory "$MESH_DIR" --screenshot "$MESH_DIR/page.png"
+    check 'a native subscriber gets what the page published, once' from_page
+    check "the page's refused origin is in the log" wait_for 5 origin_logged
+fi
 
 client $BOB $NODE pub marker end >/dev/null
 only_own() {
@@ -82,7 +86,5 @@ only_own() {
     wait_for 5 grep -qx 'marker end' "$MESH_DIR/run/foreign.out" && [ "$(received foreign)" = 'marker end' ]
 }
 check 'a subscriber of another tenant got nothing of it all' only_own
-origin_logged() { grep -F "origin 'http://localhost:$PAGE_PORT' is not in nats_ws_allowed_origins" "$(log_file $NODE)"; }
-check "the page's refused origin is in the log" origin_logged
 
 summary || exit "$FAILED"

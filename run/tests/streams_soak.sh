@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/streams_soak.sh [--minutes N]
+usage: run/tests/streams_soak.sh [--minutes N | --short]
 
 Twelve tenants offer 70 messages/s each in region-a, for N minutes: 2 by default, at least 0.5. The global broker stores them, and
 three workers of each tenant process them in region-b. Two tenants are limited to 20 messages/s, and one to 768 KiB.
@@ -14,17 +14,29 @@ three workers of each tenant process them in region-b. Two tenants are limited t
 The verdict is PASS if no answered message is lost, no refused one is delivered, no tenant sees another's message, the limits
 hold, each tenant reaches 80 % of its rate, and reported usage equals the load's own count.
 
+--short runs seven of the tenants for 15 seconds, and demands no least rate.
+
 MESH_BIN names another binary than target/release/glocal.
 END
 }
 
+MINUTES=2
+TENANTS=(tenant{01..12})
 case $#:${1:-} in
-    0:) MINUTES=2 ;;
-    2:--minutes) MINUTES=$2 ;;
+    0:) ;;
+    2:--minutes)
+        MINUTES=$2
+        [[ $MINUTES =~ ^([1-9][0-9]*(\.[0-9]+)?|0\.[5-9][0-9]*)$ ]] || { usage >&2 && exit 2; }
+        ;;
+    1:--short)
+        MINUTES=0.25
+        # Five tenants for the planted faults, one with a limited rate, and one with a quota.
+        TENANTS=(tenant{01..05} tenant11 tenant12)
+        export CHECK_BOUNDS=0
+        ;;
     1:-h | 1:--help) usage && exit 0 ;;
     *) usage >&2 && exit 2 ;;
 esac
-[[ $MINUTES =~ ^([1-9][0-9]*(\.[0-9]+)?|0\.[5-9][0-9]*)$ ]] || { usage >&2 && exit 2; }
 
 REGIONS=(global region-a region-b)
 NODES=("${REGIONS[@]/%/-broker}")
@@ -38,7 +50,7 @@ plan() {
         [ "$region" = global ] ||
             printf '[[edge]]\nname = "%s"\ndial = "%s/broker"\naccept = "global/broker"\ntenants = ["*"]\n' "$region" "$region"
     done
-    for tenant in tenant{01..12}; do
+    for tenant in "${TENANTS[@]}"; do
         printf '[[tenant]]\nid = "%s"\nregions = ["global", "region-a", "region-b"]\nhome = "global/broker"\n' "$tenant"
         case $tenant in
             tenant10 | tenant11) say 'messages_per_s = 20' ;;

@@ -53,7 +53,7 @@ without() {
 answered() { client "$1" "$2" request "$(named "$1" time.now)" '' --timeout 2 2>&1 | grep -q noon; }
 unanswered() {
     local printed status=0
-    printed=$(client "$1" "$2" request "$(named "$1" time.now)" '' --timeout 2 2>&1) || status=$?
+    printed=$(client "$1" "$2" request "$(named "$1" time.now)" '' --timeout "$(patience 2)" 2>&1) || status=$?
     say "exit code $status: $printed"
     [ "$status" -eq 1 ] && ! grep -q noon <<<"$printed"
 }
@@ -84,7 +84,7 @@ refusals() {
     check "tenantA is denied one class of tenantB's" denied_read $ALICE $A 'T.tenantB.live.orders.*'
     check 'tenantA is denied all tenants of one class' denied_read $ALICE $A 'T.*.live.>'
     check 'a queue group opens no door' refused "$(foreign $ALICE T.tenantB)" READ $ALICE $A 'T.tenantB.>' \
-        sub 'T.tenantB.>' --queue workers --count 1 --timeout 5
+        sub 'T.tenantB.>' --queue workers --count 1 --timeout "$(patience 5)"
     check 'a composite destination is refused' refused 'composite destination' WRITE $ALICE $A 'T.tenantA.ctrl.x,T.tenantB.ctrl.y' \
         pub 'T.tenantA.ctrl.x,T.tenantB.ctrl.y' hello --ack
     check 'refusals are counted by tenant and reason' metric_at_least $A 3 glocal_denied_total tenant=tenantA reason=cross-tenant

@@ -40,6 +40,7 @@ STREAM_SUITES = {
     "nats.go": [HERE / "go/.build/streams"],
     "raw": [sys.executable, HERE / "raw/streams.py"],
 }
+COMPILED = ("async-nats", "nats.c", "nats.go")
 # A suite ends itself before this many seconds; this is the backstop.
 SUITE_S = 180
 WITH_HARNESS = ("reconnect", "lame_duck")
@@ -53,6 +54,7 @@ def arguments():
     parser.add_argument("--no-reference", action="store_true", help="test the other server alone")
     parser.add_argument("--streams", action="store_true", help="run the suites for streams; needs nats-server 2.15")
     parser.add_argument("--client", action="append", choices=list(STREAM_SUITES), help="only these; default: all")
+    parser.add_argument("--no-compiled", action="store_true", help="leave out the libraries of Rust, C and Go")
     parser.add_argument("--scenario", default="all")
     parser.add_argument("--tls-first", action="store_true", help="all connections of the other server begin with TLS")
     parser.add_argument("--differences", type=pathlib.Path, help="default: differences.toml or stream-differences.toml")
@@ -74,9 +76,11 @@ def arguments():
     other.add_argument("--other-lame-duck-signal", default="TERM")
     options = parser.parse_args()
     options.suites = STREAM_SUITES if options.streams else SUITES
+    if options.no_compiled:
+        options.suites = {name: suite for name, suite in options.suites.items() if name not in COMPILED}
     options.differences = options.differences or HERE / f"{'stream-' if options.streams else ''}differences.toml"
     if not set(options.client or ()) <= set(options.suites):
-        parser.error("nats.c and nats.go need --streams")
+        parser.error("nats.c and nats.go need --streams, and --no-compiled excludes them and async-nats")
     if options.other_url and not (options.other_ca and options.other_cert and options.other_key):
         parser.error("--other-url needs --other-ca, --other-cert and --other-key")
     if options.no_reference and not options.other_url:
@@ -163,7 +167,7 @@ def answer(suite, server, action):
         pass
 
 
-def settle(server, seconds=10):
+def settle(server, seconds=60):
     """Asks what nobody answers until the server says so."""
     ask = [*SUITES["raw"], "--url", server.url, *server.identity, "--scenario", "no responders"]
     deadline = time.monotonic() + seconds

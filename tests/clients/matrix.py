@@ -24,7 +24,7 @@ import time
 import tomllib
 
 HERE = pathlib.Path(__file__).resolve().parent
-KINDS = ("native", "nats-py", "nats.js", "async-nats")
+KINDS = ["native", "nats-py", "nats.js", "async-nats"]
 OWN, FOREIGN = "tenantA", "tenantB"
 PUBLISHERS = "region-a-broker-a"
 # How far from the publishers, and the node where those subscribers are.
@@ -34,6 +34,8 @@ MARKER = "end"
 SETTLE_MS = 200
 # Seconds that all clients may take to start, and all messages to arrive.
 START_S, ARRIVE_S = 60, 30
+# Seconds that an answer may take. A busy machine breaks the shorter bound.
+ANSWER_S = 25 if os.environ.get("CHECK_BOUNDS") == "0" else 5
 CLIENTS_AT_ONCE = 4
 
 
@@ -278,9 +280,9 @@ def responder(mesh, kind, node, subject):
 def ask(mesh, kind, tenant, subject):
     """The answers that came, and what was said of errors."""
     if kind == "native":
-        command = mesh.glocal(tenant, PUBLISHERS, "request", subject, "native-0", "--raw", "--timeout", 5)
+        command = mesh.glocal(tenant, PUBLISHERS, "request", subject, "native-0", "--raw", "--timeout", ANSWER_S)
     else:
-        role = ("--role", "request", "--subject", subject, "--id", kind, "--timeout-ms", 5000)
+        role = ("--role", "request", "--subject", subject, "--id", kind, "--timeout-ms", ANSWER_S * 1000)
         command = mesh.library(kind, tenant, PUBLISHERS, *role)
     process = Process(command)
     lines = list(iter(lambda: process.line(time.monotonic() + ARRIVE_S), None))
@@ -393,7 +395,10 @@ def main():
     parser.add_argument("--mesh", required=True, type=pathlib.Path, help="the directory of the mesh")
     parser.add_argument("--binary", required=True, type=pathlib.Path, help="the program 'glocal'")
     parser.add_argument("--count", type=int, default=20, help="messages for each cell")
+    parser.add_argument("--no-compiled", action="store_true", help="leave out async-nats")
     options = parser.parse_args()
+    if options.no_compiled:
+        KINDS.remove("async-nats")
     troubles = []
     began = time.monotonic()
     mesh = Mesh(options.mesh, options.binary)

@@ -33,9 +33,9 @@ authorization {{
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    """A port that no other test gets, also while the server restarts."""
+    repository = pathlib.Path(__file__).resolve().parents[2]
+    return int(subprocess.check_output(["bash", "-c", "source run/lib.sh && free_ports 1"], cwd=repository))
 
 
 class Server:

@@ -6,10 +6,13 @@
 tenantA publishes 200 messages/s at one broker to a subscriber there and to one behind a bridge, and opens a new session with a
 subscription four times a second. The command starts after a second. Prints one line: for each subscriber the 99th percentile of the
 latency before the command, then the median, the 99th percentile and the maximum from its start on; then the slowest new session, all
-in ms; the numbers of messages sent and of copies lost. The exit code is the command's.
+in ms, with `inf` for a session that failed; the numbers of messages sent and of copies lost.
+The exit code is the command's.
 """
 
 import argparse
+import math
+import os
 import struct
 import subprocess
 import sys
@@ -23,7 +26,7 @@ BEFORE_S = 1
 # How long the measurement goes on after the end of the command: a broker has work with sessions that end, too.
 AFTER_S = 0.7
 # How long a message or a new session may take before it counts as lost or failed.
-PATIENCE_S = 5
+PATIENCE_S = 60 if os.environ.get("CHECK_BOUNDS") == "0" else 5
 # A message is its number and the time when it was due.
 MESSAGE = struct.Struct("<Qd")
 PROBE = 0
@@ -85,7 +88,7 @@ class Newcomer:
                 taken = time.perf_counter() - began
             except OSError as error:
                 print(f"a new honest session failed: {error}", file=sys.stderr)
-                taken = PATIENCE_S
+                taken = math.inf
             self.slowest_ms = max(self.slowest_ms, taken * 1000)
 
     def end(self):
@@ -124,7 +127,7 @@ def publish_while(goes_on, publisher, first):
 def measure(options):
     near, far = Subscriber("tenantA/alice@region-a", options.at), Subscriber("tenantA/anna@region-b", options.beyond)
     publisher = Client("tenantA/alice@region-a", options.at)
-    if not wait_until(lambda: connected(publisher, (near, far)), 10):
+    if not wait_until(lambda: connected(publisher, (near, far)), 2 * PATIENCE_S):
         sys.exit("no message crosses the bridge")
     began = time.monotonic()
     first = publish_while(lambda: time.monotonic() < began + BEFORE_S, publisher, PROBE + 1)

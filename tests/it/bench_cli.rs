@@ -10,9 +10,9 @@ use glocal_node::Listening;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::eventually;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B};
+use crate::support::{bounds, eventually, reserved_address};
 
 /// Directory of saved contexts, and the command that reads them.
 struct Desk {
@@ -91,7 +91,7 @@ async fn a_victim_is_measured_alone_and_beside_floods_of_every_class_and_size() 
         check_phases(&found);
         assert_eq!(found["flood"]["each"][0]["tenant"], "tenantB", "{found}");
         for key in ["published_bytes_per_s", "delivered_bytes_per_s"] {
-            assert!(found["flood"][key].as_f64().unwrap() > 1_000.0, "{found}");
+            bounds::check!(found["flood"][key].as_f64().unwrap() > 1_000.0, "{found}");
         }
     }
     // A flood of 16-byte messages at full speed is more than an unoptimised broker can carry. The report must include the drops.
@@ -100,7 +100,10 @@ async fn a_victim_is_measured_alone_and_beside_floods_of_every_class_and_size() 
     check_phases(&found);
     // If the tool did not get enough CPU time, all messages may have been published before counting began. It then reports this.
     let flood = |key: &str| found["flood"][key].as_u64().unwrap();
-    assert!(flood("published") > 1_000 || found["tool_starved"] == true && flood("delivered") > 1_000, "{found}");
+    bounds::check!(
+        flood("published") > 1_000 || found["tool_starved"] == true && flood("delivered") > 1_000,
+        "{found}"
+    );
 }
 
 /// Checks that both phases account for every message, and that none is lost without the flood.
@@ -156,7 +159,7 @@ async fn impossible_measurements_are_refused_with_their_reason() {
         assert_eq!(found, code, "{line}: {text}");
         assert!(text.contains(words), "{line}: {text}");
     }
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = reserved_address();
     let modes = "pub sub pair request connect idle";
     for line in modes.split(' ').map(str::to_owned).chain(["flood-and-victim --flood admin".to_owned()]) {
         let (code, text) = desk.fail(&format!("{line} --context admin --server {free}")).await;
@@ -293,7 +296,7 @@ async fn a_victim_and_its_flood_may_speak_nats() {
     let line = "flood-and-victim --protocol nats --context victim --flood nats --flood-size 16KiB --duration 0.5 --warm-up 0.2";
     let found = desk.measure(&format!("{line} --grace 2")).await;
     check_phases(&found);
-    assert!(found["flood"]["published"].as_u64().unwrap() > 10, "{found}");
+    bounds::check!(found["flood"]["published"].as_u64().unwrap() > 10, "{found}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ use std::process::Command;
 use crate::tidy::root;
 
 /// Time limit for all commands of one document.
-const DEADLINE_SECONDS: u32 = 120;
+const DEADLINE_SECONDS: u32 = 300;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Step {

@@ -11,9 +11,9 @@ use glocal_fabric::pki::LeafKind;
 use glocal_fabric::testing::{Forge, Oddity};
 
 use crate::fixtures::{label, tenant};
-use crate::support::eventually_blocking;
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{GLOBAL, Process, REGION_A, REGION_B, run_command};
+use crate::support::{bounds, eventually_blocking};
 
 /// Maximum time until a broker reports that it cannot start. It waits two seconds for a state directory that another broker uses.
 const AT_ONCE: Duration = Duration::from_secs(5);
@@ -33,15 +33,16 @@ fn refused(fabric: &Fabric, node: &str, define: &[&str]) -> Refused {
     for value in define {
         command.arg("-D").arg(value);
     }
+    let patience = bounds::or_generous(AT_ONCE, 3 * AT_ONCE);
     let began = Instant::now();
     let mut broker = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     eventually_blocking("the refusal", || {
-        (broker.try_wait().unwrap().is_some() || began.elapsed() > AT_ONCE).then_some(())
+        (broker.try_wait().unwrap().is_some() || began.elapsed() > patience).then_some(())
     });
     broker.kill().unwrap();
     let output = broker.wait_with_output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
-    let code = output.status.code().unwrap_or_else(|| panic!("no refusal within {AT_ONCE:?}: {text}"));
+    let code = output.status.code().unwrap_or_else(|| panic!("no refusal within {patience:?}: {text}"));
     assert!(output.stdout.is_empty());
     let lines: Vec<_> = text.lines().collect();
     let [line] = lines.as_slice() else { panic!("one line is expected:\n{text}") };

@@ -4,7 +4,7 @@
 //! `GLOCAL_STRESS_SECONDS` sets the duration of the stress test for publishers (60 in a long run).
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::fixtures::node;
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B};
 use crate::support::proxy::{UdpProxy, Way};
-use crate::support::{arrived, eventually, message, soon};
+use crate::support::{PATIENCE, arrived, bounds, eventually, message, reserved_address, soon};
 
 const EDGE_A: &str = "global-region-a";
 const EDGE_B: &str = "global-region-b";
@@ -62,10 +62,6 @@ fn point(fabric: &Fabric, node: &str, edge: &str, address: SocketAddr) {
     set(fabric, node, edge, "addresses", &format!("[\"{address}\"]"));
 }
 
-fn free_port() -> SocketAddr {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
-}
-
 async fn texts(subscription: &mut Subscription, count: usize) -> Vec<String> {
     let mut found = Vec::new();
     while found.len() < count {
@@ -91,7 +87,7 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
     const EACH: usize = 200;
     let fabric = Fabric::shaped(&Shape { more: TRIANGLE, ..Shape::default() });
     let global = Local::start(&fabric, GLOBAL).await;
-    let (at_a, at_b) = (free_port(), free_port());
+    let (at_a, at_b) = (reserved_address(), reserved_address());
     point(&fabric, REGION_A, EDGE_A, global.at().bridge);
     point(&fabric, REGION_B, EDGE_B, global.at().bridge);
     point(&fabric, REGION_B, "a-b", at_a);
@@ -394,8 +390,12 @@ async fn after_stress_every_publisher_delivers_everything() {
     };
     let asked: Option<u64> = std::env::var("GLOCAL_STRESS_SECONDS").ok().and_then(|text| text.parse().ok());
     let seconds = asked.unwrap_or(1);
-    // The case requires five seconds. If the machine is shared with other work, the limit is twice as long.
-    let bound = Duration::from_secs(if asked.is_some() { 5 } else { 10 });
+    // The case requires five seconds. The short variant allows twice as long.
+    let bound = if asked.is_some() {
+        Duration::from_secs(5)
+    } else {
+        bounds::or_generous(Duration::from_secs(10), 3 * PATIENCE)
+    };
     let (stress, until) = (Stress::start(), Instant::now() + Duration::from_secs(seconds));
     let stressed: Vec<_> = publishers
         .iter()
@@ -470,7 +470,7 @@ async fn goes_over(from: &Local, to: &str, edge: &str) {
 async fn remote_brokers_avoid_edges_that_an_end_excludes_in_its_configuration() {
     let fabric = Fabric::shaped(&Shape { more: TRIANGLE, ..Shape::default() });
     let global = Local::start(&fabric, GLOBAL).await;
-    let at_a = free_port();
+    let at_a = reserved_address();
     point(&fabric, REGION_A, EDGE_A, global.at().bridge);
     point(&fabric, REGION_B, EDGE_B, global.at().bridge);
     for edge in ["a-b", "a-b-too"] {

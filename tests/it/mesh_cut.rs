@@ -11,7 +11,7 @@ use glocal_core::limits::DIAL_MS_MAX;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, REGION_A};
 use crate::support::proxy::{TcpProxy, UdpProxy};
-use crate::support::{eventually, soon};
+use crate::support::{PATIENCE, bounds, eventually, soon};
 
 const EDGE: &str = "global-region-a";
 const POINTS: u64 = 20;
@@ -28,11 +28,17 @@ fn options(fabric: &Fabric, scheme: Scheme, at: std::net::SocketAddr, node: &Loc
     options
 }
 
+/// Connects over a link that works, however long a busy machine takes for it.
+async fn connect(mut options: ConnectOptions) -> Client {
+    options.timeouts.connect = bounds::or_generous(CONNECT, PATIENCE);
+    Client::connect(options).await.unwrap()
+}
+
 /// Connects over a failing link. The attempt must end in time, with or without an error.
 async fn attempt(what: &str, options: ConnectOptions) -> Option<ConnectError> {
     let began = Instant::now();
     let connected = soon(what, Client::connect(options)).await;
-    assert!(began.elapsed() < CONNECT + SLACK, "{what}: {:?}", began.elapsed());
+    bounds::check!(began.elapsed() < CONNECT + SLACK, "{what}: {:?}", began.elapsed());
     connected.err()
 }
 
@@ -43,14 +49,16 @@ async fn a_client_that_loses_its_link_in_the_tls_handshake_gets_an_error_in_time
     let at = node.at().native_tcp;
     // Measures the bytes of a complete handshake, up to the welcome.
     let whole = TcpProxy::start(at, u64::MAX).await;
-    Client::connect(options(&fabric, Scheme::Tls, whole.at, &node)).await.unwrap().close().await;
+    connect(options(&fabric, Scheme::Tls, whole.at, &node)).await.close().await;
     let bytes = whole.carried();
     assert!(bytes > 2_000, "{bytes} bytes");
     let cut = |point: u64| {
         let (fabric, node) = (&fabric, &node);
         async move {
             let link = TcpProxy::start(at, u64::MAX).await;
-            let client = Client::connect(options(fabric, Scheme::Tls, link.at, node)).await.unwrap();
+            // This client needs the short timeout later. On a busy machine, a sound handshake can exceed it.
+            let dial = async || Client::connect(options(fabric, Scheme::Tls, link.at, node)).await.ok();
+            let client = eventually("a handshake within the timeout", dial).await;
             let mut events = client.events();
             // From now on every new connection fails at this point. The last tenth of the bytes belongs to the end of the
             // complete connection.
@@ -94,7 +102,7 @@ async fn a_client_that_loses_its_link_in_the_quic_handshake_gets_an_error_in_tim
                 Some(other) => panic!("{what}: {other}"),
             }
             link.rule(|_| true);
-            let client = Client::connect(options(fabric, Scheme::Quic, link.at, node)).await.unwrap();
+            let client = connect(options(fabric, Scheme::Quic, link.at, node)).await;
             client.flush().await.unwrap();
         }
     };
@@ -130,7 +138,7 @@ async fn a_broker_that_loses_its_link_while_dialling_gives_up_in_time_and_redial
             let what = format!("a failure after {point} datagrams");
             eventually(&what, async || a.edge(EDGE).state().failure).await;
             let bound = Duration::from_millis(2 * DIAL_MS_MAX) + SLACK;
-            assert!(began.elapsed() < bound, "{what}: {:?}", began.elapsed());
+            bounds::check!(began.elapsed() < bound, "{what}: {:?}", began.elapsed());
             late.fetch_max(u64::try_from(began.elapsed().as_millis()).unwrap(), Ordering::Relaxed);
             assert!(!a.edge(EDGE).edge().is_up(), "{what}");
             let dials = a.edge(EDGE).dials.value();

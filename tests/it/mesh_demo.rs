@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::support::bounds;
+
 /// Number of lines in the complete output. Without this number, a missing line would not be noticed.
 const LINES: usize = 84;
 /// Attacks in the output: number in the catalogue, and number of variants.
 const ATTACKS: &[(&str, usize)] = &[("1", 1), ("2", 1), ("3", 6), ("7", 3), ("8", 2), ("9", 6), ("11", 5), ("19", 2)];
-/// Time limit for a debug build on a busy machine.
+/// Time limit for a debug build.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 #[test]
@@ -33,5 +35,5 @@ fn every_line_of_the_demo_comes_out_as_it_must() {
     for (number, tried) in ATTACKS {
         assert_eq!(told.iter().filter(|n| n == &number).count(), *tried, "attack {number}");
     }
-    assert!(began.elapsed() < DEADLINE, "it took {:?}", began.elapsed());
+    bounds::check!(began.elapsed() < DEADLINE, "it took {:?}", began.elapsed());
 }

@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::bridge::{Hostile, Opening, announce, relay, routed};
 use crate::support::fabric::{Fabric, Shape};
-use crate::support::node::{GLOBAL, Local, REGION_A, ask};
+use crate::support::node::{GLOBAL, Local, NATS_TLS_FIRST, REGION_A, ask};
 use crate::support::peer::{NATIVE, Peer, frame, publish, server_name, tls_of};
 use crate::support::{arrived, eventually, message, soon};
 use crate::tidy::{every_test, text};
@@ -304,7 +304,7 @@ fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
 #[tokio::test(flavor = "multi_thread")]
 async fn as_one_tenant_no_entry_point_leads_to_another() {
     let fabric = Fabric::new();
-    let node = Local::start_with(&fabric, REGION_A, &[("nats_port", "0")]).await;
+    let node = Local::start_with(&fabric, REGION_A, &NATS_TLS_FIRST).await;
     assert_eq!(listeners(node.at()).len(), 3);
     let bob = fabric.client(node.at(), "bob").await;
     let mut of_bob = bob.subscribe(">", None).await.unwrap();

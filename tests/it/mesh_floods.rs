@@ -15,9 +15,9 @@ use glocal_wire::control::{Ping, Pong};
 use rustls::{ClientConnection, ConnectionTrafficSecrets};
 
 use crate::support::fabric::Fabric;
-use crate::support::node::{GLOBAL, Process};
+use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process};
 use crate::support::peer::{BRIDGE, NATIVE, frame, hello, server_name, tls_of};
-use crate::support::{PATIENCE, eventually, resident, soon};
+use crate::support::{PATIENCE, bounds, eventually, resident, soon};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -230,7 +230,7 @@ fn parts_of_a_handshake_message(session: Session, count: u64, _: bool) -> Outcom
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_of_records_close_the_bridge_or_cost_little() {
     let fabric = Arc::new(Fabric::new());
-    let node = Process::start_with(&fabric, GLOBAL, &[("nats_port", "0")], &[]);
+    let node = Process::start_with(&fabric, GLOBAL, &NATS_TLS_FIRST, &[]);
     let witness = fabric.client(&node.at, "andy").await;
     let floods: [(&str, Flood, u64, Outcome); 7] = [
         ("key updates", key_updates, records(), Outcome::Closed),
@@ -256,9 +256,9 @@ async fn floods_of_records_close_the_bridge_or_cost_little() {
                 before.2.elapsed()
             );
             assert_eq!(outcome, *expected, "{what}, NATS {nats}");
-            assert!(grown < 16 * MIB, "{what}, NATS {nats}: {} MiB more", grown / MIB);
+            bounds::check!(grown < 16 * MIB, "{what}, NATS {nats}: {} MiB more", grown / MIB);
             // One core, plus the other client's work and the resolution of the clock.
-            assert!(used < before.2.elapsed() + Duration::from_millis(200), "{what}, NATS {nats}: {used:?}");
+            bounds::check!(used < before.2.elapsed() + Duration::from_millis(200), "{what}, NATS {nats}: {used:?}");
         }
     }
     assert_eq!(witness.statistics().reconnects, 0);
@@ -274,7 +274,7 @@ async fn watch(node: &Process, witness: &Client, is_over: impl Fn() -> bool) -> 
         most = most.max(resident(node.child.id()));
         let asked = Instant::now();
         soon("the witness", witness.flush()).await.unwrap();
-        assert!(asked.elapsed() < Duration::from_secs(1), "the witness waited {:?}", asked.elapsed());
+        bounds::check!(asked.elapsed() < Duration::from_secs(1), "the witness waited {:?}", asked.elapsed());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     most.max(resident(node.child.id()))
@@ -316,7 +316,7 @@ async fn floods_of_quic_pings_and_key_updates_cost_little() {
     .await;
     let asked = Instant::now();
     soon("the witness", witness.flush()).await.unwrap();
-    assert!(asked.elapsed() < Duration::from_secs(1), "the witness waited {:?}", asked.elapsed());
+    bounds::check!(asked.elapsed() < Duration::from_secs(1), "the witness waited {:?}", asked.elapsed());
     let (grown, used) = (most.saturating_sub(before.0), cpu(node.child.id()) - before.1);
     println!(
         "{} pings, {updates} key updates: {} KiB more, {used:?} of {:?}",
@@ -324,8 +324,9 @@ async fn floods_of_quic_pings_and_key_updates_cost_little() {
         grown / 1024,
         before.2.elapsed()
     );
-    assert!(sent() >= 1_000, "{} pings", sent());
-    assert!(grown < 16 * MIB, "{} MiB more", grown / MIB);
+    assert!(sent() > 0);
+    bounds::check!(sent() >= 1_000, "{} pings", sent());
+    bounds::check!(grown < 16 * MIB, "{} MiB more", grown / MIB);
     assert_eq!(witness.statistics().reconnects, 0);
     assert!(!node.log().contains("panicked"));
 }

@@ -9,12 +9,15 @@ use tokio::runtime::Runtime;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, http, metric};
 use crate::support::peer::{NATIVE, Peer, tls_of};
-use crate::support::{eventually_blocking, soon};
+use crate::support::{bounds, eventually_blocking, soon};
 
 /// Soft and hard limits of file descriptors. With them, a broker accepts about 15 unfinished handshakes and 250 sessions.
 const LIMITS: [u32; 2] = [100, 400];
-/// Maximum time to open a session on a busy machine. A silent connection stays open five times as long.
-const SOON: Duration = Duration::from_secs(2);
+
+/// Returns the longest time to open a session. It is always less than the ten seconds for which a silent connection stays open.
+fn time_to_open() -> Duration {
+    bounds::or_generous(Duration::from_secs(2), Duration::from_secs(8))
+}
 
 fn start(fabric: &Fabric) -> Process {
     Process::start_limited(fabric, REGION_A, &[("nats_port", "0"), ("nats_ws_port", "0")], LIMITS)
@@ -39,7 +42,7 @@ fn silent_connections_on_every_port_keep_no_client_out() {
         for scheme in [Scheme::Tls, Scheme::Quic, Scheme::Tls] {
             let began = Instant::now();
             let client = fabric.try_client(at, scheme, Some(&fabric.agent("alice"))).await.unwrap();
-            assert!(began.elapsed() < SOON, "{scheme:?}: {:?}", began.elapsed());
+            assert!(began.elapsed() < time_to_open(), "{scheme:?}: {:?}", began.elapsed());
             client.close().await;
         }
     });
@@ -86,6 +89,6 @@ fn silent_connections_to_the_operators_port_keep_no_operator_out() {
     let _silent = silent(ops, 200);
     let began = Instant::now();
     assert_eq!(http(ops, "/readyz").unwrap().0, 200);
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() < time_to_open(), "{:?}", began.elapsed());
     Runtime::new().unwrap().block_on(async { fabric.client(&node.at, "alice").await.flush().await.unwrap() });
 }

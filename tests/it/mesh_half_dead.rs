@@ -14,10 +14,10 @@ use glocal_node::edge_status::Failure;
 use glocal_wire::control::FEATURE_PATH_PROBE;
 
 use crate::support::bridge::{Hostile, Manner, Opening, everything};
-use crate::support::eventually;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, Mesh, REGION_A};
 use crate::support::proxy::UdpProxy;
+use crate::support::{bounds, eventually};
 
 const EDGE: &str = "global-region-a";
 const REGION: Opening<'static> = Opening { node: REGION_A, edge: EDGE, tenants: &["tenantA"] };
@@ -65,7 +65,7 @@ async fn a_silent_peer_is_dead_on_time_while_writes_to_it_are_blocked() {
     eventually("the edge to be down", async || (!global.edge(EDGE).edge().is_up()).then_some(())).await;
     let took = since.elapsed();
     failed(&global, Failure::Silent).await;
-    assert!(took < Duration::from_millis(2 * DEAD_MS_MIN), "dead after {took:?}");
+    bounds::check!(took < Duration::from_millis(2 * DEAD_MS_MIN), "dead after {took:?}");
     flood.abort();
 }
 
@@ -88,7 +88,7 @@ async fn a_peer_that_answers_and_reads_no_data_is_shown_down_and_healed() {
     let since = Instant::now();
     assert_eq!(hostile.closed().await, "half-dead");
     let took = since.elapsed();
-    assert!(took < Duration::from_secs(6), "found after {took:?}, not by the limit of a write");
+    bounds::check!(took < Duration::from_secs(6), "found after {took:?}, not by the limit of a write");
     eventually("the edge to be down", async || (!global.edge(EDGE).edge().is_up()).then_some(())).await;
     failed(&global, Failure::HalfDead).await;
     assert_eq!(global.metric("glocal_edge_up", &["edge=\"global-region-a\""]).await, 0);

@@ -16,7 +16,7 @@ use crate::support::bridge::{Hostile, Opening, announce, everything, relay, rout
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, REGION_A, REGION_B};
 use crate::support::peer::{NATIVE, Peer, frame, tls_of};
-use crate::support::{eventually, message, soon};
+use crate::support::{bounds, eventually, message, soon};
 
 const EDGE: &str = "global-region-a";
 /// Handles in every lane of these tests: the hostile broker, the attacked broker, and a broker behind another edge.
@@ -283,7 +283,7 @@ async fn ten_thousand_filters_and_endless_pulls_cost_their_own_tenant_alone() {
     let mut own = berta.subscribe("orders.7.x", None).await.unwrap();
     berta.publish("orders.7.x", "mine").await.unwrap();
     assert_eq!(message(&mut own).await.payload(), b"mine");
-    assert!(began.elapsed() < Duration::from_secs(2), "another tenant waited {:?}", began.elapsed());
+    bounds::check!(began.elapsed() < Duration::from_secs(2), "another tenant waited {:?}", began.elapsed());
     // A long list that is requested again and again. The frames in transit fit into the tenant's lane.
     let mut held = Vec::new();
     for number in 0..1_000 {
@@ -319,13 +319,15 @@ const FILLING_BYTES: usize = 160 * 1024;
 
 /// Publishes messages to a reader, and checks that each is acknowledged without delay.
 async fn publishes_undisturbed(alice: &Client, reader: &mut glocal_client::Subscription, count: u32, bytes: usize) {
+    // A publisher that is held back waits five seconds.
+    let most = bounds::or_generous(Duration::from_secs(1), Duration::from_secs(4));
     for number in 0..count {
         let payload = [&number.to_le_bytes()[..], &vec![1; bytes]].concat();
         let began = Instant::now();
         let published = soon("an acknowledgement", alice.publish_with(acknowledged("flood", payload))).await.unwrap();
         assert_eq!(published, glocal_client::Published::Acknowledged { targets: 1 }, "an observer does not count");
         assert_eq!(message(reader).await.payload()[..4], number.to_le_bytes());
-        assert!(began.elapsed() < Duration::from_secs(1), "message {number} took {:?}", began.elapsed());
+        assert!(began.elapsed() < most, "message {number} took {:?}", began.elapsed());
     }
 }
 

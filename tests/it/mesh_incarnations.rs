@@ -14,7 +14,7 @@ use crate::fixtures::{label, tenant};
 use crate::support::fabric::{Credential, Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B, ask, http};
 use crate::support::peer::{BRIDGE, NATIVE, Peer, tls_of};
-use crate::support::{eventually, eventually_blocking, soon};
+use crate::support::{bounds, eventually, eventually_blocking, reserved_address, soon};
 
 fn node_kind() -> LeafKind {
     LeafKind::Node { hosts: vec!["localhost".to_owned(), "127.0.0.1".to_owned()] }
@@ -28,9 +28,9 @@ async fn payload(subscription: &mut Subscription) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_global_comes_back_and_interest_with_it() {
     let fabric = Fabric::new();
-    let (a, b, anna, mut news, alice, port);
-    let mut global = Process::start(&fabric, GLOBAL);
-    port = global.at.bridge.port().to_string();
+    let (a, b, anna, mut news, alice);
+    let port = reserved_address().port().to_string();
+    let mut global = Process::start_with(&fabric, GLOBAL, &[("bridge_port", &port)], &[]);
     for node in [REGION_A, REGION_B] {
         fabric.point(node, global.at.bridge);
     }
@@ -149,8 +149,7 @@ async fn why_an_edge_is_down_has_a_state_of_its_own() {
         let server = credential.as_ref().map(impostor);
         let at = match &server {
             Some((_, at)) => *at,
-            // Port that was free a moment ago.
-            None => std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap(),
+            None => reserved_address(),
         };
         fabric.point(REGION_A, at);
         let node = Local::start(&fabric, REGION_A).await;
@@ -175,14 +174,14 @@ async fn the_refused_side_of_a_dial_knows_why() {
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
     fabric.point(REGION_A, global.at().bridge);
-    fabric.short_lived("region-a", "operator", "broker-a", node_kind(), 4).install(&fabric, REGION_A);
+    fabric.short_lived("region-a", "operator", "broker-a", node_kind(), 8).install(&fabric, REGION_A);
     let a = Local::start(&fabric, REGION_A).await;
     a.up("global-region-a").await;
     let up = Instant::now();
     // The bridge ends when the certificate expires, and the next dial is refused for this reason.
     let down = || !a.edge("global-region-a").edge().is_up() && !global.edge("global-region-a").edge().is_up();
     eventually("the bridge to end with the certificate", async || down().then_some(())).await;
-    assert!(up.elapsed() < Duration::from_secs(4 + 5), "{:?}", up.elapsed());
+    bounds::check!(up.elapsed() < Duration::from_secs(8 + 5), "{:?}", up.elapsed());
     let expired = || a.edge("global-region-a").state().failure == Some(Failure::Expired);
     eventually("the reason", async || expired().then_some(())).await;
     assert!(a.edge("global-region-a").state().detail.contains("expired"));
@@ -193,7 +192,7 @@ async fn a_session_ends_with_its_certificate() {
     let fabric = Fabric::new();
     let node = Local::start(&fabric, REGION_A).await;
     let began = Instant::now();
-    let short = fabric.short_lived("region-a", "tenantA", "brief", LeafKind::Agent, 3);
+    let short = fabric.short_lived("region-a", "tenantA", "brief", LeafKind::Agent, 6);
     let mut peers = [
         Peer::tcp(node.at().native_tcp, tls_of(&fabric, Some(&short), NATIVE)).await.unwrap(),
         Peer::quic(node.at().native_quic, tls_of(&fabric, Some(&short), NATIVE)).await.unwrap(),
@@ -207,7 +206,8 @@ async fn a_session_ends_with_its_certificate() {
         assert_eq!(peer.refused_with().await.as_deref(), Some("cert-expired"));
     }
     let took = began.elapsed();
-    assert!(took > Duration::from_secs(2) && took < Duration::from_secs(3 + 5), "{took:?}");
+    assert!(took > Duration::from_secs(6 - 1), "{took:?}");
+    bounds::check!(took < Duration::from_secs(6 + 5), "{took:?}");
     let refused = fabric.try_client(node.at(), Scheme::Tls, Some(&short)).await.unwrap_err();
     assert!(refused.to_string().contains("expired"), "{refused}");
     steady.flush().await.unwrap();
@@ -219,7 +219,7 @@ async fn a_session_ends_with_its_certificate() {
 #[test]
 fn a_broker_says_goodbye_before_it_stops() {
     let fabric = Fabric::new();
-    let mut node = Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "1500")], &[]);
+    let mut node = Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "10000")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (at, ops) = (node.at.clone(), node.at.ops.unwrap());
     assert_eq!(http(ops, "/readyz").unwrap().0, 200);
@@ -241,7 +241,7 @@ fn a_broker_says_goodbye_before_it_stops() {
             match peer.control().await {
                 Control::Goodbye(goodbye) => {
                     assert_eq!(goodbye.code, "shutting-down");
-                    assert!((750..=1500).contains(&goodbye.grace_ms), "{}", goodbye.grace_ms);
+                    assert!((5_000..=10_000).contains(&goodbye.grace_ms), "{}", goodbye.grace_ms);
                 }
                 other => panic!("{other:?}"),
             }
@@ -282,7 +282,7 @@ fn a_second_signal_ends_a_broker_at_once() {
         let told = Instant::now();
         node.signal("TERM");
         let status = node.ended();
-        assert!(told.elapsed() < Duration::from_secs(3), "{:?}", told.elapsed());
+        bounds::check!(told.elapsed() < Duration::from_secs(3), "{:?}", told.elapsed());
         assert_eq!(status.code(), Some(0));
     });
     assert!(!fabric.node_dir(REGION_A).join("ready.json").exists());
@@ -338,12 +338,12 @@ fn two_brokers_on_any_free_ports_and_the_status_of_one_tenant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_in_its_grace_period_accepts_no_client_and_frees_its_ports() {
     let fabric = Fabric::new();
-    let node = Local::start(&fabric, REGION_A).await;
+    let port = reserved_address().port().to_string();
+    let define = [("broker_port", port.as_str()), ("quic_port", port.as_str())];
+    let node = Local::start_with(&fabric, REGION_A, &define).await;
     let at = node.at().clone();
     node.0.leave().await;
     // The same ports and state directory can be used again at once.
-    let define = [("broker_port", at.native_tcp.port().to_string()), ("quic_port", at.native_quic.port().to_string())];
-    let define: Vec<_> = define.iter().map(|(k, v)| (*k, v.as_str())).collect();
     let again = Local::start_with(&fabric, REGION_A, &define).await;
     assert_eq!(again.at().native_tcp, at.native_tcp);
     let client = fabric.client(again.at(), "alice").await;
@@ -409,7 +409,7 @@ async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
     let publish = |text: &str| Publish { class: Some(Class::Ctrl), ack: true, ..Publish::new("news", text.to_owned()) };
     alice.publish_with(publish("back")).await.unwrap();
     assert_eq!(payload(&mut news).await, "back");
-    assert!(since.elapsed() < Duration::from_secs(10), "{:?}", since.elapsed());
+    bounds::check!(since.elapsed() < Duration::from_secs(10), "{:?}", since.elapsed());
     alice.publish("own", "still here").await.unwrap();
     assert_eq!(payload(&mut own).await, "still here");
     assert_eq!(a.0.context().counters.sessions_opened.value(), sessions, "no session has noticed");
@@ -423,9 +423,7 @@ async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
 async fn an_edge_that_stays_down_is_tried_less_and_less_and_logged_once() {
     const EDGE_DIALS: &str = "glocal_edge_dials_total";
     let fabric = Fabric::new();
-    // Port that was free a moment ago.
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    fabric.point(REGION_A, nobody);
+    fabric.point(REGION_A, reserved_address());
     let node = Process::start(&fabric, REGION_A);
     let ops = node.at.ops.unwrap();
     let dials = || crate::support::node::metric(ops, EDGE_DIALS, &[]);

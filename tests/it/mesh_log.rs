@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, http, metric, run_command};
 use crate::support::peer::{NATIVE, Peer, tls_of};
-use crate::support::{eventually, eventually_blocking, message};
+use crate::support::{bounds, eventually, eventually_blocking, message};
 
 /// Log level at which a broker writes more than a pipe and its queue hold.
 const EVERYTHING: [(&str, &str); 1] = [("GLOCAL_LOG", "trace")];
@@ -49,7 +49,7 @@ fn a_broker_works_and_stops_with_an_unread_log() {
     let told = Instant::now();
     node.signal("TERM");
     assert_eq!(node.ended().code(), Some(0));
-    assert!(told.elapsed() < Duration::from_secs(5), "{:?}", told.elapsed());
+    bounds::check!(told.elapsed() < Duration::from_secs(5), "{:?}", told.elapsed());
     drop(reader);
 }
 

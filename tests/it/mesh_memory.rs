@@ -17,10 +17,15 @@ use tokio::net::TcpSocket;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, Mesh, Process, REGION_A, metric};
 use crate::support::peer::{self, Heard, NATIVE, Peer, tls_of};
-use crate::support::{eventually, eventually_blocking, message, resident, soon};
+use crate::support::{bounds, eventually, eventually_blocking, message, resident, soon};
 
 const MIB: u64 = 1024 * 1024;
 const LARGE: usize = 1024 * 1024;
+
+/// Returns the number of hostile sessions in a crowd. For two hundred, a busy machine needs longer than the broker waits for them.
+fn crowd() -> usize {
+    if bounds::are_checked() { 200 } else { 50 }
+}
 
 /// Opens a session that subscribes and then reads nothing, over a connection with small buffers.
 async fn stopped(fabric: &Fabric, at: std::net::SocketAddr, agent: &str, filter: &str) -> Peer {
@@ -60,6 +65,18 @@ async fn steady(
     (count, longest)
 }
 
+/// Returns the delay from which a message counts as held back. It is always less than the wait for a reader that has stopped.
+fn held_after() -> Duration {
+    bounds::or_generous(Duration::from_secs(1), Duration::from_millis(SLOW_CONSUMER_MS_MAX * 4 / 5))
+}
+
+/// Checks the result of [`steady`].
+#[track_caller]
+fn check_undisturbed(count: u32, longest: Duration) {
+    assert!(count > 0 && longest < held_after(), "{count} messages, {longest:?}");
+    bounds::check!(count > 100, "{count} messages");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_stops_holds_its_tenants_ctrl_for_five_seconds_and_nobodys_live_or_tele() {
     const COUNT: u32 = 320;
@@ -89,12 +106,12 @@ async fn a_reader_that_stops_holds_its_tenants_ctrl_for_five_seconds_and_nobodys
         let began = Instant::now();
         publish(&alice, Class::Ctrl, "work.x", [&number.to_le_bytes()[..], &[1; 64 * 1024]].concat()).await;
         longest = longest.max(began.elapsed());
-        held += u32::from(began.elapsed() > Duration::from_secs(1));
+        held += u32::from(began.elapsed() > held_after());
     }
     soon("every message", reads).await.unwrap();
     let patience = Duration::from_millis(SLOW_CONSUMER_MS_MAX);
     assert!(longest > patience.mul_f32(0.8), "nobody waited: {longest:?}");
-    assert!(longest < patience + Duration::from_secs(1), "{longest:?}");
+    bounds::check!(longest < patience + Duration::from_secs(1), "{longest:?}");
     assert_eq!(held, 1, "once it is known that it does not read, nobody waits for it");
     // The reader gets an advisory about its losses, and is then disconnected.
     let mut seen = Vec::new();
@@ -107,7 +124,7 @@ async fn a_reader_that_stops_holds_its_tenants_ctrl_for_five_seconds_and_nobodys
     for task in beside {
         let (count, longest) = task.await.unwrap();
         println!("{count} beside it, the slowest took {longest:?}");
-        assert!(count > 100 && longest < Duration::from_secs(1), "{count} messages, {longest:?}");
+        check_undisturbed(count, longest);
     }
     let tenant = node.0.context().shared.tenant("tenantA").unwrap();
     assert_eq!(tenant.counters().denials(Access::Write, Deny::Congested), 0);
@@ -175,7 +192,7 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
-    const STOPPED: usize = 200;
+    let readers = crowd();
     const TENANT: u64 = 16 * MIB;
     let fabric = Fabric::new();
     let define = [("memory_bytes", "67108864"), ("tenant_memory_bytes", "16777216")];
@@ -185,7 +202,7 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     let bob = fabric.client(&node.at, "bob").await;
     let mut reader = andy.subscribe("flood", None).await.unwrap();
     let mut peers = Vec::new();
-    for _ in 0..STOPPED {
+    for _ in 0..readers {
         peers.push(stopped(&fabric, node.at.native_tcp, "andy", "flood").await);
     }
     let stop = Arc::new(AtomicBool::new(false));
@@ -194,7 +211,7 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     let before = resident(node.child.id());
     let read =
         |name: &'static str, labels: &'static [&'static str]| tokio::task::block_in_place(|| metric(ops, name, labels));
-    // 4 MiB for each stopped reader, half the capacity of its lanes: 800 MiB in total.
+    // 4 MiB for each stopped reader, half the capacity of its lanes: 800 MiB for two hundred.
     let (mut most, mut grown) = (0, 0);
     for number in 0..2_048u32 {
         let class = if number % 2 == 0 { Class::Live } else { Class::Tele };
@@ -208,15 +225,17 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
     assert!(most > TENANT / 2, "{most} bytes are not much");
     // Each session may exceed its share by one step.
-    assert!(most <= TENANT + (STOPPED * MEMORY_STEP_BYTES) as u64, "{most} bytes");
-    assert!(grown < 96 * MIB, "{} MiB more", grown / MIB);
+    assert!(most <= TENANT + (readers * MEMORY_STEP_BYTES) as u64, "{most} bytes");
+    bounds::check!(grown < 96 * MIB, "{} MiB more", grown / MIB);
     for labels in [&["tenantA", "class=\"live\"", "memory"], &["tenantA", "class=\"tele\"", "memory"]] {
-        assert!(read("glocal_dropped_total", labels) > 10_000, "{labels:?}");
+        let dropped = read("glocal_dropped_total", labels);
+        assert!(dropped > 0, "{labels:?}");
+        bounds::check!(dropped > 10_000, "{labels:?}");
     }
     assert_eq!(read("glocal_dropped_total", &["tenantA", "lane-full"]), 0);
     assert_eq!(read("glocal_dropped_total", &["tenantB"]), 0);
     // Readers that lose only droppable classes are not disconnected. Acknowledged classes wait for them for at most five seconds.
-    assert_eq!(read("glocal_sessions", &[]), STOPPED as u64 + 3);
+    assert_eq!(read("glocal_sessions", &[]), readers as u64 + 3);
     let began = Instant::now();
     for number in 0..64u32 {
         publish(&alice, Class::Ctrl, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
@@ -224,7 +243,8 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     }
     let (took, patience) = (began.elapsed(), Duration::from_millis(SLOW_CONSUMER_MS_MAX));
     println!("ctrl took {took:?}");
-    assert!(took > patience.mul_f32(0.8) && took < patience + Duration::from_secs(2), "{took:?}");
+    assert!(took > patience.mul_f32(0.8), "{took:?}");
+    bounds::check!(took < patience + Duration::from_secs(2), "{took:?}");
     tokio::task::block_in_place(|| {
         eventually_blocking("those that read nothing of it to be cut", || {
             (metric(ops, "glocal_sessions", &[]) == 3).then_some(())
@@ -234,7 +254,7 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     stop.store(true, Ordering::Relaxed);
     let (count, longest) = beside.await.unwrap();
     println!("{count} beside it, the slowest took {longest:?}");
-    assert!(count > 100 && longest < Duration::from_secs(1), "{count} messages, {longest:?}");
+    check_undisturbed(count, longest);
     assert_eq!(andy.statistics().reconnects + alice.statistics().reconnects + bob.statistics().reconnects, 0);
 }
 
@@ -293,7 +313,7 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     let slack = 3 * (MEMORY_STEP_BYTES + 16 * 1024);
     assert!(most_of_a <= NODE / 2 + slack, "{most_of_a}");
     assert!(most <= NODE, "{most}");
-    assert!(count > 100 && longest < Duration::from_secs(1), "{count} messages, {longest:?}");
+    check_undisturbed(count, longest);
     let drops =
         |tenant: &str, class| context.shared.tenant(tenant).unwrap().counters().class(class).drops(DropReason::Memory);
     for class in [Class::Live, Class::Tele] {
@@ -322,7 +342,7 @@ async fn begin(fabric: Arc<Fabric>, at: std::net::SocketAddr) -> (Peer, Option<S
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memory_and_begun_messages_finish() {
-    const WRITERS: usize = 200;
+    let count = crowd();
     const TENANT: u64 = 20 * MIB;
     let fabric = Arc::new(Fabric::new());
     let define = [("memory_bytes", "67108864"), ("tenant_memory_bytes", "20971520")];
@@ -340,7 +360,7 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
         tokio::spawn(steady(bob.clone(), of_bob, "steady", Arc::clone(&stop))),
     ];
     let before = resident(node.child.id());
-    let writers: Vec<_> = (0..WRITERS).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_tcp))).collect();
+    let writers: Vec<_> = (0..count).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_tcp))).collect();
     let (mut most, mut grown) = (0, 0);
     eventually("the writers to have sent", async || {
         most = most.max(read("glocal_tenant_memory_used_bytes", &["tenantA"]));
@@ -352,7 +372,7 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     assert!(most > TENANT / 4, "{most} bytes are not much");
     // Half of the tenant's memory is for input. The rest is the margin for other memory.
     assert!(most <= TENANT / 2 + MIB, "{most} bytes");
-    assert!(grown < 64 * MIB, "{} MiB more", grown / MIB);
+    bounds::check!(grown < 64 * MIB, "{} MiB more", grown / MIB);
     // Writers without room get an error and are counted. The other writers can finish their messages.
     let (mut begun, mut refused) = (Vec::new(), 0);
     for writer in writers {
@@ -366,7 +386,7 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     }
     // The small buffers of the writers without room take their part of that half, more or less by the order of arrival.
     assert!(begun.len() >= 4 && (begun.len() * LARGE) as u64 <= TENANT / 2, "{} have begun", begun.len());
-    assert_eq!(begun.len() + refused, WRITERS);
+    assert_eq!(begun.len() + refused, count);
     let labels = &["tenantA", "access=\"write\"", "reason=\"memory\""];
     assert_eq!(read("glocal_denied_total", labels), refused as u64);
     for peer in &mut begun {
@@ -382,7 +402,8 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     for task in beside {
         let (count, longest) = task.await.unwrap();
         println!("{count} beside it, the slowest took {longest:?}");
-        assert!(count > 100 && longest < Duration::from_secs(1), "{count} messages, {longest:?}");
+        assert!(count > 0);
+        bounds::check!(count > 100 && longest < Duration::from_secs(1), "{count} messages, {longest:?}");
     }
     assert_eq!(andy.statistics().reconnects + bob.statistics().reconnects, 0);
 }

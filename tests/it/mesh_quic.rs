@@ -22,7 +22,7 @@ use crate::support::initial::{Dice, bad_parameters, crypto, first_flight, number
 use crate::support::node::{GLOBAL, Local, Process, REGION_A};
 use crate::support::peer::{BRIDGE, NATIVE, tls_of};
 use crate::support::proxy::{UdpProxy, Way};
-use crate::support::{eventually, message, resident, soon};
+use crate::support::{bounds, eventually, message, resident, soon};
 
 const EDGE: &str = "global-region-a";
 const MIB: u64 = 1024 * 1024;
@@ -126,7 +126,9 @@ async fn gaps_in_streams_hold_no_more_than_the_connections_window() {
         if std::mem::replace(&mut before_that, arrived) != arrived {
             since = Instant::now();
         }
-        let is_over = since.elapsed() > Duration::from_millis(400) || arrived > 64 * MIB;
+        // An earlier pause comes from a busy machine.
+        let has_stopped = arrived > 8 * MIB && since.elapsed() > Duration::from_millis(400);
+        let is_over = has_stopped || arrived > 64 * MIB;
         (is_over || connection.close_reason().is_some()).then_some(())
     })
     .await;
@@ -135,7 +137,7 @@ async fn gaps_in_streams_hold_no_more_than_the_connections_window() {
     println!("{} KiB arrived, {} KiB more resident", arrived / 1024, most / 1024);
     assert!(arrived > 8 * MIB, "{} MiB arrived", arrived / MIB);
     // The window plus the overhead of the allocator and sockets, but not the 128 MiB of all streams.
-    assert!(most < 16 * MIB + 24 * MIB, "{} MiB more", most / MIB);
+    bounds::check!(most < 16 * MIB + 24 * MIB, "{} MiB more", most / MIB);
     // Other brokers can still connect.
     let a = {
         fabric.point(REGION_A, global.at.bridge);
@@ -169,7 +171,7 @@ async fn gaps_in_an_unauthenticated_handshake_hold_little() {
     a.up(EDGE).await;
     most = most.max(resident(global.child.id()).saturating_sub(before));
     println!("{} KiB more resident", most / 1024);
-    assert!(most < 32 * MIB, "{} MiB more for a hundred strangers", most / MIB);
+    bounds::check!(most < 32 * MIB, "{} MiB more for a hundred strangers", most / MIB);
 }
 
 /// Returns one or more garbage datagrams for a QUIC port.
@@ -348,13 +350,13 @@ async fn garbage_at_the_quic_ports_ends_nothing_and_costs_clients_little() {
         "{datagrams} datagrams at each port in {:?}: {during:.0} messages a second, {before:.0} before",
         began.elapsed()
     );
-    assert!(during >= before * 0.9, "{during} messages a second, {before} before");
+    bounds::check!(during >= before * 0.9, "{during} messages a second, {before} before");
     assert!(global.child.try_wait().unwrap().is_none(), "the broker incarnations");
     let (_, arrived) = traffic.now();
     eventually("traffic to go on", async || (traffic.now().1 > arrived).then_some(())).await;
-    // In a run of several minutes, other work on the machine may delay a bridge's answers for a second.
+    // On a busy machine, or in a run of several minutes, other work may delay a bridge's answers for a second.
     let ups = a.edge(EDGE).ups.value();
-    assert!(ups == 1 || datagrams > 10_000, "the bridge that was there is there: {ups}");
+    bounds::check!(ups == 1 || datagrams > 10_000, "the bridge that was there is there: {ups}");
     // A new broker and a new client can connect at once.
     drop(traffic);
     fabric.point("region-b/broker-b", global.at.bridge);
@@ -495,7 +497,7 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
             longest = longest.max(last.elapsed());
             (last, expected) = (Instant::now(), expected + 1);
         }
-        assert!(longest < Duration::from_secs(2), "round {round}: {longest:?}");
+        bounds::check!(longest < Duration::from_secs(2), "round {round}: {longest:?}");
         assert_eq!(global.edge(EDGE).ups.value(), ups + 1, "one bridge more, and no storm");
         assert_eq!(global.edge(EDGE).edge().effective().len(), carried, "the same tenants");
         let remote = global.edge(EDGE).state().remote;
@@ -545,7 +547,7 @@ async fn a_client_over_quic_keeps_its_session_when_its_address_changes() {
         longest = longest.max(began.elapsed());
     }
     println!("longest pause {longest:?}");
-    assert!(longest < Duration::from_secs(1), "{longest:?}");
+    bounds::check!(longest < Duration::from_secs(1), "{longest:?}");
     let who = alice.whoami();
     assert_eq!((who.session, who.tenant.as_str(), alice.statistics().reconnects), (before, "tenantA", 0));
     // Replayed packets from another address do not move the session.

@@ -14,9 +14,9 @@ use glocal_core::name::Class;
 use glocal_core::rate::RateLimits;
 
 use crate::support::fabric::{Credential, Fabric};
-use crate::support::node::{Local, REGION_A};
+use crate::support::node::{Local, NATS_TLS_FIRST, REGION_A};
 use crate::support::peer::{NATIVE, server_name, tls_of};
-use crate::support::{PATIENCE, eventually, message};
+use crate::support::{PATIENCE, bounds, eventually, message};
 
 /// Returns a fabric with these limits for tenantA.
 fn limited(lines: &str) -> Fabric {
@@ -111,8 +111,8 @@ async fn a_flood_of_ctrl_is_slowed_and_nothing_of_it_is_lost() {
     assert!(took >= Duration::from_millis(1_900), "{took:?}");
     assert_eq!(counts(&node, "tenantA", Class::Ctrl), (2_000, 0, 0));
     alice.acknowledged(PATIENCE).await.unwrap();
-    // It is not much slower than the limit either, even on a busy machine.
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    // It is not much slower than the limit either.
+    bounds::check!(took < Duration::from_secs(10), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,7 +174,7 @@ fn nats(fabric: &Fabric, at: std::net::SocketAddr, who: &Credential, text: &str)
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_clients_get_an_error_and_stay_connected() {
     let fabric = limited("messages_per_s = 10");
-    let node = Local::start_with(&fabric, REGION_A, &[("nats_port", "0")]).await;
+    let node = Local::start_with(&fabric, REGION_A, &NATS_TLS_FIRST).await;
     let at = node.at().nats.unwrap();
     let who = fabric.agent("alice");
     let mut text = String::new();

@@ -13,7 +13,7 @@ use glocal_wire::control::{Control, Ping, Subscribe};
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, metric};
 use crate::support::peer::{NATIVE, Peer, frame, publish, tls_of};
-use crate::support::{eventually, eventually_blocking, message, resident, soon};
+use crate::support::{bounds, eventually, eventually_blocking, message, resident, soon};
 
 const MIB: u64 = 1024 * 1024;
 const NODE_BYTES: u64 = 64 * MIB;
@@ -60,7 +60,8 @@ async fn sessions_and_subscriptions_take_no_more_than_their_tenants_memory() {
     let grown = resident(node.child.id()) - before;
     println!("{made} subscriptions of 1 KiB, {} MiB resident", grown / MIB);
     assert_eq!(refusal.as_deref(), Some("memory"));
-    assert!(made > 1_000 && grown < NODE_BYTES / 2, "{made} subscriptions, {} MiB", grown / MIB);
+    assert!(made > 1_000, "{made} subscriptions");
+    bounds::check!(grown < NODE_BYTES / 2, "{made} subscriptions, {} MiB", grown / MIB);
     // New sessions are refused as well. Existing ones continue.
     let refused = async {
         loop {
@@ -123,5 +124,5 @@ async fn unread_bytes_of_quic_sessions_are_charged_to_their_tenant() {
     }
     println!("{open} sessions, {} MiB more resident", most / MIB);
     assert!((50..120).contains(&open), "{open} sessions");
-    assert!(most < NODE_BYTES, "{} MiB", most / MIB);
+    bounds::check!(most < NODE_BYTES, "{} MiB", most / MIB);
 }

@@ -9,7 +9,7 @@ use glocal_wire::control::Control;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, metric};
 use crate::support::peer::{NATIVE, Peer, tls_of};
-use crate::support::{eventually_blocking, message, resident, soon};
+use crate::support::{bounds, eventually_blocking, message, resident, soon};
 
 /// Memory budget: twice the lanes of one session that does not read, plus the buffers of the system and the allocator.
 const BUDGET: u64 = 2 * 8 * 1024 * 1024 + 48 * 1024 * 1024;
@@ -46,8 +46,8 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
             most = most.max(resident(node.child.id()).saturating_sub(before));
         }
     }
-    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
-    assert!(most < 2 * BUDGET, "{} MiB more", most / 1024 / 1024);
+    bounds::check!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+    bounds::check!(most < 2 * BUDGET, "{} MiB more", most / 1024 / 1024);
     let dropped = tokio::task::block_in_place(|| metric(ops, "glocal_dropped_total", &["tenantA", "lane-full"]));
     assert!(dropped > 500, "{dropped}");
     // Acknowledged classes are not dropped. Clients that do not read them are disconnected, and other clients continue meanwhile.
@@ -62,7 +62,7 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
         eventually_blocking("the ones that do not read to be cut", || (sessions() == 2).then_some(()));
     });
     let got = tokio::task::block_in_place(|| resident(node.child.id())).saturating_sub(before);
-    assert!(got < 2 * BUDGET, "{} MiB more", got / 1024 / 1024);
+    bounds::check!(got < 2 * BUDGET, "{} MiB more", got / 1024 / 1024);
     assert_eq!(andy.statistics().reconnects + alice.statistics().reconnects, 0);
 }
 
@@ -87,5 +87,5 @@ async fn sizes_that_are_only_announced_cost_nothing() {
     let client = fabric.client(&node.at, "alice").await;
     client.flush().await.unwrap();
     let got = resident(node.child.id()).saturating_sub(before);
-    assert!(got < 32 * 1024 * 1024, "{} MiB for fifty announcements of 1 MiB", got / 1024 / 1024);
+    bounds::check!(got < 32 * 1024 * 1024, "{} MiB for fifty announcements of 1 MiB", got / 1024 / 1024);
 }

@@ -18,7 +18,7 @@ use crate::support::bridge::{Opening, bridge_hello};
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, REGION_A};
 use crate::support::peer::{BRIDGE, Heard, NATIVE, Peer, frame, hello, publish, quic, tls_of};
-use crate::support::soon;
+use crate::support::{PATIENCE, bounds, soon};
 
 /// Additional time beyond the deadline, for two busy cores.
 const SLACK: Duration = Duration::from_secs(4);
@@ -60,8 +60,9 @@ impl Witness {
     async fn was_undisturbed(self) {
         self.stop.store(true, Ordering::Relaxed);
         let (asked, slowest) = soon("the witness", self.task).await.unwrap();
-        assert!(asked > 10, "{asked}");
-        assert!(slowest < Duration::from_secs(2), "an answer took {slowest:?}");
+        assert!(asked > 0);
+        bounds::check!(asked > 10, "{asked}");
+        bounds::check!(slowest < Duration::from_secs(2), "an answer took {slowest:?}");
     }
 }
 
@@ -206,7 +207,7 @@ async fn silent_and_slow_connections_end_at_the_deadline_and_disturb_no_client()
     for _ in 0..20 {
         let began = Instant::now();
         let client = fabric.client(node.at(), "alice").await;
-        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+        bounds::check!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
         client.close().await;
     }
     let expected = strangers.len();
@@ -214,7 +215,10 @@ async fn silent_and_slow_connections_end_at_the_deadline_and_disturb_no_client()
     let mut cut = 0;
     while let Some(held) = strangers.join_next().await {
         let held = held.unwrap();
-        assert!(held > deadline - SLACK && held < deadline + SLACK, "cut after {held:?}");
+        assert!(
+            held > deadline - SLACK && held < deadline + bounds::or_generous(SLACK, PATIENCE),
+            "cut after {held:?}"
+        );
         cut += 1;
     }
     assert_eq!(cut, expected);

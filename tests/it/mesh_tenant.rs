@@ -16,7 +16,7 @@ use glocal_wire::bundle::{SignedRequest, decode_answer};
 use crate::fixtures::{filter, label};
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{Local, Mesh, REGION_A};
-use crate::support::{eventually, message};
+use crate::support::{bounds, eventually, message};
 
 /// Longest wait for one answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -98,7 +98,7 @@ async fn a_change_reaches_all_brokers_and_live_sessions_within_5_s() {
         };
         eventually("the rule everywhere", async || (rules().as_ref() == Some(&change.part.rules)).then_some(())).await;
     }
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    bounds::check!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     // The same request a second time, and a change of an old version.
     let again = send(&fabric, b.at(), "anna", &request).await.unwrap().unwrap_err();
     assert!(again.contains("has changed since it was read"), "{again}");

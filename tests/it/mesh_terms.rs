@@ -9,7 +9,7 @@ use glocal_core::name::Class;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, Mesh};
-use crate::support::{PATIENCE, eventually, message};
+use crate::support::{PATIENCE, bounds, eventually, message};
 
 const EDGE_A: &str = "global-region-a";
 const CAP: u64 = 128 * 1024;
@@ -94,10 +94,11 @@ async fn a_cap_holds_for_its_tenant_alone_and_changes_with_queued_messages() {
     let (got, (count, slowest), ()) = tokio::join!(read(&mut of_anna, 0..COUNT, Some(until)), beside, above);
     let took = began.elapsed();
     println!("{got} of {COUNT} in {took:?}; {count} beside them, the slowest took {slowest:?}");
-    // At most the cap, its burst of 50 ms and a slice; at least half of the cap on a busy machine.
+    // At most the cap, its burst of 50 ms and a slice; at least half of the cap.
     let of_cap = CAP * u64::try_from(took.as_millis()).unwrap() / 1000 / PAYLOAD as u64;
-    assert!(u64::from(got) <= of_cap + 8 && u64::from(got) >= of_cap / 2, "{got} of {of_cap}");
-    assert!(count > 50 && slowest < Duration::from_millis(500), "{count}, {slowest:?}");
+    assert!(u64::from(got) <= of_cap + 8, "{got} of {of_cap}");
+    bounds::check!(u64::from(got) >= of_cap / 2, "{got} of {of_cap}");
+    bounds::check!(count > 50 && slowest < Duration::from_millis(500), "{count}, {slowest:?}");
     // Without the cap, the remaining messages arrive at once, complete and in order.
     sign(&fabric, "class_weights = { live = 1, bulk = 9 }");
     let lifted = Instant::now();
@@ -134,7 +135,7 @@ async fn a_capped_class_loses_by_its_rule_and_its_tenants_other_classes_do_not_n
         slowest = slowest.max(sent.elapsed());
     }
     println!("the slowest took {slowest:?}");
-    assert!(slowest < Duration::from_millis(500), "{slowest:?}");
+    bounds::check!(slowest < Duration::from_millis(500), "{slowest:?}");
     let labels = ["edge=\"global-region-a\"", "class=\"tele\"", "reason=\"lane-full\""];
     assert!(mesh.a.metric("glocal_edge_dropped_total", &labels).await > 1_000);
     assert!(mesh.a.metric("glocal_edge_queued_bytes", &labels[..1]).await <= 8 * 1024 * 1024);

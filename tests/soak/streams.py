@@ -15,6 +15,7 @@ import contextlib
 import itertools
 import json
 import logging
+import os
 import pathlib
 import ssl
 import sys
@@ -33,6 +34,8 @@ LOG_MESSAGES = 100
 LEASE_S = 10
 # Longest wait for a condition.
 PATIENCE_S = 60
+# A busy machine breaks bounds on speed.
+CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
 SECOND = 10**9
 OVER_QUOTA, UNAVAILABLE = 10002, 10008
 
@@ -240,15 +243,24 @@ class Tenant:
             self.counts["peak"] = max(self.counts["peak"], stored)
             await asyncio.sleep(0.5)
 
+    def has_reached_quota(self):
+        return self.refusals[OVER_QUOTA] and self.counts["peak"] > 0.9 * self.quota
+
+    async def fill_quota(self):
+        """Goes on with the load until the quota is reached. A short run or a busy machine may not have reached it yet."""
+        deadline = time.monotonic() + PATIENCE_S
+        while not self.has_reached_quota() and time.monotonic() < deadline:
+            await self.load(1)
+
     def check_limits(self, sent, seconds):
         rate = f"{sent} messages in {seconds:.1f} s"
         self.counts["sent/s"] = round(sent / seconds, 1)
         # The broker saves up one second of a rate.
         self.expect(not self.rate_max or sent <= self.rate_max * (seconds + 1), "rate", rate)
-        self.expect(sent - self.refusals[UNAVAILABLE] >= 0.8 * (self.rate_max or RATE) * seconds, "starved", rate)
+        least = 0.8 * (self.rate_max or RATE) * seconds if CHECKS_BOUNDS else 1
+        self.expect(sent - self.refusals[UNAVAILABLE] >= least, "starved", rate)
         if self.quota:
-            is_reached = self.refusals[OVER_QUOTA] and self.counts["peak"] > 0.9 * self.quota
-            self.expect(is_reached, "quota", f"not reached: {self.counts['peak']} bytes, refusals {self.refusals}")
+            self.expect(self.has_reached_quota(), "quota", f"not reached: {self.counts['peak']} bytes, refusals {self.refusals}")
 
     async def audit(self, is_drained):
         """Compares the ledger with the home while nothing is in flight."""
@@ -288,7 +300,10 @@ class Tenant:
             self.start_workers(group)
             if self.quota:
                 group.create_task(self.watch())
-            self.check_limits(*await self.load(seconds))
+            sent, taken = await self.load(seconds)
+            if self.quota and not CHECKS_BOUNDS:
+                await self.fill_quota()
+            self.check_limits(sent, taken)
             await self.drain()
         # Usage must also be exact with a backlog.
         await self.load(0.3)

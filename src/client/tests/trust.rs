@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 
@@ -108,8 +108,10 @@ async fn files_are_named_when_they_are_wrong() {
 #[tokio::test]
 async fn silent_addresses_are_named_and_further_ones_are_tried() {
     let (pki, broker, _client) = world().await;
-    // Bound and closed again: connections to this port are refused.
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    // This socket does not listen, so connections are refused. It keeps other tests from taking the port.
+    let unused = TcpSocket::new_v4().unwrap();
+    unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed = unused.local_addr().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut options = options(&pki, &broker);
     options.timeouts.connect = Duration::from_millis(300);
@@ -130,6 +132,7 @@ async fn silent_addresses_are_named_and_further_ones_are_tried() {
     assert!(text.contains(&closed.to_string()) && text.contains(&silent.to_string()), "{text}");
 
     options.addresses = [vec![closed], good].concat();
+    options.timeouts.connect = DEADLINE;
     for _ in 0..4 {
         Client::connect(options.clone()).await.unwrap();
     }

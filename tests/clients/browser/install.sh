@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the tests of WebSocket need: the packages of package-lock.json into node_modules, which git ignores, and
 # Debian's chromium where there is no Chromium yet, for which it must be root. Says what the machine lacks.
+# With --no-chromium, it installs only the packages.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -23,6 +24,8 @@ if [ ! -e "$stamp" ] || ! cmp -s package-lock.json "$stamp"; then
     npm ci --silent --ignore-scripts || lacks 'the packages of tests/clients/browser/package-lock.json' 'npm ci failed; see above'
     cp package-lock.json "$stamp"
 fi
+
+[ "${1:-}" != --no-chromium ] || exit 0
 
 if ! browser >/dev/null; then
     if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then lacks chromium 'apt-get install chromium, as root'; fi

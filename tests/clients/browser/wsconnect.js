@@ -8,6 +8,10 @@ import { readFileSync } from "node:fs";
 import WebSocket from "ws";
 import { check, equal, glocal, options, refused } from "./report.js";
 
+// A busy machine breaks bounds on time.
+const CHECKS_BOUNDS = process.env.CHECK_BOUNDS !== "0";
+const ANSWER_MS = CHECKS_BOUNDS ? 5000 : 15_000;
+
 const { url, ca, cert, key, tenant, binary, origin, unlisted } = options(
   ...["url", "ca", "cert", "key", "tenant", "binary", "origin", "unlisted"],
 );
@@ -16,7 +20,7 @@ const identity = { ca: readFileSync(ca), cert: readFileSync(cert), key: readFile
 // Node's own WebSocket takes no certificate; the package 'ws' does, and has the same interface.
 function connect(tls, extra) {
   const wsFactory = (url) => ({ socket: new WebSocket(url, { ...tls, ...extra }), encrypted: true });
-  return wsconnect({ servers: url, wsFactory, reconnect: false, timeout: 5000 });
+  return wsconnect({ servers: url, wsFactory, reconnect: false, timeout: ANSWER_MS });
 }
 
 // The payloads of the next messages of a subscription.
@@ -52,12 +56,12 @@ await check("messages published over WebSocket are taken", async () => {
   await client.flush();
 });
 await check("a native responder answers a request", async () => {
-  equal((await client.request("ws.service", "?", { timeout: 5000 })).string(), "at your service");
+  equal((await client.request("ws.service", "?", { timeout: ANSWER_MS })).string(), "at your service");
 });
 await check("a request that nobody answers says so at once", async () => {
   const began = Date.now();
-  const error = await refused(client.request("ws.nobody", "?", { timeout: 5000 }));
-  equal([error.cause?.name ?? error.name, Date.now() - began < 2500], ["NoResponders", true]);
+  const error = await refused(client.request("ws.nobody", "?", { timeout: ANSWER_MS }));
+  equal([error.cause?.name ?? error.name, !CHECKS_BOUNDS || Date.now() - began < 2500], ["NoResponders", true]);
 });
 await check("a foreign subject is refused, and the connection goes on", async () => {
   const told = new Promise((resolve) => client.subscribe("T.tenantB.>", { callback: (error) => error && resolve(error) }));

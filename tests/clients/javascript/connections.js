@@ -1,6 +1,6 @@
 // Scenarios about connections: what a server says of itself, who gets in, what may be done, and how connections end.
 
-import { nameOf, sleep } from "./harness.js";
+import { ANSWER_MS, nameOf, SLACK, sleep } from "./harness.js";
 
 async function info(s) {
   const client = await s.connect();
@@ -59,7 +59,7 @@ async function permissions(s) {
   s.expect("subscribe with queue", facts(queued), [["PermissionViolationError", "subscription", true, "workers"]]);
   for (const noMux of [false, true]) {
     try {
-      await client.request(denied, "", { timeout: 1000, noMux });
+      await client.request(denied, "", { timeout: 1000 * SLACK, noMux });
       s.expect(`request${noMux ? " without mux" : ""}`, "answered", "refused");
     } catch (error) {
       s.fact(`request${noMux ? " without mux" : ""}`, nameOf(error));
@@ -122,7 +122,7 @@ async function credentials(s) {
 async function handshakeOrders(s) {
   for (const [name, handshakeFirst] of [["INFO first", false], ["TLS first", true]]) {
     try {
-      const client = await s.connect({ tls: { handshakeFirst }, timeout: 2000 });
+      const client = await s.connect({ tls: { handshakeFirst }, timeout: 2000 * SLACK });
       const subscription = s.subscribe(client, s.subject("t"));
       client.publish(s.subject("t"), "x");
       s.fact(name, (await s.take(subscription, 1)).length === 1);
@@ -158,7 +158,7 @@ async function close(s) {
   const [client, other] = [await s.connect(), await s.connect()];
   s.respond(client, s.subject("c"), () => "yes");
   await client.flush();
-  s.expect("answer", (await other.request(s.subject("c"), "", { timeout: 3000 })).string(), "yes");
+  s.expect("answer", (await other.request(s.subject("c"), "", { timeout: ANSWER_MS })).string(), "yes");
   await client.close();
   await s.event(client, "closed");
   s.expect("without error", client.events.find((e) => e.type === "closed").error === undefined, true);
@@ -169,7 +169,7 @@ async function close(s) {
     s.expect("publish afterwards", error.name, "ClosedConnectionError");
   }
   const ask = () => other.request(s.subject("c"), "", { timeout: 500 }).then(() => null, nameOf);
-  const deadline = Date.now() + 3000;
+  const deadline = Date.now() + ANSWER_MS;
   let answered = await ask();
   while (answered !== "RequestError/NoResponders" && Date.now() < deadline) {
     await sleep(20);
@@ -182,7 +182,7 @@ async function inboxPrefix(s) {
   const [client, other] = [await s.connect({ inboxPrefix: `_INBOX.${s.prefix}.me` }), await s.connect()];
   other.subscribe(s.subject("i"), { callback: (_, m) => m.respond(m.reply) });
   await other.flush();
-  const reply = await client.request(s.subject("i"), "", { timeout: 3000 });
+  const reply = await client.request(s.subject("i"), "", { timeout: ANSWER_MS });
   s.expect("prefix", reply.string().startsWith(`_INBOX.${s.prefix}.me.`), true);
 }
 
@@ -204,7 +204,7 @@ async function worksAgain(s, client, subscription) {
   await client.flush();
   client.publish(s.subject("again"), "after");
   s.expect("subscription lives on", (await s.take(subscription, 1)).map((m) => m.string()), ["after"]);
-  s.expect("request", (await client.request(s.subject("echo"), "again", { timeout: 3000 })).string(), "again");
+  s.expect("request", (await client.request(s.subject("echo"), "again", { timeout: ANSWER_MS })).string(), "again");
 }
 
 function answering(s, client) {

@@ -10,9 +10,14 @@ import { writeSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { isDeepStrictEqual, parseArgs } from "node:util";
 
+// A busy machine breaks bounds on time. Without them, deadlines are five times as long.
+export const CHECKS_BOUNDS = process.env.CHECK_BOUNDS !== "0";
+export const SLACK = CHECKS_BOUNDS ? 1 : 5;
+export const ANSWER_MS = 3000 * SLACK;
+
 // Milliseconds that one scenario may take, and that one that waits for the harness may take.
-export const SCENARIO_MS = 12_000;
-export const HARNESS_MS = 30_000;
+export const SCENARIO_MS = 12_000 * SLACK;
+export const HARNESS_MS = 30_000 * SLACK;
 
 export function parse() {
   const text = { type: "string" };
@@ -130,7 +135,7 @@ export class Scenario {
       servers: [`${url.hostname}:${url.port}`],
       tls: { caFile: this.options.ca, certFile, keyFile, handshakeFirst: this.options["tls-first"], ...tls },
       reconnect: false,
-      timeout: 3000,
+      timeout: ANSWER_MS,
       noAsyncTraces: true,
       ...rest,
     });
@@ -158,7 +163,7 @@ export class Scenario {
     return client.subscribe(subject, { callback: (error, m) => error ?? m.respond(answer(m.data)) });
   }
 
-  async until(condition, ms = 5000, what = "condition") {
+  async until(condition, ms = 5000 * SLACK, what = "condition") {
     const deadline = Date.now() + ms;
     while (!condition()) {
       if (Date.now() > deadline) throw new Error(`timeout: no ${what} within ${ms} ms`);
@@ -166,7 +171,7 @@ export class Scenario {
     }
   }
 
-  async event(client, type, ms = 5000) {
+  async event(client, type, ms = 5000 * SLACK) {
     await this.until(() => client.events.some((e) => e.type === type), ms, `event '${type}'`);
     return client.events.find((e) => e.type === type);
   }
@@ -176,7 +181,7 @@ export class Scenario {
   }
 
   // Waits for `count` messages; returns what there is when they do not come.
-  async take(subscription, count, ms = 5000) {
+  async take(subscription, count, ms = 5000 * SLACK) {
     await this.until(() => subscription.messages.length >= count, ms).catch(() => {});
     return subscription.messages;
   }

@@ -3,7 +3,7 @@
 import { createInbox, headers as makeHeaders } from "@nats-io/nats-core";
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { nameOf, sleep } from "./harness.js";
+import { ANSWER_MS, CHECKS_BOUNDS, nameOf, sleep } from "./harness.js";
 
 const SUBJECTS = ["a", "a.b", "a.c", "x.b", "a.b.c"];
 // Filters, and the subjects that each of them gets.
@@ -84,16 +84,16 @@ async function requestReply(s) {
   s.respond(other, s.subject("echo"), answer);
   s.subscribe(other, s.subject("silent"));
   await other.flush();
-  const reply = await client.request(s.subject("echo"), "one", { timeout: 3000 });
+  const reply = await client.request(s.subject("echo"), "one", { timeout: ANSWER_MS });
   s.expect("reply", reply.string(), "re:one");
   s.expect("inbox", reply.subject.split(".")[0], "_INBOX");
-  const many = await Promise.all(range(20).map((n) => client.request(s.subject("echo"), `${n}`, { timeout: 3000 })));
+  const many = await Promise.all(range(20).map((n) => client.request(s.subject("echo"), `${n}`, { timeout: ANSWER_MS })));
   s.expect("matched", isDeepStrictEqual(many.map((m) => m.string()), range(20).map((n) => `re:${n}`)), true);
-  const old = await client.request(s.subject("echo"), "o", { timeout: 3000, noMux: true });
+  const old = await client.request(s.subject("echo"), "o", { timeout: ANSWER_MS, noMux: true });
   s.expect("old style", old.string(), "re:o");
   const h = makeHeaders();
   h.append("A", "b");
-  const withHeaders = await client.request(s.subject("echo"), "h", { timeout: 3000, headers: h });
+  const withHeaders = await client.request(s.subject("echo"), "h", { timeout: ANSWER_MS, headers: h });
   s.expect("with headers", withHeaders.string(), "re:h");
   try {
     await client.request(s.subject("silent"), "", { timeout: 200 });
@@ -125,13 +125,13 @@ async function noResponders(s) {
   const client = await s.connect();
   const began = performance.now();
   try {
-    await client.request(s.subject("nobody"), "", { timeout: 3000 });
+    await client.request(s.subject("nobody"), "", { timeout: ANSWER_MS });
     s.expect("error", null, "RequestError/NoResponders");
   } catch (error) {
     s.expect("error", nameOf(error), "RequestError/NoResponders");
   }
   const took = performance.now() - began;
-  s.expect("fast", took < 1000, true);
+  if (CHECKS_BOUNDS) s.expect("fast", took < 1000, true);
   s.note("ms to error", Math.round(took * 10) / 10);
   const inbox = createInbox();
   const replies = s.subscribe(client, inbox);

@@ -6,7 +6,7 @@ import time
 
 import nats.errors
 
-from harness import name_of
+from harness import ANSWER_S, SLACK, name_of
 
 
 async def info(s):
@@ -118,7 +118,7 @@ async def credentials(s):
 async def handshake_orders(s):
     for name, first in (("INFO first", False), ("TLS first", True)):
         try:
-            client = await s.connect(tls_handshake_first=first, connect_timeout=2)
+            client = await s.connect(tls_handshake_first=first, connect_timeout=2 * SLACK)
             subscription = await client.subscribe(s.subject("t"))
             await client.publish(s.subject("t"), b"x")
             s.fact(name, len(await s.take(subscription, 1)) == 1)
@@ -161,7 +161,7 @@ async def close(s):
 
     await client.subscribe(s.subject("c"), cb=answer)
     await s.flush(client)
-    s.expect("answer", (await other.request(s.subject("c"), b"", timeout=3)).data.decode(), "yes")
+    s.expect("answer", (await other.request(s.subject("c"), b"", timeout=ANSWER_S)).data.decode(), "yes")
     await client.close()
     s.expect("told", [n for n, _ in client.events], ["disconnected", "closed"])
     try:
@@ -177,7 +177,7 @@ async def close(s):
             return name_of(error)
         return None
 
-    deadline = time.monotonic() + 3
+    deadline = time.monotonic() + ANSWER_S
     while (answered := await gone()) != "NoRespondersError" and time.monotonic() < deadline:
         await asyncio.sleep(0.02)
     s.expect("its subscriptions are gone", answered, "NoRespondersError")
@@ -191,7 +191,7 @@ async def inbox_prefix(s):
 
     await other.subscribe(s.subject("i"), cb=answer)
     await s.flush(other)
-    reply = await client.request(s.subject("i"), b"", timeout=3)
+    reply = await client.request(s.subject("i"), b"", timeout=ANSWER_S)
     s.expect("prefix", reply.data.decode().startswith(f"_INBOX.{s.prefix}.me."), True)
 
 
@@ -214,7 +214,7 @@ async def works_again(s, client, subscription):
     await s.flush(client)
     await client.publish(s.subject("again"), b"after")
     s.expect("subscription lives on", [m.data.decode() for m in await s.take(subscription, 1)], ["after"])
-    s.expect("request", (await client.request(s.subject("echo"), b"again", timeout=3)).data.decode(), "again")
+    s.expect("request", (await client.request(s.subject("echo"), b"again", timeout=ANSWER_S)).data.decode(), "again")
 
 
 async def answering(s, client):

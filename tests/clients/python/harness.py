@@ -17,9 +17,14 @@ import uuid
 import nats
 import nats.errors
 
+# A busy machine breaks bounds on time. Without them, deadlines are five times as long.
+CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
+SLACK = 1 if CHECKS_BOUNDS else 5
+ANSWER_S = 3 * SLACK
+
 # Seconds that one scenario may take, that one that waits for the harness may take, and that the whole program may take.
-SCENARIO_S = 12
-HARNESS_S = 30
+SCENARIO_S = 12 * SLACK
+HARNESS_S = 30 * SLACK
 WATCHDOG_S = 120
 
 
@@ -138,7 +143,7 @@ class Scenario:
             "tls": self.tls(*certificate),
             "tls_handshake_first": self.options.tls_first,
             "allow_reconnect": False,
-            "connect_timeout": 3,
+            "connect_timeout": ANSWER_S,
             "error_cb": report("error"),
             "disconnected_cb": report("disconnected"),
             "reconnected_cb": report("reconnected"),
@@ -149,19 +154,19 @@ class Scenario:
         self.connections.append(client)
         return client
 
-    async def event(self, client, name, timeout=5.0):
+    async def event(self, client, name, timeout=5.0 * SLACK):
         """Waits for an event and returns its detail."""
         await self.until(lambda: any(n == name for n, _ in client.events), timeout, f"event '{name}'")
         return next(detail for n, detail in client.events if n == name)
 
-    async def until(self, condition, timeout=5.0, what="condition"):
+    async def until(self, condition, timeout=5.0 * SLACK, what="condition"):
         deadline = time.monotonic() + timeout
         while not condition():
             if time.monotonic() > deadline:
                 raise TimeoutError(f"no {what} within {timeout} s")
             await asyncio.sleep(0.005)
 
-    async def take(self, subscription, count, timeout=5.0):
+    async def take(self, subscription, count, timeout=5.0 * SLACK):
         """The next messages of a subscription, at most `count`; fewer when nothing more comes in time."""
         messages = []
         try:

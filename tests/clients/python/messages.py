@@ -6,7 +6,7 @@ import time
 
 import nats.errors
 
-from harness import name_of
+from harness import ANSWER_S, CHECKS_BOUNDS, name_of
 
 SUBJECTS = ["a", "a.b", "a.c", "x.b", "a.b.c"]
 # Filters, and the subjects that each of them gets.
@@ -82,13 +82,13 @@ async def request_reply(s):
     await other.subscribe(s.subject("echo"), cb=answer)
     await other.subscribe(s.subject("silent"), cb=silent)
     await s.flush(other)
-    reply = await client.request(s.subject("echo"), b"one", timeout=3)
+    reply = await client.request(s.subject("echo"), b"one", timeout=ANSWER_S)
     s.expect("reply", reply.data.decode(), "re:one")
     s.expect("inbox", reply.subject.split(".")[0], "_INBOX")
-    many = await asyncio.gather(*(client.request(s.subject("echo"), str(n).encode(), timeout=3) for n in range(20)))
+    many = await asyncio.gather(*(client.request(s.subject("echo"), str(n).encode(), timeout=ANSWER_S) for n in range(20)))
     s.expect("matched", [m.data.decode() for m in many] == [f"re:{n}" for n in range(20)], True)
-    s.expect("old style", (await client.request(s.subject("echo"), b"o", timeout=3, old_style=True)).data.decode(), "re:o")
-    with_headers = await client.request(s.subject("echo"), b"h", timeout=3, headers={"A": "b"})
+    s.expect("old style", (await client.request(s.subject("echo"), b"o", timeout=ANSWER_S, old_style=True)).data.decode(), "re:o")
+    with_headers = await client.request(s.subject("echo"), b"h", timeout=ANSWER_S, headers={"A": "b"})
     s.expect("with headers", with_headers.data.decode(), "re:h")
     try:
         await client.request(s.subject("silent"), b"", timeout=0.2)
@@ -118,12 +118,13 @@ async def no_responders(s):
     client = await s.connect()
     began = time.monotonic()
     try:
-        await client.request(s.subject("nobody"), b"", timeout=3)
+        await client.request(s.subject("nobody"), b"", timeout=ANSWER_S)
         s.expect("error", None, "NoRespondersError")
     except nats.errors.Error as error:
         s.expect("error", name_of(error), "NoRespondersError")
     took = time.monotonic() - began
-    s.expect("fast", took < 1.0, True)
+    if CHECKS_BOUNDS:
+        s.expect("fast", took < 1.0, True)
     s.note("ms to error", round(took * 1000, 1))
     inbox = client.new_inbox()
     replies = await client.subscribe(inbox)

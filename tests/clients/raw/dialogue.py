@@ -14,9 +14,9 @@ import socket
 import time
 import uuid
 
-from suite import LOGIN, connect
+from suite import CHECKS_BOUNDS, LOGIN, connect
 
-WAIT_S = 10
+WAIT_S = 10 if CHECKS_BOUNDS else 30
 TIME = re.compile(r"2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 # Only the difference between zero and more counts for these values.
 AMOUNTS = ("state.bytes", "consumer_seq", "pause_remaining")

@@ -20,7 +20,7 @@ use super::entry::{Entry, Protocol, texts};
 use super::oracle::{NAMES, PLAN, ROLES, SETTINGS, SHARED, TENANTS};
 use crate::support::fabric::{Credential, Fabric, NO_PORT};
 use crate::support::message;
-use crate::support::node::{Mode, Process};
+use crate::support::node::{Mode, NATS_TLS_FIRST, Process};
 
 /// Brokers in their order in the line. The name `a_b_x` could be an inbox in either of the first two regions.
 pub(super) const NODES: [&str; 4] = ["a/broker", "a_b/broker", "c/broker", "d/broker"];
@@ -59,7 +59,7 @@ impl Stage {
             configurations.push(text);
             let guards = [("GLOCAL_GUARDS_OFF", guards_off)];
             let guards = if brokers.is_empty() && !guards_off.is_empty() { &guards[..] } else { &[] };
-            brokers.push(Process::start_with(&fabric, node, &[], guards));
+            brokers.push(Process::start_with(&fabric, node, &NATS_TLS_FIRST, guards));
         }
         let (watchers, actors, responders) = (Vec::new(), Vec::new(), JoinSet::new());
         let mut stage = Self { fabric, brokers, configurations, watchers, actors, responders, mark: 0 };

@@ -22,6 +22,9 @@ pub(crate) const GLOBAL: &str = "global/broker-g";
 pub(crate) const REGION_A: &str = "region-a/broker-a";
 pub(crate) const REGION_B: &str = "region-b/broker-b";
 
+/// Settings for clients of NATS that begin with TLS. The broker sends no INFO in clear while a busy machine delays them.
+pub(crate) const NATS_TLS_FIRST: [(&str, &str); 2] = [("nats_port", "0"), ("nats_tls_first_ms", "1500")];
+
 /// Naming mode of a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
