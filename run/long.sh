@@ -10,6 +10,12 @@ usage: run/long.sh [PART…]
 
 Runs the named parts, or all of them, and ends with a line for each. The exit code is the number of parts that failed.
 
+  release    all bounds on latency, speed and memory hold, and the mesh scripts pass in full with the release build
+             (run/tests/*.sh, the demo, run/bench/hop.sh, and the workspace's tests with bounds; needs root and a quiet machine)
+  clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium
+             (run/tests/nats_*.sh)
+  upgrade    builds each released commit, upgrades its brokers under traffic, and compares flags, keys, fields, metrics and
+             the client's API (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
@@ -24,12 +30,92 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
+
+'release' and 'clients' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries to use instead.
 END
 }
 
-PARTS=(failover turns power kills timing modes matrix models soak)
+PARTS=(release clients upgrade failover turns power kills timing modes matrix models soak)
+
+# Targets of the release build for which no binary is named.
+UNBUILT=()
+[ -n "${MESH_BIN:-}" ] || UNBUILT+=(--bin glocal)
+[ -n "${HOP_BIN:-}" ] || UNBUILT+=(--example hop)
+# shellcheck source=run/lib.sh
+source run/lib.sh
+# shellcheck source=run/machine-lib.sh
+source run/machine-lib.sh
+# shellcheck source=run/steps-lib.sh
+source run/steps-lib.sh
+HOP_BIN=${HOP_BIN:-$TARGET_DIR/release/examples/hop}
+
+# prepare NEED…: sets up the machine, and makes the release build.
+prepare() {
+    set_up_machine cargo cc flock "$@"
+    if [ ${#MISSING[@]} -gt 0 ]; then
+        say 'this machine lacks'
+        name_missing
+        return 1
+    fi
+    [ ${#UNBUILT[@]} -eq 0 ] || cargo build --release --locked "${UNBUILT[@]}"
+}
+
+# Prints filters for the workspace's tests that have bounds: modules of tests/it, two of the node, and tests of the benchmarks' proxy.
+tests_with_bounds() {
+    grep -rl 'bounds::' tests/it | sed -E 's|^tests/it/([^/.]*).*|\1::|' | grep -vx support:: | sort -u
+    printf '%s\n' turns::tests:: fine_timer:: streams_are_as_fast a_stream_that_is_not_read datagrams_beyond_the_rate
+}
+
+# Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
+BESIDE_SOAK=(run/tests/{cross_global,edge_filter,edge_tenants,federation_ring,isolation_matrix}_test.sh
+    run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
+SOAK=run/tests/streams_soak.sh
+
+release_scripts() {
+    local -x MESH_BIN=$MESH_BIN HOP_BIN=$HOP_BIN GUARDS_BIN=$TARGET_DIR/debug/glocal AGENT_BIN=$TARGET_DIR/debug/examples/agent
+    local script JOBS_MAX=2
+    for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
+    JOBS_MAX=1
+    for script in run/tests/*.sh; do
+        [[ $script == */nats_* || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
+    done
+    start_job "$MESH_BIN" demo
+    start_job run/bench/hop.sh
+    finish_jobs
+}
 
 # Parts are called by their names.
+# shellcheck disable=SC2329
+part_release() {
+    local -x CHECK_BOUNDS=1
+    local filters failed=0
+    prepare prlimit kill python node ip namespaces || return 1
+    choose_lean_build
+    if build_tests; then
+        release_scripts || failed=1
+        mapfile -t filters < <(tests_with_bounds)
+        # These bounds are those of the unoptimised build.
+        (unset MESH_BIN && NEXTEST_PROFILE=bounds run_tests 2 "${filters[@]}") || failed=1
+    else
+        failed=1
+    fi
+    # Later parts make release builds.
+    unset "${LEAN_BUILD[@]%%=*}"
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_clients() {
+    local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 ALL_CLIENTS=1
+    local script JOBS_MAX=1
+    prepare python node node_20 openssl nats_server chromium || return 1
+    for script in run/tests/nats_*.sh; do start_job "$script"; done
+    finish_jobs
+}
+
+# shellcheck disable=SC2329
+part_upgrade() { tests/upgrade/run.sh; }
+
 # shellcheck disable=SC2329
 part_failover() {
     local load failed=0
@@ -99,5 +185,5 @@ for part in "${WANTED[@]}"; do
     RESULTS+=("$(printf '%-12s %s after %d s' "$part" "$word" "$((SECONDS - began))")")
 done
 printf '\n'
-printf '%s\n' "${RESULTS[@]}"
+printf '%s\n' "${TIMES[@]}" "${RESULTS[@]}"
 exit "$FAILURES"

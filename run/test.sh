@@ -1,50 +1,52 @@
 #!/usr/bin/env bash
-# Tests everything: form, lints, every test of the workspace, the documents' commands, the mesh scripts, the demo.
+# The tests for every commit: form, lints, the workspace's tests, the documents' commands, the mesh scripts, instruction counts.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 usage() {
     cat <<'END'
-usage: run/test.sh [--quick]
+usage: run/test.sh [--quick] [--complete]
 
-Runs, in this order, and stops at the first failure:
+Runs these steps, and stops after the first that fails:
+  machine      finds the programs that the tests need; as root on Debian, installs the missing ones
   format       cargo fmt --check
   lints        cargo clippy, also without 'glocal bench'; warnings are errors
-  tests        every test of the workspace, with the guards that tests may switch off
+  build        one unoptimised build for all tests and scripts, with the guards that tests may switch off
+  beside       ran during the builds: shellcheck, ruff, mypy, eslint, and the downloads of NATS clients
+  tests        every test of the workspace
   doc-tests    the examples in the documentation
-  release      cargo build --release
-  shellcheck   the scripts
-  mesh         run/tests/*.sh: meshes of real processes
-  demo         glocal demo
-  bench        run/bench/hop.sh: what one bridge costs
-  smoke        run/bench/smoke.sh: how many instructions a message costs
+  scripts      run/tests/*.sh with meshes of real processes, and run/bench/smoke.sh; four at a time
 
---quick leaves out what needs the release build: release, mesh, demo, bench and smoke.
+  --quick      leaves out the scripts
+  --complete   fails at once if the machine lacks something. Without it, the tests that need it are left out and listed.
 
-Needs cargo with rustfmt and clippy, and a C compiler. With cargo-nextest it is faster. The mesh tests with NATS clients
-need python3 with venv, Node.js 20 with npm, nats-server and chromium besides, and fetch the clients in pinned versions.
-The C and Go clients are Debian's packages, which are unpacked and not installed.
-shellcheck, systemd, valgrind, nats-server and chromium are installed by apt-get when this runs as root on Debian; otherwise it
-says so.
+No step has a bound on latency, speed or memory. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
+in Rust, Go, C and Chromium.
 END
 }
 
 QUICK=false
+COMPLETE=false
 for argument in "$@"; do
     case $argument in
         --quick) QUICK=true ;;
+        --complete) COMPLETE=true ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
 
-export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 # shellcheck source=run/lib.sh
 source run/lib.sh
-unset GLOCAL_GUARDS_BUILD GLOCAL_GUARDS_OFF
+# shellcheck source=run/machine-lib.sh
+source run/machine-lib.sh
+# shellcheck source=run/steps-lib.sh
+source run/steps-lib.sh
+choose_lean_build
+export CHECK_BOUNDS=0 ALL_CLIENTS=0
 BEGAN=$SECONDS
-TIMES=()
 STEPS=0
+LEFT_OUT=()
 
 # step NAME COMMAND…
 step() {
@@ -52,104 +54,124 @@ step() {
     shift
     printf '\n== %s\n' "$name"
     if ! "$@"; then
+        note_time "$name" "$((SECONDS - began))" FAILED
         report
         printf '\nstep %s failed after %d s\nsteps: %d passed, 1 failed\n' "$name" "$((SECONDS - began))" "$STEPS"
         exit 1
     fi
     STEPS=$((STEPS + 1))
-    TIMES+=("$(printf '%-12s %4d s' "$name" "$((SECONDS - began))")")
+    note_time "$name" "$((SECONDS - began))"
 }
 
 report() {
-    printf '\n== time of each step\n'
-    [ ${#TIMES[@]} -eq 0 ] || printf '%s\n' "${TIMES[@]}"
-    printf '%-12s %4d s\n' 'in all' "$((SECONDS - BEGAN))"
+    note_time 'in all' "$((SECONDS - BEGAN))"
+    printf '\n== time of each script and step\n'
+    printf '%s\n' "${TIMES[@]}"
+    [ ${#LEFT_OUT[@]} -gt 0 ] || return 0
+    printf '\n== left out\n'
+    printf '  %s\n' "${LEFT_OUT[@]}"
+    say 'This machine lacks:'
+    name_missing
 }
 
-require_tools() {
-    command -v cargo >/dev/null || die 'cargo is missing' 'install Rust: https://rustup.rs'
-    cargo fmt --version >/dev/null 2>&1 || die 'rustfmt is missing' 'rustup component add rustfmt'
-    cargo clippy --version >/dev/null 2>&1 || die 'clippy is missing' 'rustup component add clippy'
-    command -v cc >/dev/null || command -v gcc >/dev/null || die 'a C compiler is missing' 'apt-get install gcc'
-    command -v git >/dev/null || printf 'note: without git, the test of what lies in the repository looks at all files\n'
-    need_tool shellcheck
-    need_tool systemd-analyze systemd
-}
-
-# Tests are not retried: one that fails now and then has found something.
-tests() {
-    if cargo nextest --version >/dev/null 2>&1; then
-        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked
-    else
-        printf 'note: cargo-nextest is not installed; cargo test takes longer\n'
-        GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --lib --bins --tests
-    fi
-}
-
-lints() {
-    cargo clippy --workspace --all-targets --locked -- -D warnings &&
-        cargo clippy --bin glocal --no-default-features --locked -- -D warnings
-}
-
-# By itself, what is counted depends on nothing but the code that is counted.
-release() {
-    cargo build --release --locked --bin glocal --example hop &&
-        cargo build --release --locked -p glocal-sim --example steps
-}
-
-scripts() {
-    local files
-    mapfile -t files < <(find run -name '*.sh' -not -path 'run/.state/*' | sort)
-    shellcheck --external-sources .ci/run run/package/post* "${files[@]}"
-}
-
-# Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
-BESIDE_SOAK=(run/tests/{cross_global,edge_filter,edge_tenants,federation_ring,isolation_matrix,nats_matrix}_test.sh
-    run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
-SOAK=run/tests/streams_soak.sh
-
-mesh_script() {
-    printf -- '-- %s\n' "$1"
-    # The tests above have just built the binary whose guards can be switched off.
-    GUARDS_BIN=$TARGET_DIR/debug/glocal bash "$1"
-}
-
-# The subshell ends the soak test if another script fails.
-soak_and_others() (
-    log=$(mktemp)
-    "$SOAK" >"$log" 2>&1 &
-    soak=$!
-    trap 'end_children $(jobs -p); rm -f "$log"' EXIT
-    # Other scripts look for free ports only after its brokers have theirs.
-    wait_for 120 grep -qE '^(three brokers are up|verdict|error)' "$log"
-    for script in "${BESIDE_SOAK[@]}"; do mesh_script "$script" || exit 1; done
-    printf -- '-- %s\n' "$SOAK"
-    status=0
-    wait "$soak" || status=$?
-    cat "$log"
-    exit "$status"
-)
-
-mesh() {
-    local script
-    soak_and_others || return 1
-    for script in run/tests/*.sh; do
-        [[ " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || mesh_script "$script" || return 1
+# can_run NAME NEED…: succeeds if the machine has all of it. Otherwise notes that NAME is left out.
+can_run() {
+    local name=$1 need
+    for need in "${@:2}"; do
+        is_missing "$need" || continue
+        LEFT_OUT+=("$name: needs $need")
+        return 1
     done
 }
 
-require_tools
+# start_if_possible 'NEED…' COMMAND…
+start_if_possible() {
+    local needs
+    read -ra needs <<<"$1"
+    shift
+    if can_run "$*" "${needs[@]}"; then start_job "$@"; fi
+}
+
+machine() {
+    local essential=(cargo rustfmt clippy cc flock prlimit kill) others=(git shellcheck systemd-analyze python node)
+    $QUICK || others+=(node_20 openssl nats_server valgrind ip namespaces)
+    set_up_machine "${essential[@]}" "${others[@]}"
+    require "${essential[@]}"
+    if $COMPLETE; then require "${others[@]}"; fi
+    if [ ${#MISSING[@]} -eq 0 ]; then
+        say 'nothing is missing'
+    else
+        say 'Some tests will be left out, because this machine lacks:'
+        name_missing
+    fi
+}
+
+start_linters_and_downloads() {
+    # None of them may wait for a free place, because the builds would wait, too.
+    local JOBS_MAX=8
+    start_if_possible 'git shellcheck' tests/lint/run.sh shell
+    start_if_possible 'git python' tests/lint/run.sh python
+    start_if_possible 'git node' tests/lint/run.sh javascript
+    is_missing python || start_job tests/clients/install.sh python
+    if $QUICK || is_missing python || is_missing node; then return 0; fi
+    start_job tests/clients/install.sh javascript
+    start_job run/bench/peers/install.sh nats-2.15
+    is_missing node_20 || start_job tests/clients/browser/install.sh --no-chromium
+}
+
+# The subshell gives the workspace's crates a profile that differs from that of the tests. With the same profile, each would make the
+# other's build out of date, because only the tests have guards. Checks write no debug information, so this costs nothing.
+lints() (
+    export CARGO_PROFILE_DEV_DEBUG=line-directives-only
+    # With an example, dependencies have the same features in both commands, and only the top crate is checked again.
+    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings &&
+        cargo clippy --workspace --bin glocal --example agent --no-default-features --locked --quiet -- -D warnings
+)
+
+tests() {
+    local skipped=()
+    can_run 'the commands in the documents' python || skipped+=(--skip documents_show_the_real_output)
+    can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
+    # Most tests with brokers wait more than they compute.
+    run_tests "$(($(nproc) + 3))" "${skipped[@]}"
+}
+
+# Options and needs of the scripts that have any.
+declare -A OPTIONS=([insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short)
+declare -A NEEDS=(
+    [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]=python
+    [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
+    [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
+    [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
+)
+
+scripts() {
+    local script name
+    export MESH_BIN=$TARGET_DIR/debug/glocal GUARDS_BIN=$TARGET_DIR/debug/glocal
+    export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
+    # Its build uses the cores while the other scripts wait for their brokers.
+    start_if_possible valgrind run/bench/smoke.sh
+    for script in run/tests/*.sh; do
+        name=$(basename "$script" .sh)
+        # It repeats five tests of the workspace with more messages, in 'run/long.sh release'.
+        [ "$name" != edge_filter_test ] || continue
+        start_if_possible "${NEEDS[$name]:-}" "$script" ${OPTIONS[$name]:+"${OPTIONS[$name]}"}
+    done
+    finish_jobs
+}
+
+step machine machine
 step format cargo fmt --all --check
+start_linters_and_downloads
 step lints lints
+step build build_tests
+step beside finish_jobs
 step tests tests
 step doc-tests env GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet
-step shellcheck scripts
-if ! $QUICK; then
-    step release release
-    step mesh mesh
-    step demo "$TARGET_DIR/release/glocal" demo
-    if [ -x run/bench/hop.sh ]; then step bench run/bench/hop.sh; fi
-    if [ -x run/bench/smoke.sh ]; then step smoke run/bench/smoke.sh; fi
-fi
+$QUICK || step scripts scripts
 report
-printf '\nsteps: %d passed, 0 failed\n' "$STEPS"
+if [ ${#LEFT_OUT[@]} -eq 0 ]; then
+    printf '\nsteps: %d passed, 0 failed\n' "$STEPS"
+else
+    printf '\nsteps: %d passed, 0 failed; %d tests left out\n' "$STEPS" "${#LEFT_OUT[@]}"
+fi

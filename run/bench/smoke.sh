@@ -36,7 +36,9 @@ done
 
 need_tool valgrind
 STEPS_BIN=${STEPS_BIN:-$TARGET_DIR/release/examples/steps}
-if $BUILD; then (cd "$REPO" && cargo build --release --locked --quiet -p glocal-sim --example steps); fi
+# Cargo builds the dependencies of the simulator's tests for an example, too. The load does not link them, so they are not optimised.
+UNUSED=(--config=profile.release.package.{proptest,regex-syntax,glocal-stream}.opt-level=0)
+if $BUILD; then (cd "$REPO" && cargo build --release --locked --quiet -p glocal-sim --example steps "${UNUSED[@]}"); fi
 [ -x "$STEPS_BIN" ] || die "'$STEPS_BIN' is not built" "cargo build --release -p glocal-sim --example steps"
 
 TABLE=$REPO/run/bench/smoke.txt

@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# What the tests need of a machine: finds it, installs it where that is possible, and names the rest. Sourced after lib.sh, never run.
+
+# Debian keeps 'ip' where the PATH of an ordinary user does not look.
+PATH=$PATH:/usr/sbin:/sbin
+
+# Debian's packages for each need. A need without a function 'has_<need>' is a command.
+declare -A PACKAGES=(
+    [cc]='gcc libc6-dev' [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
+    [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
+    [chromium]=chromium
+)
+# Advice for the needs that a package may not meet.
+declare -A ADVICE=(
+    [cargo]='install Rust: https://rustup.rs'
+    [rustfmt]='rustup component add rustfmt'
+    [clippy]='rustup component add clippy'
+    [python]='Python 3.11 or newer: apt-get install python3 python3-venv python3-pip'
+    [node]='Node.js 18.18 or newer: apt-get install nodejs npm'
+    [node_20]='Node.js 20.11 or newer: https://nodejs.org'
+    [nats_server]='apt-get update, or install nats-server 2.9'
+    [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
+)
+# Needs that this machine does not meet, after set_up_machine.
+MISSING=()
+
+node_is_at_least() {
+    local version
+    version=$(node --version) && printf 'v%s\n%s\n' "$1" "$version" | sort --check=quiet --version-sort
+}
+
+has_rustfmt() { cargo fmt --version; }
+has_clippy() { cargo clippy --version; }
+has_python() { python3 -c 'import ensurepip, pip, tomllib, venv'; }
+has_node() { node_is_at_least 18.18 && type -P npm; }
+has_node_20() { node_is_at_least 20.11; }
+# This unpacks Debian's package if the machine has no server. It needs no root.
+has_nats_server() { "$REPO/tests/clients/install.sh" nats-server; }
+has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
+has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
+
+has() {
+    if declare -F "has_$1"; then "has_$1"; else type -P "$1"; fi
+} >/dev/null 2>&1
+
+install_packages() {
+    local need packages=() printed
+    for need in "$@"; do
+        if [ -n "${PACKAGES[$need]:-}" ] && ! has "$need"; then read -ra packages <<<"${packages[*]} ${PACKAGES[$need]}"; fi
+    done
+    if [ ${#packages[@]} -eq 0 ] || [ "$(id -u)" -ne 0 ] || ! has apt-get; then return 0; fi
+    say "apt-get install ${packages[*]}"
+    # One source that cannot be reached makes the update fail, although the others may have the packages.
+    apt-get update -qq >/dev/null 2>&1 || true
+    printed=$(DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" 2>&1) ||
+        tail -n 5 <<<"$printed" >&2
+}
+
+# set_up_machine NEED…: installs what it can, and sets MISSING to the rest.
+set_up_machine() {
+    local need
+    install_packages "$@"
+    MISSING=()
+    for need in "$@"; do
+        if [[ $need =~ ^(rustfmt|clippy)$ ]] && ! has "$need" && has rustup; then rustup component add "$need" || true; fi
+        has "$need" || MISSING+=("$need")
+    done
+}
+
+is_missing() { [[ " ${MISSING[*]} " == *" $1 "* ]]; }
+
+# Prints each missing need with the way to get it.
+name_missing() {
+    local need
+    for need in "${MISSING[@]}"; do
+        printf '  %-16s %s\n' "$need" "${ADVICE[$need]:-apt-get install ${PACKAGES[$need]}}"
+    done
+}
+
+# require NEED…: if one of these is missing, ends the script and names all that is missing.
+require() {
+    local need
+    for need in "$@"; do
+        if is_missing "$need"; then die "this machine lacks"$'\n'"$(name_missing)"; fi
+    done
+}

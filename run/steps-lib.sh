@@ -1,0 +1,95 @@
+#!/usr/bin/env bash
+# Helpers of run/test.sh and run/long.sh: jobs that run beside each other, their times, and the tests of the workspace. Sourced after
+# lib.sh, never run.
+
+export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
+unset GLOCAL_GUARDS_BUILD GLOCAL_GUARDS_OFF
+
+# Variables for the unoptimised build. Debug information and incremental data only pay off in later builds. The cryptography seeds
+# itself from the system, because seeding from the processor's jitter costs each of some thousand processes 70 ms.
+LEAN_BUILD=(CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_DEBUG=0 AWS_LC_SYS_NO_JITTER_ENTROPY=1)
+
+# Exports these variables, unless 'cargo test' has left a build that can be used as it is. No release of the broker may be built with them.
+choose_lean_build() {
+    compgen -G "$TARGET_DIR/debug/incremental/*" >/dev/null || export "${LEAN_BUILD[@]}"
+}
+
+# Most jobs at a time.
+JOBS_MAX=4
+JOBS_DIR=$(mktemp -d "${TMPDIR:-/tmp}/glocal-jobs.XXXXXX")
+# Names of the running jobs, by process id.
+declare -A JOB_NAMES=()
+FAILED_JOBS=()
+# Lines of the report.
+TIMES=()
+
+trap 'end_children "${!JOB_NAMES[@]}"; rm -rf "$JOBS_DIR"' EXIT
+
+# note_time NAME SECONDS [REMARK]
+note_time() { TIMES+=("$(printf '%-52s %4d s%s' "$1" "$2" "${3:+  $3}")"); }
+
+# run_job COMMAND…: the subshell of one job. It writes the exit code and the seconds to a file that has its process id as the name.
+run_job() {
+    local began=$SECONDS status=0 base=$JOBS_DIR/$BASHPID
+    "$@" >"$base.log" 2>&1 </dev/null &
+    # shellcheck disable=SC2064 # the process id is meant as it is now
+    trap "end_children $!; exit 1" TERM
+    wait "$!" || status=$?
+    say "$status $((SECONDS - began))" >"$base.result"
+}
+
+# Prints the output of the jobs that have ended, and notes their times.
+collect_jobs() {
+    local pid name status seconds
+    for pid in "${!JOB_NAMES[@]}"; do
+        ! kill -0 "$pid" 2>/dev/null || continue
+        name=${JOB_NAMES[$pid]}
+        unset "JOB_NAMES[$pid]"
+        read -r status seconds <"$JOBS_DIR/$pid.result" || status=1 seconds=0
+        printf '\n-- %s: %d s\n' "$name" "$seconds"
+        cat "$JOBS_DIR/$pid.log"
+        if [ "$status" -eq 0 ]; then
+            note_time "  $name" "$seconds"
+        else
+            note_time "  $name" "$seconds" FAILED
+            FAILED_JOBS+=("$name")
+        fi
+    done
+}
+
+# await_jobs COUNT: until at most so many jobs run.
+await_jobs() {
+    while collect_jobs && [ ${#JOB_NAMES[@]} -gt "$1" ]; do sleep 0.2; done
+}
+
+# start_job COMMAND…: starts a program in the background, as soon as fewer than JOBS_MAX run.
+start_job() {
+    await_jobs "$((JOBS_MAX - 1))"
+    run_job "$@" &
+    JOB_NAMES[$!]=$*
+}
+
+# Waits for all jobs. Fails if one of them has failed since the last call.
+finish_jobs() {
+    await_jobs 0
+    [ ${#FAILED_JOBS[@]} -gt 0 ] || return 0
+    printf '\nfailed: %s' "${FAILED_JOBS[@]}"
+    printf '\n'
+    FAILED_JOBS=()
+    return 1
+}
+
+# Builds the tests, the examples and target/debug/glocal, with the guards that tests may switch off.
+build_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --no-run --quiet; }
+
+# run_tests THREADS [FILTER | --skip FILTER]…: tests are not retried, because one that fails now and then has found something.
+run_tests() {
+    local threads=$1
+    shift
+    if cargo nextest --version >/dev/null 2>&1; then
+        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked --test-threads "$threads" -- "$@"
+    else
+        say 'note: cargo-nextest is not installed; cargo test takes longer'
+        GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --lib --bins --tests -- --test-threads "$threads" "$@"
+    fi
+}
