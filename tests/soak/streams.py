@@ -375,7 +375,9 @@ async def judge(tenants, options):
 async def main(options):
     tenants = [Tenant(plan) for plan in tomllib.loads((options.mesh / "fabric.toml").read_text())["tenant"]]
     async with contextlib.AsyncExitStack() as connections:
-        await asyncio.gather(*(t.set_up(options, connections) for t in tenants))
+        # One after the other: on a busy machine, handshakes that share this thread miss the broker's deadline.
+        for tenant in tenants:
+            await tenant.set_up(options, connections)
         return await judge(tenants, options)
 
 
