@@ -116,13 +116,16 @@ impl Report {
 
     fn json(&self, file: &str) -> Value {
         let list = |problems: &[Problem]| problems.iter().map(problem_json).collect::<Value>();
+        let unsupported = self.errors.iter().filter(|error| error.message.ends_with("not yet supported"));
         json!({
             "file": file,
             "ok": self.errors.is_empty(),
+            "runnable": self.errors.is_empty(),
             "node": self.node.as_ref().map(|(node, _)| node),
             "role": self.node.as_ref().map(|(_, role)| role),
             "anonymous_tenant": self.anonymous_tenant,
             "errors": list(&self.errors),
+            "unsupported": unsupported.map(problem_json).collect::<Value>(),
             "warnings": list(&self.warnings),
             "notes": list(&self.notes),
         })
@@ -164,6 +167,16 @@ mod tests {
         let lines = report("colour = 1\n").lines("node.toml");
         assert_eq!(lines.last().map(String::as_str), Some("node.toml: refused, 4 errors"));
         assert_eq!(lines.len(), 5);
+    }
+
+    #[test]
+    fn values_that_are_not_supported_are_listed_apart() {
+        let json = report(&format!("{BASE}tenant_id_form = \"opaque\"\nbroker_port = \"x\"\n")).json("node.toml");
+        assert_eq!(json["runnable"], false);
+        assert_eq!(json["errors"].as_array().unwrap().len(), 2);
+        assert_eq!(json["unsupported"].as_array().unwrap().len(), 1);
+        assert_eq!(json["unsupported"][0]["key"], "tenant_id_form");
+        assert_eq!(json["unsupported"][0]["line"], 4);
     }
 
     #[test]

@@ -293,7 +293,7 @@ mod tests {
     use crate::tests::broker::{MAX_PAYLOAD, welcome};
 
     fn inner() -> Inner {
-        let session = Session { address: "localhost:1".parse().unwrap(), welcome: welcome() };
+        let session = Session::new("localhost:1".parse().unwrap(), welcome());
         let inner = Inner::new(ConnectOptions::new(Vec::new(), PemSource::Text(String::new())), session.clone());
         inner.go_online(&session);
         inner

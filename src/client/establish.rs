@@ -62,7 +62,7 @@ async fn attempt(options: &ConnectOptions, address: &Address, tls: &TlsConfig) -
     if let Some(node) = tls.verifier.node() {
         welcome.node = node.to_string();
     }
-    let session = Session { address: address.clone(), welcome };
+    let session = Session::new(address.clone(), welcome);
     Ok(Established { link, session, received })
 }
 

@@ -105,7 +105,10 @@ impl NodeCollector {
         counters(e, "bundle_refused", "Refused bundles and sections", happened(refused))?;
         let pending = u64::try_from(context.reloader.pending.texts().len()).unwrap_or(u64::MAX);
         gauges(e, "files_pending", "Files that were refused or not stored, and are tried again", one(pending))?;
-        let awaited = awaited(context).into_iter().map(|section| {
+        let awaited = awaited(context);
+        let stale = awaited.iter().filter(|section| section.in_force).count();
+        gauges(e, "bundle_stale_sections", "Tenants whose old section is still in force", one(stale as u64))?;
+        let awaited = awaited.into_iter().map(|section| {
             let labels = vec![("tenant", section.tenant), ("from", section.from.join(","))];
             (labels, u64::try_from(section.until).unwrap_or(0))
         });

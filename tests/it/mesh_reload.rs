@@ -208,6 +208,7 @@ async fn a_newer_bundle_without_a_tenants_section_disconnects_no_tenant() {
     assert_eq!((section[0].tenant.as_str(), section[0].from.as_slice()), ("solo", &[REGION_A.to_owned()][..]));
     let labels = ["tenant=\"solo\"", "from=\"region-a/broker-a\""];
     assert!(global.metric("glocal_bundle_awaited_section_seconds", &labels).await > 0);
+    assert_eq!(global.metric("glocal_bundle_stale_sections", &[]).await, 1);
     let at = global.at().ops.unwrap();
     let (status, ready) = tokio::task::spawn_blocking(move || http(at, "/readyz").unwrap()).await.unwrap();
     assert!(status == 200 && ready.contains("section awaited: solo (from region-a/broker-a or "), "{ready}");

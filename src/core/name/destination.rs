@@ -26,8 +26,14 @@ impl Class {
 
     /// Returns the class with this wire code.
     #[must_use]
-    pub fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(code)).copied()
+    pub const fn from_code(code: u8) -> Option<Self> {
+        match code {
+            0 => Some(Self::Live),
+            1 => Some(Self::Ctrl),
+            2 => Some(Self::Tele),
+            3 => Some(Self::Bulk),
+            _ => None,
+        }
     }
 
     /// Returns the class with this name.
