@@ -451,6 +451,10 @@ where
                 self.context.counters.handshakes_failed.add(1);
                 self.machine.farewell(Farewell::Late, &mut last);
             }
+            // The layer below the session, such as a WebSocket, has refused the client's bytes.
+            End::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                self.context.counters.protocol_errors.add(1)
+            }
             End::Closed | End::Io(_) | End::NotReading => {}
         }
         let port = self.machine.port().map(Arc::clone);

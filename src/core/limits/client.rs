@@ -51,3 +51,10 @@ pub const BENCH_CONCURRENCY_MAX: u16 = 1_024;
 pub const CLIENT_REDIAL_MS_MIN: u64 = 100;
 /// Longest pause before a client dials again, in milliseconds.
 pub const CLIENT_REDIAL_MS_MAX: u64 = 5_000;
+/// Silence after which a client sends a QUIC packet, in milliseconds. A restarted broker can only reset a connection
+/// from which it receives something.
+pub const CLIENT_KEEP_ALIVE_MS: u64 = 1_000;
+/// Maximum size of the HTTP request that opens a WebSocket, in bytes. Browsers add their cookies to it.
+pub const WEBSOCKET_REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of header fields in that request.
+pub const WEBSOCKET_HEADERS_MAX: usize = 128;

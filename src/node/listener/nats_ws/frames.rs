@@ -12,11 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
+use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, answer_close};
 use crate::read_ahead::Transport;
 
-/// Maximum payload of a control frame in bytes (RFC 6455 section 5.5).
-const CONTROL_BYTES: usize = 125;
-/// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (section 5.5.3).
+/// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (RFC 6455 section 5.5.3).
 const ANSWERS_BYTES: usize = 1024;
 /// Maximum payload of a sent frame in bytes.
 const FRAME_BYTES: usize = 64 * 1024;
@@ -52,8 +51,11 @@ pub(super) struct Frames<S> {
     /// Received part of the next header, or of a control frame's payload.
     head: BytesMut,
     incoming: Option<Incoming>,
-    /// True if the client has sent its last frame.
+    messages: Messages,
+    /// True if the client has sent its last frame, or has broken the protocol.
     is_closed: bool,
+    /// Payload of the close frame, until it is queued. It waits for the shutdown, because no message may follow it.
+    farewell: Option<Vec<u8>>,
     /// True if nothing more is sent. Reads then return the raw bytes of the stream, which the caller discards.
     is_shut: bool,
     /// Control frames to send between two messages.
@@ -61,10 +63,6 @@ pub(super) struct Frames<S> {
     /// Unsent rest of the current message's header. `outgoing` is the number of unsent payload bytes.
     header: BytesMut,
     outgoing: usize,
-}
-
-fn broken(text: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 /// Appends the header of a frame that a server sends.
@@ -82,12 +80,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             stream,
             head: BytesMut::new(),
             incoming: None,
+            messages: Messages::default(),
             is_closed: false,
+            farewell: Some(NORMAL_CLOSURE.to_be_bytes().to_vec()),
             is_shut: false,
             answers: BytesMut::new(),
             header: BytesMut::new(),
             outgoing: 0,
         }
+    }
+
+    /// Stops reading, and keeps the reason for the close frame.
+    fn fail(&mut self, violation: Violation) -> io::Error {
+        self.is_closed = true;
+        self.farewell = Some(violation.close_payload());
+        io::Error::new(io::ErrorKind::InvalidData, violation)
     }
 
     /// Reads until `head` has this number of bytes. Returns false at the end of the stream.
@@ -107,8 +114,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 
     /// Reads the header of the next frame. Returns false at the end of the stream.
     fn poll_header(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<bool>> {
-        if !ready!(self.poll_head(cx, 2))? {
-            return Poll::Ready(Ok(false));
+        if self.head.len() < 2 {
+            if !ready!(self.poll_head(cx, 2))? {
+                return Poll::Ready(Ok(false));
+            }
+            if let [first, second] = self.head[..] {
+                self.messages.begin_frame(first, second).map_err(|violation| self.fail(violation))?;
+            }
         }
         let length = self.head.get(1).map_or(0, |byte| byte & 0x7f);
         let more = match length {
@@ -119,16 +131,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         if !ready!(self.poll_head(cx, 2 + more + 4))? {
             return Poll::Ready(Ok(false));
         }
-        let parsed = FrameHeader::parse(&mut Cursor::new(&self.head)).map_err(io::Error::other)?;
-        self.head = BytesMut::new();
-        let (header, left) = parsed.ok_or_else(|| broken("a WebSocket frame without its header"))?;
-        let mask = header.mask.ok_or_else(|| broken("a WebSocket frame of a client that is not masked"))?;
-        if header.rsv1 || header.rsv2 || header.rsv3 {
-            return Poll::Ready(Err(broken("a WebSocket frame of an extension that was not agreed on")));
-        }
-        if matches!(header.opcode, OpCode::Control(_)) && (left > CONTROL_BYTES as u64 || !header.is_final) {
-            return Poll::Ready(Err(broken("a WebSocket control frame that is too long or split")));
-        }
+        let parsed = FrameHeader::parse(&mut Cursor::new(std::mem::take(&mut self.head))).ok().flatten();
+        let Some((header @ FrameHeader { mask: Some(mask), .. }, left @ ..0x8000_0000_0000_0000)) = parsed else {
+            return Poll::Ready(Err(self.fail(Violation::Protocol("a frame with an invalid length"))));
+        };
         self.incoming = Some(Incoming { opcode: header.opcode, mask, left });
         Poll::Ready(Ok(true))
     }
@@ -143,14 +149,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         if let Some(mut incoming) = self.incoming.take() {
             incoming.unmask(&mut payload);
         }
-        let answer = match control {
-            Control::Close => Control::Close,
-            Control::Ping if self.answers.len() < ANSWERS_BYTES => Control::Pong,
-            _ => return Poll::Ready(Ok(())),
-        };
-        self.is_closed |= control == Control::Close;
-        header_into(&mut self.answers, OpCode::Control(answer), payload.len());
-        self.answers.extend_from_slice(&payload);
+        match control {
+            Control::Close => {
+                self.farewell = Some(answer_close(&payload).map_err(|violation| self.fail(violation))?);
+                self.is_closed = true;
+            }
+            Control::Ping if self.answers.len() < ANSWERS_BYTES => {
+                header_into(&mut self.answers, OpCode::Control(Control::Pong), payload.len());
+                self.answers.extend_from_slice(&payload);
+            }
+            _ => {}
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -198,12 +207,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {
             let left = usize::try_from(incoming.left).unwrap_or(usize::MAX);
             match incoming.opcode {
                 OpCode::Control(control) => ready!(this.poll_control(cx, control, left))?,
-                OpCode::Data(_) if left == 0 => this.incoming = None,
+                OpCode::Data(_) if left == 0 => {
+                    this.incoming = None;
+                    this.messages.take(&[], true).map_err(|violation| this.fail(violation))?;
+                }
                 OpCode::Data(_) => {
                     let mut part = ReadBuf::new(out.initialize_unfilled_to(left.min(out.remaining())));
                     ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
                     let bytes = part.filled().len();
                     incoming.unmask(part.filled_mut());
+                    this.messages.take(part.filled(), bytes == left).map_err(|violation| this.fail(violation))?;
                     out.advance(bytes);
                     return Poll::Ready(Ok(()));
                 }
@@ -267,8 +280,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if !std::mem::replace(&mut this.is_closed, true) {
-            header_into(&mut this.answers, OpCode::Control(Control::Close), 0);
+        if let Some(payload) = this.farewell.take() {
+            header_into(&mut this.answers, OpCode::Control(Control::Close), payload.len());
+            this.answers.extend_from_slice(&payload);
         }
         ready!(this.poll_answers(cx))?;
         this.is_shut = true;
@@ -347,21 +361,65 @@ mod tests {
         let mut got = Vec::new();
         server.read_to_end(&mut got).await.unwrap();
         assert_eq!(got, b"last");
-        let mut answer = [0; 4];
-        client.read_exact(&mut answer).await.unwrap();
-        assert_eq!(answer, [0x88, 2, 3, 232]);
+        server.write_all(b"!").await.unwrap();
+        server.shutdown().await.unwrap();
+        let mut answer = Vec::new();
+        client.read_to_end(&mut answer).await.unwrap();
+        assert_eq!(answer, [0x82, 1, b'!', 0x88, 2, 3, 232], "nothing follows the close frame");
+    }
+
+    /// Sends bytes and ends the stream. Returns the status of the server's close frame.
+    async fn close_status(bytes: &[u8]) -> u16 {
+        let (mut server, mut client) = connected();
+        client.write_all(bytes).await.unwrap();
+        client.shutdown().await.unwrap();
+        let read = server.read_to_end(&mut Vec::new()).await;
+        server.shutdown().await.unwrap();
+        let mut answer = Vec::new();
+        client.read_to_end(&mut answer).await.unwrap();
+        assert_eq!(answer[..2], [0x88, u8::try_from(answer.len() - 2).unwrap()], "{bytes:?}");
+        let status = u16::from_be_bytes([answer[2], answer[3]]);
+        assert_eq!(read.is_err(), matches!(status, 1002 | 1007), "{bytes:?}");
+        status
     }
 
     #[tokio::test]
-    async fn frames_that_break_the_protocol_end_it() {
-        let plain = vec![0x82, 1, b'x', 0, 0, 0, 0];
-        let extension = vec![0xc2, 0x81, 0, 0, 0, 0, b'x'];
-        let split = frame(false, OpCode::Control(Control::Ping), b"");
-        let long = frame(true, OpCode::Control(Control::Ping), &[0; 126]);
-        for bytes in [plain, extension, split, long] {
-            let (mut server, mut client) = connected();
-            client.write_all(&bytes).await.unwrap();
-            assert!(server.read(&mut [0; 10]).await.is_err(), "{bytes:?}");
+    async fn frames_that_break_the_protocol_get_the_close_code_1002() {
+        let data = |is_final, kind| frame(is_final, OpCode::Data(kind), b"x");
+        let close = |payload: &[u8]| frame(true, OpCode::Control(Control::Close), payload);
+        let mut cases = vec![
+            vec![0x82, 0],
+            vec![0x82, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+            data(true, Data::Continue),
+            [data(true, Data::Binary), data(false, Data::Continue)].concat(),
+            [data(false, Data::Binary), data(true, Data::Binary)].concat(),
+            [data(false, Data::Text), data(false, Data::Continue), data(true, Data::Text)].concat(),
+            frame(false, OpCode::Control(Control::Ping), b""),
+            frame(true, OpCode::Control(Control::Ping), &[0; 126]),
+            close(&[3]),
+        ];
+        cases.extend([0xc2, 0xa2, 0x92, 0x83, 0x87, 0x8b, 0x8f].map(|first| vec![first, 0x80, 0, 0, 0, 0]));
+        cases.extend([0_u16, 999, 1004, 1005, 1006, 1015, 2999, 5000].map(|status| close(&status.to_be_bytes())));
+        for bytes in cases {
+            assert_eq!(close_status(&bytes).await, 1002, "{bytes:?}");
         }
+        for status in [1000_u16, 1001, 1011, 3000, 4999] {
+            assert_eq!(close_status(&close(&status.to_be_bytes())).await, status);
+        }
+    }
+
+    #[tokio::test]
+    async fn text_must_be_utf8_wherever_its_frames_end() {
+        let cases: [(&[u8], u16); 4] =
+            [("aé€😀".as_bytes(), 1000), (b"a\xff", 1007), (b"a\xe2\x82", 1007), (b"\xed\xa0\x80", 1007)];
+        for (text, status) in cases {
+            for cut in 0..=text.len() {
+                let first = frame(false, OpCode::Data(Data::Text), &text[..cut]);
+                let rest = frame(true, OpCode::Data(Data::Continue), &text[cut..]);
+                assert_eq!(close_status(&[first, rest].concat()).await, status, "{text:?} at {cut}");
+            }
+        }
+        assert_eq!(close_status(&frame(true, OpCode::Data(Data::Binary), b"\xff")).await, 1000);
+        assert_eq!(close_status(&frame(true, OpCode::Control(Control::Close), b"\x03\xe8\xff")).await, 1007);
     }
 }

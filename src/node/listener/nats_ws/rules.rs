@@ -1,0 +1,106 @@
+//! Rules of RFC 6455 for the frames that a client sends.
+
+/// Maximum payload of a control frame in bytes (section 5.5).
+pub(super) const CONTROL_BYTES: usize = 125;
+/// Status of an ordinary close (section 7.4.1).
+pub(super) const NORMAL_CLOSURE: u16 = 1000;
+
+/// Reason for failing a connection (section 7.1.7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Violation {
+    #[error("WebSocket: {0}")]
+    Protocol(&'static str),
+    #[error("WebSocket: text that is not UTF-8; send binary messages")]
+    Text,
+}
+
+impl Violation {
+    /// Returns the payload of the close frame: status and reason.
+    pub(super) fn close_payload(self) -> Vec<u8> {
+        let status: u16 = match self {
+            Self::Protocol(_) => 1002,
+            Self::Text => 1007,
+        };
+        [&status.to_be_bytes(), self.to_string().as_bytes()].concat()
+    }
+}
+
+/// State of the message that is being received.
+#[derive(Debug, Default)]
+pub(super) struct Messages {
+    /// True if the last data frame was not the final one of its message.
+    is_fragmented: bool,
+    is_text: bool,
+    /// First bytes of a character whose rest has not arrived.
+    partial: Vec<u8>,
+}
+
+impl Messages {
+    /// Checks the first two bytes of a frame (sections 5.1, 5.2, 5.4 and 5.5).
+    pub(super) fn begin_frame(&mut self, first: u8, second: u8) -> Result<(), Violation> {
+        let refuse = |text| Err(Violation::Protocol(text));
+        let is_final = first & 0x80 != 0;
+        if first & 0x70 != 0 {
+            return refuse("a reserved bit without an extension");
+        }
+        if second & 0x80 == 0 {
+            return refuse("a frame without a mask");
+        }
+        match first & 0x0f {
+            0 if !self.is_fragmented => return refuse("a continuation frame without a start"),
+            1 | 2 if self.is_fragmented => return refuse("a new message inside a fragmented one"),
+            0 => self.is_fragmented = !is_final,
+            opcode @ (1 | 2) => {
+                self.is_fragmented = !is_final;
+                self.is_text = opcode == 1;
+            }
+            8..=10 if !is_final => return refuse("a fragmented control frame"),
+            8..=10 if usize::from(second & 0x7f) > CONTROL_BYTES => return refuse("a control frame that is too long"),
+            8..=10 => {}
+            _ => return refuse("a reserved opcode"),
+        }
+        Ok(())
+    }
+
+    /// Checks the next bytes of a data frame's payload (section 8.1). `ends_frame` is true for its last bytes.
+    pub(super) fn take(&mut self, mut bytes: &[u8], ends_frame: bool) -> Result<(), Violation> {
+        if !self.is_text {
+            return Ok(());
+        }
+        while !self.partial.is_empty()
+            && let Some((byte, rest)) = bytes.split_first()
+        {
+            bytes = rest;
+            self.partial.push(*byte);
+            if incomplete_end(&self.partial)?.is_empty() {
+                self.partial.clear();
+            }
+        }
+        self.partial.extend_from_slice(incomplete_end(bytes)?);
+        let ends_message = ends_frame && !self.is_fragmented;
+        if ends_message && !self.partial.is_empty() { Err(Violation::Text) } else { Ok(()) }
+    }
+}
+
+/// Returns the bytes of an incomplete character at the end of UTF-8 text.
+fn incomplete_end(bytes: &[u8]) -> Result<&[u8], Violation> {
+    match std::str::from_utf8(bytes) {
+        Ok(_) => Ok(&[]),
+        Err(error) if error.error_len().is_none() => Ok(bytes.get(error.valid_up_to()..).unwrap_or_default()),
+        Err(_) => Err(Violation::Text),
+    }
+}
+
+/// Checks the payload of a close frame (sections 5.5.1 and 7.4). Returns the payload of the answer.
+pub(super) fn answer_close(payload: &[u8]) -> Result<Vec<u8>, Violation> {
+    if payload.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (status, reason) = payload.split_first_chunk().ok_or(Violation::Protocol("a close frame of one byte"))?;
+    // 1012 to 1014 are in IANA's registry.
+    if !matches!(u16::from_be_bytes(*status), 1000..=1003 | 1007..=1014 | 3000..=4999) {
+        return Err(Violation::Protocol("a close code that must not be sent"));
+    }
+    std::str::from_utf8(reason).map_err(|_| Violation::Text)?;
+    Ok(payload.to_vec())
+}
