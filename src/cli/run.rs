@@ -93,10 +93,16 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
                 () = node.broken() => anyhow::bail!("the node has failed; see its log"),
             }
         }
-        if let Some(manager) = manager {
-            manager.notify("STOPPING=1");
-        }
+        let lame_duck = Duration::from_millis(node.context().config().lame_duck_ms);
+        let report = async {
+            if let Some(manager) = manager {
+                manager.stopping(lame_duck).await;
+            }
+            std::future::pending().await
+        };
         tokio::select! {
+            biased;
+            () = report => {}
             () = node.leave() => {}
             () = signals.leave() => tracing::warn!("second signal: stopping at once"),
         }

@@ -7,6 +7,8 @@ use glocal_core::memory::MemoryBounds;
 
 use crate::config::Config;
 
+mod cgroup;
+
 /// Returns the limits for a configuration.
 pub(crate) fn bounds(config: &Config) -> MemoryBounds {
     let node_bytes = config.memory_bytes.unwrap_or_else(|| of_machine(machine_bytes()));
@@ -24,15 +26,9 @@ fn of_machine(bytes: Option<u64>) -> usize {
 fn machine_bytes() -> Option<u64> {
     let read = |path: &str| std::fs::read_to_string(Path::new(path)).ok();
     let machine = read("/proc/meminfo").and_then(|text| mem_total(&text));
-    let group = group_bytes(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup").unwrap_or_default());
-    machine.into_iter().chain(group).min()
-}
-
-/// Returns the lowest limit of the process's control group and its parents (cgroups(7)), such as `MemoryMax` of a service.
-fn group_bytes(mount: &Path, groups: &str) -> Option<u64> {
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let limit = |group| std::fs::read_to_string(mount.join(group).join("memory.max")).ok()?.trim().parse().ok();
-    Path::new(own).ancestors().filter_map(limit).min()
+    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    let mounts = read("/proc/self/mountinfo").unwrap_or_default();
+    machine.into_iter().chain(cgroup::memory_limit(&groups, &mounts, |file| std::fs::read_to_string(file).ok())).min()
 }
 
 /// Returns the total memory in `/proc/meminfo` (proc(5)), in bytes.
@@ -45,17 +41,6 @@ fn mem_total(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_limit_of_a_service_or_container_counts() {
-        let mount = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(mount.path().join("slice/service")).unwrap();
-        for (group, limit) in [("", "9\n"), ("slice", "max\n"), ("slice/service", "7\n")] {
-            std::fs::write(mount.path().join(group).join("memory.max"), limit).unwrap();
-        }
-        let limits = ["0::/slice/service\n", "0::/slice\n", ""].map(|groups| group_bytes(mount.path(), groups));
-        assert_eq!(limits, [Some(7), Some(9), Some(9)]);
-    }
 
     #[test]
     fn a_quarter_of_the_machine_is_for_sessions() {

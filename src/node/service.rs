@@ -13,6 +13,8 @@ use crate::context::Context;
 
 /// Number of notifications within the watchdog's time limit, so that a late one does not cause a restart.
 const PINGS: u32 = 4;
+/// Time that a stop may take after `lame_duck_ms`, for the end of all tasks and the last commit.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Socket of the service manager. It is opened at the start, because clients may later use all file descriptors.
 #[derive(Debug)]
@@ -43,14 +45,25 @@ impl ServiceManager {
         sent.inspect_err(|error| tracing::warn!("NOTIFY_SOCKET: {state} was not sent: {error}")).is_ok()
     }
 
-    /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.
-    pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
-        // The manager's queue may be full while many services start.
+    /// Sends a state until the manager has taken it. Its queue may be full while many services start or stop.
+    async fn insist(&self, state: &str) {
         let mut pause = Duration::from_millis(100);
-        while !self.notify("READY=1") {
+        while !self.notify(state) {
             tokio::time::sleep(pause).await;
             pause = pause.saturating_mul(2);
         }
+    }
+
+    /// Reports that the node stops, and asks for enough time for a grace period of `lame_duck`. The manager keeps its own
+    /// time-out if that is longer.
+    pub async fn stopping(&self, lame_duck: Duration) {
+        self.insist("STOPPING=1").await;
+        self.insist(&format!("EXTEND_TIMEOUT_USEC={}", lame_duck.saturating_add(STOP_MARGIN).as_micros())).await;
+    }
+
+    /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.
+    pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
+        self.insist("READY=1").await;
         let Some(limit) = watchdog else { return };
         while context.control.answers().await && context.bridge_threads.spawn(async {}).await.is_ok() {
             self.notify("WATCHDOG=1");

@@ -59,6 +59,7 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     let (unit, path) = (unit(&fabric), fabric.path().join("notify"));
     let socket = UnixDatagram::bind(&path).unwrap();
     let mut start = command(&unit, "ExecStart=");
+    start.args(["-D", "lame_duck_ms=200000"]);
     let mut broker = start.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "1000000").spawn().unwrap();
     assert_eq!(next(&socket, PATIENCE).unwrap(), "READY=1");
     assert!(ask(&fabric.path().join("lib/glocal.sock"), "status").is_some());
@@ -69,8 +70,9 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
         assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
     }
     Command::new("kill").arg(broker.id().unwrap().to_string()).status().await.unwrap();
-    let other = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100).find(|state| state != "WATCHDOG=1");
-    assert_eq!(other.unwrap(), "STOPPING=1");
+    let states = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100);
+    let others: Vec<_> = states.filter(|state| state != "WATCHDOG=1").take(2).collect();
+    assert_eq!(others, ["STOPPING=1", "EXTEND_TIMEOUT_USEC=230000000"]);
     assert!(soon("the broker to end", broker.wait()).await.unwrap().success());
 }
 
