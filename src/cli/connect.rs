@@ -201,11 +201,11 @@ pub(crate) async fn interrupted() {
     }
 }
 
-/// Prints a warning if other users of this machine can read a key.
+/// Prints a warning if all users of this machine can read a key.
 pub(crate) fn warn_about_open_key(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
     let Ok(metadata) = std::fs::metadata(path) else { return };
-    if metadata.permissions().mode() & 0o077 != 0 {
+    if glocal_core::pem::is_open_to_everybody(metadata.permissions().mode()) {
         complain("warning", &format!("key '{}' can be read by other users (run chmod 600)", path.display()));
     }
 }

@@ -25,7 +25,7 @@ pub enum Guard {
     KeyMissing,
     /// A malformed master key is refused.
     KeyForm,
-    /// A master key that other users can read is refused.
+    /// A master key that everybody can read is refused.
     KeyMode,
     /// A master key of another store is refused, also for tenants without rows.
     KeyForeign,

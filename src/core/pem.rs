@@ -6,6 +6,14 @@
 
 use crate::text::decode;
 
+/// Returns true if the mode of a file lets everybody read or write it. Such a file must not hold a private key.
+///
+/// The bits of the group do not count: volume managers share secrets through a group, and an ACL shows its mask there.
+#[must_use]
+pub const fn is_open_to_everybody(mode: u32) -> bool {
+    mode & 0o006 != 0
+}
+
 /// Error in a PEM text. Lines count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {

@@ -48,11 +48,11 @@ pub fn read_roots(path: &Path) -> Result<Roots, FileError> {
     Roots::new(&read_certificates(path)?).map_err(|reason| FileError::at(path)(reason.template()))
 }
 
-/// Reads a private key that other users cannot read. Returns `None` if the file does not exist.
+/// Reads a private key that is not open to everybody. Returns `None` if the file does not exist.
 pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError> {
     let Some(pem) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
     let mode = std::fs::metadata(path).map_err(FileError::at(path))?.mode() & 0o777;
-    if mode & 0o077 != 0 {
+    if glocal_core::pem::is_open_to_everybody(mode) {
         let text = format!("is a private key that other users can read (mode {mode:04o}); run chmod 600");
         return Err(FileError::at(path)(text));
     }

@@ -14,6 +14,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::KEY_FILE_BYTES_MAX;
+use glocal_core::pem::is_open_to_everybody;
 use zeroize::Zeroizing;
 
 use crate::{StoreError, disk};
@@ -39,7 +40,7 @@ impl Keys {
     /// Reads a key file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// The file is unreadable, malformed, or open to other users.
+    /// The file is unreadable, malformed, or open to everybody.
     pub fn read(path: &Path) -> Result<Option<Self>, StoreError> {
         let refused = |reason: &str| StoreError::Key(path.to_owned(), reason.to_owned());
         let unreadable = |error| refused(&format!("cannot be read: {error}"));
@@ -47,8 +48,10 @@ impl Keys {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unreadable)?,
         };
-        if file.metadata().map_err(unreadable)?.permissions().mode() & 0o077 != 0 && !guard::off(Guard::KeyMode) {
-            return Err(refused("is open to other users; run chmod 600 on it"));
+        let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
+        if is_open_to_everybody(mode) && !guard::off(Guard::KeyMode) {
+            let advice = "run chmod 600 on it, or chmod 640 if the broker reads it through a group or an ACL";
+            return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
         let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
@@ -73,6 +76,7 @@ impl Keys {
     /// Parses the text of a key file: one key in each line, as 64 hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.len() > KEY_FILE_BYTES_MAX || text.split_whitespace().any(|line| line.len() != 2 * KEY_BYTES) {
             return None;
         }

@@ -57,6 +57,14 @@ impl Local {
         self.sealed.tables.is_full()
     }
 
+    /// Checks the master key without opening the database. Returns the path of its file if the first commit must create it.
+    ///
+    /// # Errors
+    /// The file is unusable, or it is missing although there is a database.
+    pub fn inspect_key(&self) -> Result<Option<&Path>, StoreError> {
+        self.sealed.master.inspect(!self.sealed.tables.is_absent())
+    }
+
     /// Returns the tenants that have rows. This needs no key, and no thread if there is no database.
     ///
     /// # Errors

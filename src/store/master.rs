@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,17 @@ impl Master {
     /// Checks that the file is usable, or that the store needs none yet.
     pub(crate) fn check(&self, tables: &Embedded) -> Result<(), StoreError> {
         self.recent().unwrap_or_else(|| self.note(self.load(tables)).map(drop))
+    }
+
+    /// Checks the file as far as possible without the database, which a running broker has locked. Returns the path if the
+    /// file is yet to be created.
+    pub(crate) fn inspect(&self, has_database: bool) -> Result<Option<&Path>, StoreError> {
+        match Keys::read(&self.path)? {
+            Some(_) => Ok(None),
+            None if self.path.is_symlink() => Err(self.refused("is a link to a file that does not exist")),
+            None if has_database => Err(self.missing()),
+            None => Ok(Some(&self.path)),
+        }
     }
 
     /// Returns the keys that are in the file now, on stable storage. Creates the file for a store without data keys.
@@ -107,7 +118,12 @@ impl Master {
         }
         let synced = File::open(&self.path).and_then(|file| file.sync_all()).and_then(|()| disk::sync_name(&self.path));
         // Secrets are often on read-only file systems, or in directories that the broker may not list.
-        let harmless = [ErrorKind::InvalidInput, ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied];
+        let harmless = [
+            ErrorKind::InvalidInput,
+            ErrorKind::Unsupported,
+            ErrorKind::ReadOnlyFilesystem,
+            ErrorKind::PermissionDenied,
+        ];
         if let Some(error) = synced.err().filter(|error| !harmless.contains(&error.kind())) {
             return Err(self.refused(&format!("cannot be synced: {error}")));
         }

@@ -168,13 +168,14 @@ fn an_unacceptable_signing_key_is_refused_at_the_start() {
     let dir = fabric.node_dir(REGION_A);
     let (key, pem) = (dir.join("bundle-signing.key"), dir.join("bundle-signing.pem"));
     let name = |path: &Path| path.display().to_string();
-    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o640)).unwrap();
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o644)).unwrap();
     let exposed = format!(
-        "bundle_signing_key: {}: is a private key that other users can read (mode 0640); run chmod 600",
+        "bundle_signing_key: {}: is a private key that other users can read (mode 0644); run chmod 600",
         name(&key)
     );
     assert_eq!(refusal(&fabric, &[]), exposed);
-    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
+    // A group may read the key, so the refusals below have other reasons.
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o640)).unwrap();
     // Root of another fabric.
     let foreign = other.node_dir(REGION_A).join("bundle-signing.pem");
     let untrusted = refusal(&fabric, &[("bundle_signing_certificate", &name(&foreign))]);

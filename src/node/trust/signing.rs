@@ -33,11 +33,11 @@ impl std::fmt::Debug for BundleSigner {
     }
 }
 
-/// Refuses a private key file that other users can read.
+/// Refuses a private key file that is open to everybody.
 pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
     let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode() & 0o7777);
     match mode {
-        Ok(mode) if mode & 0o077 == 0 => Ok(()),
+        Ok(mode) if !glocal_core::pem::is_open_to_everybody(mode) => Ok(()),
         Ok(mode) => Err(Flaw::Exposed(mode).of(file.display())),
         Err(error) => Err(Flaw::KeyUnreadable(error).of(file.display())),
     }

@@ -22,7 +22,7 @@ fn a_bad_master_key_is_refused_until_it_is_repaired() {
         (Some(format!("+{}", &good[1..])), 0o600, "is malformed"),
         (Some(format!("{good}rest")), 0o600, "is malformed"),
         (Some(good.clone() + &" ".repeat(KEY_FILE_BYTES_MAX)), 0o600, "is malformed"),
-        (Some(good.clone()), 0o640, "chmod 600"),
+        (Some(good.clone()), 0o602, "chmod 600"),
         (Some(good.clone()), 0o604, "chmod 600"),
         (Some(foreign.to_string()), 0o600, "belongs to another store"),
     ];
@@ -43,6 +43,29 @@ fn a_bad_master_key_is_refused_until_it_is_repaired() {
         let _ = fs::remove_file(site.key_file());
         site.write_key(&good);
         assert!(site.rows("a") == rows && site.rows("new").is_empty());
+    }
+}
+
+#[test]
+fn keys_work_as_secret_stores_provide_them() {
+    let mut site = Site::new();
+    let rows = site.fill("a", 2);
+    let good = fs::read_to_string(site.key_file()).unwrap();
+    let volume = tempfile::tempdir().unwrap();
+    let secret = volume.path().join("key");
+    let key = good.trim();
+    for (text, mode) in [(key.to_owned(), 0o440), (format!("{key}\n\n"), 0o660), (format!("\u{feff}{key}\r\n"), 0o400)]
+    {
+        site = site.restart();
+        fs::write(&secret, text).unwrap();
+        fs::set_permissions(&secret, Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(volume.path(), Permissions::from_mode(0o500)).unwrap();
+        fs::remove_file(site.key_file()).unwrap();
+        std::os::unix::fs::symlink(&secret, site.key_file()).unwrap();
+        assert!(site.rows("a") == rows, "{mode:o}");
+        site.fill(&format!("new{mode:o}"), 1);
+        fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
+        fs::remove_file(&secret).unwrap();
     }
 }
 
