@@ -1,18 +1,27 @@
 //! `glocal check`: compiles configurations and reports all errors in them.
 //!
 //! It reads certificates, keys and the bundle as a broker does at its start, opens no port and changes nothing. The
-//! exit code is 0 if a broker would start. Missing files are reported but do not change the exit code.
+//! exit code is 0 if a broker would start and could serve its streams, as far as this is known without ports.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use glocal_node::config::{self, ClientAuth, Config, Loaded, Place, Problem};
+use glocal_node::config::{self, ClientAuth, Config, Loaded, Note, Place, Problem};
+use glocal_node::start::{Findings, check_files};
 use serde_json::{Value, json};
 
 use super::output::{Out, counted, escape};
 
+const EXAMPLES: &str = "\
+Examples:
+  glocal check node.toml                       fails if 'glocal run -c node.toml' would, except for its ports
+  glocal check --settings-only agent.ini       before the certificates and the bundle exist
+
+Run it as the broker's user and with the broker's -D options, because it checks the access to files.";
+
 /// Arguments of `glocal check`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Configuration files of brokers.
     #[arg(required = true, value_name = "FILE")]
@@ -21,6 +30,10 @@ pub(crate) struct Args {
     /// Sets a key for every file, as in `glocal run`; overrides the environment and the file.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
+
+    /// Checks the settings alone, and not the certificates, keys, bundle and directories that they name.
+    #[arg(long)]
+    settings_only: bool,
 
     /// Prints one JSON object per file.
     #[arg(long)]
@@ -40,12 +53,13 @@ pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { files, define, json } = args;
+    let Args { files, define, settings_only, json } = args;
     let mut out = Out::new();
     let mut all_good = true;
     for file in &files {
         let report = match Config::load(file, &define, config::environment()) {
-            Ok(loaded) => Report::good(&loaded),
+            Ok(loaded) if settings_only => Report::of(&loaded, Findings::default()),
+            Ok(loaded) => Report::with_files(&loaded),
             Err(errors) => Report { errors: errors.problems().to_vec(), ..Report::default() },
         };
         all_good &= report.errors.is_empty();
@@ -69,22 +83,30 @@ struct Report {
     /// Node id and role, if the configuration is valid.
     node: Option<(String, &'static str)>,
     anonymous_tenant: Option<String>,
+    /// True if the files were checked, too, and a broker would start.
+    is_runnable: bool,
 }
 
 impl Report {
-    fn good(loaded: &Loaded) -> Self {
+    fn with_files(loaded: &Loaded) -> Self {
+        let mut found = check_files(&loaded.config);
+        if found.lacks_files {
+            let advice = "'glocal fabric apply' makes the missing files; --settings-only checks without them";
+            found.notes.push(Note { warning: false, what: Problem::new(Place::file(&loaded.config.file), "", advice) });
+        }
+        Self { is_runnable: found.errors.is_empty(), ..Self::of(loaded, found) }
+    }
+
+    fn of(loaded: &Loaded, found: Findings) -> Self {
         let Loaded { config, notes } = loaded;
-        let missing = config.files().into_iter().filter(|(_, path)| !path.exists()).map(|(key, path)| {
-            Problem::new(Place::file(&config.file), key, format!("there is no file {} yet", path.display()))
-        });
-        let found = glocal_node::start::check_files(config);
         let notes = notes.iter().chain(&found.notes);
         let of = |warning| notes.clone().filter(move |note| note.warning == warning).map(|note| note.what.clone());
         Self {
             warnings: of(true).collect(),
-            notes: of(false).chain(missing).collect(),
+            notes: of(false).collect(),
             node: found.errors.is_empty().then(|| (config.node.to_string(), config.role.as_str())),
             errors: found.errors,
+            is_runnable: false,
             anonymous_tenant: match &config.clients {
                 ClientAuth::Required => None,
                 ClientAuth::AnonymousAs(tenant) => Some(tenant.to_string()),
@@ -120,7 +142,7 @@ impl Report {
         json!({
             "file": file,
             "ok": self.errors.is_empty(),
-            "runnable": self.errors.is_empty(),
+            "runnable": self.is_runnable,
             "node": self.node.as_ref().map(|(node, _)| node),
             "role": self.node.as_ref().map(|(_, role)| role),
             "anonymous_tenant": self.anonymous_tenant,
@@ -148,7 +170,7 @@ mod tests {
 
     fn report(text: &str) -> Report {
         match config::compile(text, "node.toml".as_ref(), &[], []) {
-            Ok(loaded) => Report::good(&loaded),
+            Ok(loaded) => Report::of(&loaded, Findings::default()),
             Err(errors) => Report { errors: errors.problems().to_vec(), ..Report::default() },
         }
     }
@@ -189,9 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn missing_files_are_notes() {
-        let lines = report(BASE).lines("node.toml");
-        assert_eq!(lines[0], "note: node.toml: fabric_root: there is no file root.pem yet");
-        assert_eq!(lines.len(), 5, "root, bundle, certificate and key");
+    fn missing_files_are_errors_unless_only_the_settings_are_checked() {
+        let loaded = config::compile(BASE, "node.toml".as_ref(), &[], []).unwrap();
+        let lines = Report::with_files(&loaded).lines("node.toml");
+        assert!(lines[0].starts_with("node.toml: fabric_root: root.pem: cannot be read"), "{lines:?}");
+        assert!(lines.iter().any(|line| line.contains("--settings-only")), "{lines:?}");
+        assert!(lines.last().unwrap().starts_with("node.toml: refused"), "{lines:?}");
+        let json = report(BASE).json("node.toml");
+        assert_eq!(json["ok"], true);
+        assert_eq!(json["runnable"], false);
     }
 }

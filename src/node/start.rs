@@ -69,6 +69,14 @@ pub enum StartError {
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
+    /// The state directory cannot be made or written.
+    #[error("state_dir: {}: cannot be made or written", dir.display())]
+    StateDir {
+        /// The directory.
+        dir: PathBuf,
+        /// Cause.
+        source: std::io::Error,
+    },
     /// TLS cannot be configured.
     #[error(transparent)]
     Tls(#[from] trust::tls::TlsError),

@@ -61,12 +61,20 @@ pub(crate) fn unix_ns() -> u64 {
 /// # Errors
 /// A [`StateError`] with the file. The node must not start with an incarnation that is not stored.
 pub fn next_incarnation(dir: &Path) -> Result<u64, StateError> {
-    let wrong = "not a number; remove the file to reset it";
-    let stored =
-        load(dir.join("incarnation"), wrong, |text| if text.is_empty() { Some(0) } else { text.parse().ok() })?;
+    let stored = stored_incarnation(dir)?;
     let next = stored.unwrap_or(0_u64).saturating_add(1).max(unix_ms());
     store_incarnation(dir, next)?;
     Ok(next)
+}
+
+fn stored_incarnation(dir: &Path) -> Result<Option<u64>, StateError> {
+    let wrong = "not a number; remove the file to reset it";
+    load(dir.join("incarnation"), wrong, |text| if text.is_empty() { Some(0) } else { text.parse().ok() })
+}
+
+/// Reads the files that a start reads, and changes nothing.
+pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
+    stored_incarnation(dir).map(drop)
 }
 
 /// Stores an incarnation. It must not be used before.

@@ -20,6 +20,7 @@ use glocal_store::Local;
 use glocal_stream::Now;
 use glocal_stream::home::Home;
 use glocal_stream::keeper::Totals;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
 
@@ -28,10 +29,12 @@ use crate::context::Context;
 use crate::state::unix_ns;
 
 mod jobs;
+mod ledger;
 mod messages;
 mod tenants;
 
 use jobs::Done;
+use ledger::Ledger;
 use tenants::Served;
 
 /// Handle of the home's task.
@@ -43,6 +46,8 @@ pub struct Streams {
     pub(crate) commits: Counter,
     /// Commits that have failed, or whose outcome is unknown.
     pub(crate) failed_commits: Counter,
+    /// Usage at the last request that the task has answered.
+    totals: Mutex<Totals>,
 }
 
 #[derive(Debug)]
@@ -50,17 +55,24 @@ pub(crate) enum Request {
     /// Answered when the subjects of all stored streams have their subscriptions.
     Started(oneshot::Sender<()>),
     Reopen(TenantKey, oneshot::Sender<()>),
-    Totals(oneshot::Sender<Totals>),
+    /// Answered when [`Streams::totals`] is up to date.
+    Totals(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<String>>),
 }
 
 impl Streams {
     /// Returns the handle, and the requests for [`run`]. It does no I/O.
     pub(crate) fn new(config: &Config) -> (Arc<Self>, mpsc::Receiver<Request>) {
-        let key_file = config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"));
-        let store = Arc::new(Local::new(&config.state_dir, key_file));
+        let store = Arc::new(store(config));
         let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
-        (Arc::new(Self { store, requests, commits: Counter::default(), failed_commits: Counter::default() }), received)
+        let streams = Self {
+            store,
+            requests,
+            commits: Counter::default(),
+            failed_commits: Counter::default(),
+            totals: Mutex::default(),
+        };
+        (Arc::new(streams), received)
     }
 
     /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
@@ -80,9 +92,10 @@ impl Streams {
         self.ask(Request::Started).await;
     }
 
-    /// Returns the usage of all tenants together.
+    /// Returns the usage of all tenants together. If the task does not answer in time, it is the last known one.
     pub(crate) async fn totals(&self) -> Totals {
-        self.ask(Request::Totals).await
+        self.ask(Request::Totals).await;
+        *self.totals.lock()
     }
 
     /// Returns a line for each tenant whose streams are not available.
@@ -100,9 +113,16 @@ impl Streams {
     }
 }
 
+/// Returns the store of a configuration, without I/O.
+pub(crate) fn store(config: &Config) -> Local {
+    let key_file = config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"));
+    Local::new(&config.state_dir, key_file)
+}
+
 struct Task {
     context: Arc<Context>,
     home: Home,
+    ledger: Ledger,
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
     backlog: BTreeSet<TenantKey>,
@@ -175,6 +195,7 @@ impl Task {
         Self {
             context,
             home: Home::default(),
+            ledger: Ledger::default(),
             served: BTreeMap::new(),
             backlog: BTreeSet::new(),
             congested: BTreeSet::new(),
@@ -228,6 +249,19 @@ impl Task {
         }
     }
 
+    /// Brings the ledger up to date for a tenant. It must be called before the home forgets the tenant's counts.
+    fn count(&mut self, tenant: TenantKey) {
+        if let Some(totals) = self.home.totals_of(tenant) {
+            self.ledger.note(tenant, &totals);
+        }
+    }
+
+    fn count_all(&mut self) {
+        for tenant in self.served.keys().copied().collect::<Vec<_>>() {
+            self.count(tenant);
+        }
+    }
+
     fn on_request(&mut self, request: Request) {
         // A caller that has gone needs no answer.
         self.waiters.retain(|done| !done.is_closed());
@@ -237,7 +271,11 @@ impl Task {
                 self.reopen(tenant);
                 self.waiters.push(done);
             }
-            Request::Totals(done) => _ = done.send(self.home.totals()),
+            Request::Totals(done) => {
+                self.count_all();
+                *self.context.streams.totals.lock() = self.ledger.complete(self.home.totals());
+                _ = done.send(());
+            }
             Request::Refusals(done) => {
                 let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
                 _ = done.send(self.home.refusals().filter_map(line).collect());

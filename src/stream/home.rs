@@ -266,6 +266,13 @@ impl Home {
         self.members.values().fold(Totals::default(), |sum, member| member.keeper.add_to(sum))
     }
 
+    /// Returns the usage of one tenant, or `None` while its rows are not read.
+    #[must_use]
+    pub fn totals_of(&self, tenant: TenantKey) -> Option<Totals> {
+        let keeper = &self.members.get(&tenant)?.keeper;
+        keeper.is_open().then(|| keeper.add_to(Totals::default()))
+    }
+
     /// Returns the tenants that cannot use their streams, with the reasons.
     pub fn refusals(&self) -> impl Iterator<Item = (TenantKey, &str)> {
         self.members.iter().filter_map(|(tenant, member)| Some((*tenant, member.refusal.as_deref()?)))

@@ -1,6 +1,10 @@
 //! Checks of `glocal check` for the files that a configuration names. A starting broker performs the same checks.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use glocal_core::bundle::Bundle;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{
     StartError, check_shared, check_tenant_leaves, first_trust, identity, remarks, roots, signer, with_known_edges,
@@ -8,12 +12,15 @@ use super::{
 use crate::config::{Config, Note, Place, Problem};
 use crate::reload::stored::newest;
 use crate::trust::unix_now;
+use crate::{state, streams};
 
 /// Problems in the files of a configuration.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Problems that prevent a start. Missing files are not included.
+    /// Problems that prevent a start, or that keep a home from serving its streams.
     pub errors: Vec<Problem>,
+    /// True if an error is about a file that does not exist.
+    pub lacks_files: bool,
     /// Remarks that do not prevent a start.
     pub notes: Vec<Note>,
 }
@@ -28,8 +35,10 @@ pub fn check_files(config: &Config) -> Findings {
     let holding = holding.and_then(|holding| kept(&mut errors, holding));
     let mut notes = Vec::new();
     let mut known = config.clone();
+    let mut is_home = true;
     if let Some((roots, holding)) = roots.zip(holding) {
         let bundle = holding.bundle();
+        is_home = is_home_in(config, bundle);
         let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
         known = with_known_edges(known, bundle);
         notes.extend(remarks(&known));
@@ -40,8 +49,68 @@ pub fn check_files(config: &Config) -> Findings {
         notes.extend(what.map(|what| Note { warning: true, what }));
     }
     let _ = kept(&mut errors, check_tenant_leaves(&known, now));
-    let errors = errors.iter().filter(|error| !is_missing_file(error)).map(|error| problem(config, error)).collect();
-    Findings { errors, notes }
+    let lacks_files = errors.iter().any(is_missing_file);
+    let has_state_dir = kept(&mut errors, check_state_dir(&config.state_dir)).is_some();
+    let _ = kept(&mut errors, check_ready_file(config));
+    let mut errors: Vec<_> = errors.iter().map(|error| problem(config, error)).collect();
+    if lacks_files {
+        errors.extend(further_missing(config, &errors));
+    }
+    if has_state_dir && let Err(text) = check_stream_key(config) {
+        let what = Problem::new(Place::file(&config.file), "stream_key_file", text);
+        if is_home { errors.push(what) } else { notes.push(Note { warning: true, what }) }
+    }
+    Findings { errors, lacks_files, notes }
+}
+
+/// Returns the missing files that were not read, because they depend on other missing ones.
+fn further_missing(config: &Config, known: &[Problem]) -> Vec<Problem> {
+    let mut further = Vec::new();
+    for (key, file) in config.files() {
+        let name = file.display().to_string();
+        if !file.exists() && !known.iter().any(|problem| problem.message.contains(&name)) {
+            further.push(Problem::new(Place::file(&config.file), key, format!("there is no file {name}")));
+        }
+    }
+    further
+}
+
+fn is_home_in(config: &Config, bundle: &Bundle) -> bool {
+    bundle.sections().any(|section| section.streams.as_ref().is_some_and(|terms| terms.home == config.node))
+}
+
+/// Checks that the directory can be made or written, and that the broker understands its files.
+fn check_state_dir(dir: &Path) -> Result<(), StartError> {
+    let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+    may_create_in(existing).map_err(|source| StartError::StateDir { dir: dir.to_owned(), source })?;
+    Ok(state::check(dir)?)
+}
+
+fn check_ready_file(config: &Config) -> Result<(), StartError> {
+    let Some(file) = &config.ready_file else { return Ok(()) };
+    let checked = if file.is_dir() { Err(ErrorKind::IsADirectory.into()) } else { may_create(config, file) };
+    checked.map_err(|source| StartError::ReadyFile { file: file.clone(), source })
+}
+
+fn check_stream_key(config: &Config) -> Result<(), String> {
+    let store = streams::store(config);
+    let Some(file) = store.inspect_key().map_err(|error| error.to_string())? else { return Ok(()) };
+    may_create(config, file)
+        .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
+}
+
+/// Checks that the broker can create a file after it has made its `state_dir`.
+fn may_create(config: &Config, file: &Path) -> io::Result<()> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let is_made_first = !dir.exists() && config.state_dir.starts_with(dir);
+    if is_made_first { Ok(()) } else { may_create_in(dir) }
+}
+
+fn may_create_in(dir: &Path) -> io::Result<()> {
+    if !dir.metadata()?.is_dir() {
+        return Err(ErrorKind::NotADirectory.into());
+    }
+    Ok(accessat(CWD, dir, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)
 }
 
 fn kept<T>(errors: &mut Vec<StartError>, result: Result<T, StartError>) -> Option<T> {

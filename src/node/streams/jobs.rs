@@ -96,11 +96,17 @@ impl Task {
                 if rows.is_err() {
                     self.subscribe(tenant, None);
                 }
+                self.count(tenant);
                 self.home.read(tenant, rows, self.now());
+                self.count(tenant);
             }
             Done::Stored(result) => {
                 let streams = &self.context.streams;
                 if result.is_ok() { &streams.commits } else { &streams.failed_commits }.add(1);
+                if result.is_err() {
+                    // The home is about to forget the counts of the tenants in the commit.
+                    self.count_all();
+                }
                 self.home.stored(&result, self.now());
             }
             Done::Subscribed(tenant, answers) => {

@@ -45,7 +45,11 @@ impl Task {
     pub(super) fn follow_bundle(&mut self) {
         let served: Vec<_> = self.served.keys().copied().collect();
         let left: Vec<_> = served.into_iter().filter(|tenant| !self.open(*tenant)).collect();
-        left.iter().for_each(|tenant| self.home.remove(*tenant));
+        for tenant in &left {
+            self.count(*tenant);
+            self.ledger.start_again(*tenant);
+            self.home.remove(*tenant);
+        }
         // Waiting pulls get their last status.
         self.act(self.now());
         for tenant in left {
@@ -130,6 +134,8 @@ impl Task {
     pub(super) fn reopen(&mut self, tenant: TenantKey) {
         if self.served.contains_key(&tenant) {
             self.opening.insert(tenant);
+            self.count(tenant);
+            self.ledger.start_again(tenant);
             self.home.reopen(tenant);
         } else {
             self.open(tenant);
