@@ -156,6 +156,7 @@ impl<const N: usize> Reasons<N> {
 pub struct Counters {
     classes: [ClassCounters; 4],
     denied: [Reasons<{ Deny::ALL.len() }>; 2],
+    withheld: Reasons<{ Deny::ALL.len() }>,
     /// Messages that clients of other tenants have published here, under a grant or as superusers.
     pub foreign_published: Counter,
     /// Subscriptions by clients of other tenants, under a grant or as superusers.
@@ -174,6 +175,17 @@ impl Counters {
         if let Some(denied) = self.denied.get(access as usize) {
             denied.add(reason.index(), 1);
         }
+    }
+
+    /// Counts copies of this tenant's messages that their subscribers may not read.
+    pub fn withhold(&self, reason: Deny, copies: u64) {
+        self.withheld.add(reason.index(), copies);
+    }
+
+    /// Returns the number of withheld copies.
+    #[must_use]
+    pub fn withheld(&self, reason: Deny) -> u64 {
+        self.withheld.value(reason.index())
     }
 
     /// Returns the number of refusals.

@@ -420,6 +420,10 @@ pub const DENY_LOGS_PER_SECOND: u32 = 20;
 pub const CONNECTION_LOGS_PER_SECOND: u32 = 50;
 /// Interval at which one line sums up omitted log lines, in milliseconds.
 pub const LOG_SUMMARY_MS: u64 = 10_000;
+/// Interval at which the node writes the log lines about withheld messages, in milliseconds.
+pub const WAITING_LINES_MS: u64 = 500;
+/// Maximum number of these lines in one interval, for all tenants together. The counters have every message.
+pub const WAITING_LINES_MAX: usize = 64;
 /// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than 500 bytes.
 pub const LOG_LINES_MAX: usize = 8_192;
 /// Longest time that a broker waits at its end for the reader of its log to take the next line, in milliseconds.

@@ -19,7 +19,7 @@ pub use commands::{SessionCommands, TenantCommands};
 pub use ingress::Ingress;
 pub use limiter::{Excess, Over, RateLimiter};
 pub use limits::{RateBounds, RateLimits};
-pub use lines::{LineLimit, TenantLines};
+pub use lines::{LineLimit, RareLine, TenantLines, WaitingLines};
 pub use rest::Rest;
 
 /// Millionths of a token per token. A rate per second times microseconds is then exact.

@@ -23,6 +23,7 @@ mod leaf;
 mod matching;
 mod tree;
 mod trie;
+mod withheld;
 
 pub use choose::{Member, choose, choose_local};
 use leaf::Leaf;
@@ -30,6 +31,7 @@ pub use leaf::RemoteInterest;
 use matching::Search;
 pub use matching::{Found, GroupMatch, Match, PortTarget, RemoteMembers};
 use trie::{Place, Trie, Visitor};
+pub use withheld::{Withheld, Withholding};
 
 /// Immutable routing table.
 #[derive(Clone, Debug, Default)]

@@ -16,15 +16,16 @@ use arc_swap::{ArcSwap, Guard};
 use crate::bundle::Section;
 use crate::claims::Claims;
 use crate::count::Counters;
+use crate::deny::{Deny, Escaped};
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
 use crate::loss_report::LossReports;
 use crate::memory::{Account, MemoryBounds, Pool};
-use crate::name::TenantId;
+use crate::name::{RawName, TenantId};
 use crate::places::Places;
-use crate::rate::{Ingress, RateBounds, TenantCommands, TenantLines};
+use crate::rate::{Ingress, RateBounds, TenantCommands, TenantLines, WaitingLines};
 use crate::replies::{ReplyRoute, ReplyRoutes};
-use crate::table::Table;
+use crate::table::{Table, Withholding};
 use crate::time::{Time, UnixTime};
 
 /// One tenant on this node: the handle for its own messages, or the one for granted messages.
@@ -64,6 +65,8 @@ pub struct Sweeps {
     pub lines: Sweep,
     /// Visit that removes expired reply routes.
     pub replies: Sweep,
+    /// Log lines about withheld messages.
+    pub withheld: WaitingLines,
 }
 
 /// Number of times that a periodic visit must still run.
@@ -239,6 +242,20 @@ impl State {
         self.lines.get().map(|lines| &**lines)
     }
 
+    /// Counts the withheld copies of one message, and logs a few that the tenant's rules withhold. Inboxes and replies of
+    /// other agents are not logged, because every wide filter matches them.
+    #[cold]
+    pub fn note_withheld<'w>(&self, name: RawName<'_>, copies: impl IntoIterator<Item = &'w Withholding>, now: Time) {
+        for Withholding { reason, subscriber, copies } in copies {
+            self.counters.withhold(*reason, *copies);
+            if matches!(reason, Deny::DenyList | Deny::NotInAllowList) && self.lines().withheld.allow(now) {
+                let name = Escaped(name.as_str().as_bytes());
+                let text = reason.template();
+                self.sweeps.withheld.push(format!("withheld '{name}' from {subscriber} : {text} ({reason})"));
+            }
+        }
+    }
+
     /// Returns the routes of replies to remote requesters.
     #[must_use]
     pub const fn replies(&self) -> &ReplyRoutes {
@@ -379,6 +396,11 @@ impl Tenants {
         self.iter()
             .filter_map(|tenant| tenant.section.load().grants.iter().filter_map(|grant| grant.expires).min())
             .min()
+    }
+
+    /// Returns every tenant since the node's start, including those that have left the bundle.
+    pub fn iter_ever(&self) -> impl Iterator<Item = &Arc<Tenant>> {
+        self.by_key.iter()
     }
 
     /// Returns all tenants of the bundle, by id.

@@ -374,6 +374,7 @@ impl Client {
         let whole = || Message { headers, payload, seq, ..route.pattern(&self.sender, shared.incarnation()) };
         let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
         self.accepted.add(tenant, class, payload.len(), is_wanted);
+        route.note_withheld(now);
         if !effects.batch.finished.is_empty() {
             effects.end_finished();
         }
@@ -524,6 +525,7 @@ impl Client {
             *seq += reached.further;
         }
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
+        route.note_withheld(now);
         effects.end_finished();
         let published = published(outgoing, route, reached);
         reliable::relieve(&mut effects.batch, shared, now);

@@ -118,20 +118,29 @@ impl LocalDelivery {
     }
 
     /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups without a
-    /// member are counted and passed to `without`. If a session may answer the message, the route of the reply is stored.
+    /// member are counted and passed to `without`. Withheld copies are counted. If a session may answer the message, the route of
+    /// the reply is stored.
     pub(crate) fn finish<'f>(
         &mut self,
+        found: &Match,
         members: impl Iterator<Item = Served<'f>>,
         message: &Message<'_>,
         now: Time,
         batch: &mut Batch,
         mut without: impl FnMut(&QueueGroup),
     ) {
+        let name = message.destination.raw();
+        if let Some(withheld) = found.withheld.as_ref().filter(|_| !message.groups_only) {
+            message.tenant.note_withheld(name, withheld.plain(), now);
+        }
         for (group, sub) in members {
             if sub.is_some_and(|sub| batch.deliver_to(sub, message)) {
                 self.sessions += 1;
             } else {
                 message.tenant.counters().class(message.destination.class()).dropped(DropReason::NoMember, 1);
+                if let Some(withheld) = &found.withheld {
+                    message.tenant.note_withheld(name, withheld.of_group(group), now);
+                }
                 without(group);
             }
         }

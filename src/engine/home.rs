@@ -13,7 +13,7 @@ use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::name::{Class, RawName};
 use glocal_core::routes::BrokerIndex;
-use glocal_core::table::Match;
+use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;
@@ -108,8 +108,14 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     let Some(port) = subs.first().map(|sub| sub.port()) else { return Ok(false) };
     // The home has checked the shown subject, too, but it may have an older bundle.
     let shown = message.shown.and_then(|shown| RawName::parse(shown.as_bytes()).ok());
-    let may_read = shown.into_iter().chain([inbox]).all(|name| section.may_deliver(port.principal(), name));
-    if !may_read || port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
+    for name in shown.into_iter().chain([inbox]) {
+        if let Err(reason) = section.check_delivery(port.principal(), name) {
+            let copy = Withholding { reason, subscriber: Arc::clone(port.principal()), copies: 1 };
+            message.tenant.note_withheld(name, [&copy], now);
+            return Ok(false);
+        }
+    }
+    if port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
     }
     batch.begin();

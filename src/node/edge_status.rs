@@ -238,6 +238,11 @@ impl EdgeStatuses {
         self.0.read().get(usize::try_from(edge.0).ok()?).cloned()
     }
 
+    /// Returns all edges since the node's start, including removed ones.
+    pub(crate) fn list_ever(&self) -> Vec<Arc<EdgeStatus>> {
+        self.0.read().clone()
+    }
+
     /// Returns the current edges of the node.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<EdgeStatus>> {

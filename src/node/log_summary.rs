@@ -1,8 +1,9 @@
-//! Logs the number of suppressed log lines: once per tenant and interval, and once for unknown peers.
+//! Logs the number of suppressed log lines: once per tenant and interval, and once for unknown peers. Also writes the
+//! engine's lines about withheld messages.
 
 use std::time::Duration;
 
-use glocal_core::limits::LOG_SUMMARY_MS;
+use glocal_core::limits::{LOG_SUMMARY_MS, WAITING_LINES_MS};
 
 use crate::context::Context;
 use crate::telemetry;
@@ -22,6 +23,16 @@ pub(crate) async fn run(context: Context) {
             known = lost;
         }
         summarise(&context);
+    }
+}
+
+/// Writes the lines about withheld messages until the node ends.
+pub(crate) async fn write_withheld(context: Context) {
+    while !context.stop.is_cancelled() {
+        context.stop.run_until_cancelled(tokio::time::sleep(Duration::from_millis(WAITING_LINES_MS))).await;
+        for line in context.shared.tenants().sweeps.withheld.take() {
+            tracing::warn!("{line}");
+        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! Metrics in the OpenMetrics text format. They are rendered from the counters on request, so messages need no lookups.
 //! Labels with tenants appear on the operators' listener only.
+//!
+//! No counter falls while the broker runs. Tenants and edges that were removed keep their counters, but lose their gauges.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -64,6 +67,7 @@ impl Collector for NodeCollector {
         self.node(&mut encoder)?;
         self.edges(&mut encoder)?;
         self.streams(&mut encoder)?;
+        self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }
 }
@@ -162,16 +166,20 @@ impl NodeCollector {
         gauges(e, "edge_up", "1 if the edge is up, else 0", each(&|s| u64::from(s.edge().is_up())))?;
         gauges(e, "edge_tenants", "Tenants that the edge carries", each(&|s| s.edge().effective().len() as u64))?;
         gauges(e, "edge_rtt_microseconds", "Smoothed round-trip time of the edge", each(&|s| s.state().rtt_micros))?;
-        counters(e, "edge_refused", "Frames that the edge does not allow", each(&|s| s.edge().refused.value()))?;
-        counters(e, "edge_dials", "Attempts to dial the peer", each(&|s| s.dials.value()))?;
-        counters(e, "edge_ups", "Bridges that came up", each(&|s| s.ups.value()))?;
-        let failures = edges.iter().flat_map(|status| {
+        let ever = context.edges.list_ever();
+        let sum = |value: fn(&EdgeStatus) -> u64| {
+            summed(ever.iter().map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
+        };
+        counters(e, "edge_refused", "Frames that the edge does not allow", sum(|s| s.edge().refused.value()))?;
+        counters(e, "edge_dials", "Attempts to dial the peer", sum(|s| s.dials.value()))?;
+        counters(e, "edge_ups", "Bridges that came up", sum(|s| s.ups.value()))?;
+        let failures = ever.iter().flat_map(|status| {
             Failure::ALL.iter().map(|failure| {
                 let labels = vec![("edge", status.edge().name().to_string()), ("state", failure.code().to_owned())];
                 (labels, status.failures(*failure))
             })
         });
-        counters(e, "edge_failures", "Bridges that ended or failed to start", happened(failures))?;
+        counters(e, "edge_failures", "Bridges that ended or failed to start", summed(happened(failures)))?;
         self.tenant_connections(e, &edges)?;
         let links = context.shared.links();
         let of_lanes = |status: &EdgeStatus, read: fn(&EdgeLanes) -> usize| {
@@ -183,7 +191,7 @@ impl NodeCollector {
         let resting = each(&|s| of_lanes(s, |lanes| lanes.sched().resting()));
         gauges(e, "edge_capped_tenants", "Tenants with queued messages above a rate cap", resting)?;
         let tenants = context.shared.tenants();
-        let lost = links.iter().filter(|link| !link.edge().is_retired()).flat_map(|link| {
+        let lost = links.iter().flat_map(|link| {
             let lost: Vec<_> = link.inbox().with(|lanes| lanes.lost().collect());
             let tenants = &tenants;
             lost.into_iter().filter_map(move |(tenant, class, reason, frames)| {
@@ -192,8 +200,7 @@ impl NodeCollector {
                 Some((labels, frames))
             })
         });
-        let lost = lost.collect();
-        counters(e, "edge_dropped", "Frames dropped before they were sent on the edge", lost)
+        counters(e, "edge_dropped", "Frames dropped before they were sent on the edge", summed(lost))
     }
 
     /// Adds the metrics of tenants' connections on dedicated edges.
@@ -206,9 +213,10 @@ impl NodeCollector {
             })
         });
         gauges(e, "edge_tenant_up", "1 if the tenant's dedicated connection is up, else 0", up.collect())?;
+        let ever = self.0.edges.list_ever();
         let of = |value: fn(&EdgeStatus) -> u64| -> Samples {
-            let dedicated = edges.iter().filter(|status| status.edge().is_dedicated());
-            dedicated.map(|s| (vec![("edge", s.edge().name().to_string())], value(s))).collect()
+            let dedicated = ever.iter().filter(|status| status.edge().is_dedicated() || value(status) > 0);
+            summed(dedicated.map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
         };
         let (ups, failures) = (of(|s| s.tenant_ups.value()), of(|s| s.tenant_failures.value()));
         counters(e, "edge_tenant_ups", "Dedicated connections of tenants that came up", ups)?;
@@ -216,6 +224,25 @@ impl NodeCollector {
         let refused = AttachRefusal::ALL.iter().zip(&self.0.counters.attaches_refused);
         let refused = refused.map(|(reason, count)| (vec![("reason", reason.code().to_owned())], count.value()));
         counters(e, "attaches_refused", "Refused dedicated connections of tenants", happened(refused))
+    }
+
+    fn memory(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let tenants = self.0.shared.tenants();
+        let bounds = tenants.memory().bounds();
+        let used = one(tenants.memory().used() as u64);
+        gauges(e, "memory_used_bytes", "Memory of queued messages", used)?;
+        gauges(e, "memory_max_bytes", "Memory limit of queued messages", one(bounds.node_bytes as u64))?;
+        let reserved = one(tenants.memory().reserved() as u64);
+        gauges(e, "memory_reserved_bytes", "Memory of sessions, subscriptions and remote interest", reserved)?;
+        let of_tenant = one(bounds.tenant_bytes as u64);
+        gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
+        let tenants: Vec<_> = tenants.iter().collect();
+        let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
+        let (used, reserved) = (each(|t| t.memory().used() as u64), each(|t| t.memory().reserved() as u64));
+        gauges(e, "tenant_memory_used_bytes", "Memory of a tenant's queued messages", used)?;
+        gauges(e, "tenant_memory_reserved_bytes", "Reserved memory of a tenant", reserved)?;
+        let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max() as u64));
+        gauges(e, "tenant_memory_bound_bytes", "Memory limit of a tenant with its own limit", own)
     }
 
     fn tenants(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -231,24 +258,8 @@ impl NodeCollector {
             ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| &c.lost),
         ];
         let tenants = self.0.shared.tenants();
-        let bounds = tenants.memory().bounds();
-        let used = one(tenants.memory().used() as u64);
-        gauges(e, "memory_used_bytes", "Memory of queued messages", used)?;
-        gauges(e, "memory_max_bytes", "Memory limit of queued messages", one(bounds.node_bytes as u64))?;
-        let reserved = one(tenants.memory().reserved() as u64);
-        gauges(e, "memory_reserved_bytes", "Memory of sessions, subscriptions and remote interest", reserved)?;
-        let of_tenant = one(bounds.tenant_bytes as u64);
-        gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
-        let tenants: Vec<_> = tenants.iter().collect();
-        // Labels for every counter of 100,000 tenants would take seconds, so zeros are skipped first.
-        let each = |read: fn(&Tenant) -> u64| -> Samples {
-            tenants.iter().filter(|t| read(t) > 0).map(|t| (vec![("tenant", t.id().to_string())], read(t))).collect()
-        };
-        let (used, reserved) = (each(|t| t.memory().used() as u64), each(|t| t.memory().reserved() as u64));
-        gauges(e, "tenant_memory_used_bytes", "Memory of a tenant's queued messages", used)?;
-        gauges(e, "tenant_memory_reserved_bytes", "Reserved memory of a tenant", reserved)?;
-        let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max() as u64));
-        gauges(e, "tenant_memory_bound_bytes", "Memory limit of a tenant with its own limit", own)?;
+        let tenants: Vec<_> = tenants.iter_ever().collect();
+        let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
         for (name, help, read) in families {
             let samples = tenants.iter().flat_map(|t| {
                 let values = Class::ALL.map(|class| (class, read(t.counters().class(class)).value()));
@@ -284,8 +295,36 @@ impl NodeCollector {
                 })
             })
         });
-        counters(e, "denied", "Operations refused by policy", denied.collect())
+        counters(e, "denied", "Operations refused by policy", denied.collect())?;
+        counters(e, "withheld", "Copies that a subscriber may not read", withheld(&tenants))
     }
+}
+
+/// Labels for every counter of 100,000 tenants would take seconds, so zeros are skipped first.
+fn of_tenants(tenants: &[&Arc<Tenant>], read: fn(&Tenant) -> u64) -> Samples {
+    tenants.iter().filter(|t| read(t) > 0).map(|t| (vec![("tenant", t.id().to_string())], read(t))).collect()
+}
+
+fn withheld(tenants: &[&Arc<Tenant>]) -> Samples {
+    let mut samples = Vec::new();
+    for tenant in tenants {
+        for reason in Deny::ALL {
+            let copies = tenant.counters().withheld(*reason);
+            if copies > 0 {
+                samples.push((vec![("tenant", tenant.id().to_string()), ("reason", reason.code().to_owned())], copies));
+            }
+        }
+    }
+    samples
+}
+
+/// Adds up samples with equal labels. An edge that gets another peer keeps its name, but has new counters.
+fn summed(samples: impl IntoIterator<Item = (Labels, u64)>) -> Samples {
+    let mut sums = BTreeMap::new();
+    for (labels, value) in samples {
+        *sums.entry(labels).or_default() += value;
+    }
+    sums.into_iter().collect()
 }
 
 fn class_labels(tenant: &Tenant, class: Class) -> Labels {

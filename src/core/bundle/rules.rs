@@ -127,10 +127,12 @@ impl Section {
             && principal.named().is_some_and(|(r, a)| r.as_str() == region && a.as_str() == agent)
     }
 
-    /// Returns true if a session of `principal` may receive `raw`. A wide filter can match names that the principal may not read,
+    /// Checks that a session of `principal` may receive `raw`. A wide filter can match names that the principal may not read,
     /// so this is checked at delivery as well as at subscription.
-    #[must_use]
-    pub fn may_deliver(&self, principal: &Principal, raw: RawName<'_>) -> bool {
+    ///
+    /// # Errors
+    /// The reason for withholding the message.
+    pub fn check_delivery(&self, principal: &Principal, raw: RawName<'_>) -> Result<(), Deny> {
         let is_own = self.tenant == *principal.tenant();
         let is_checked = match principal.role() {
             Role::Tenant => true,
@@ -138,15 +140,13 @@ impl Section {
             Role::Superuser | Role::Internal | Role::Node => false,
         };
         if !is_checked {
-            return true;
+            return Ok(());
         }
         if raw.inbox_owner().is_some_and(|owner| !self.is_owner(principal, owner)) {
-            return false;
+            return Err(Deny::InboxOwner);
         }
-        if self.check_reply_owner(principal, raw.tokens()).is_err() {
-            return false;
-        }
-        !is_own || self.check_rules(principal, false, |f| f.matches(raw)).is_ok()
+        self.check_reply_owner(principal, raw.tokens())?;
+        if is_own { self.check_rules(principal, false, |f| f.matches(raw)) } else { Ok(()) }
     }
 }
 

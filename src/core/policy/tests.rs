@@ -84,9 +84,13 @@ fn an_inbox_is_named_by_its_owner_only() {
     assert!(write(&policy, &bob, "inbox.r.alice.x").is_ok(), "anyone of the tenant writes to an inbox");
     let acme = policy.tenants().by_id("acme").unwrap();
     let raw = RawName::parse(b"inbox.r.alice.x").unwrap();
-    assert!(acme.section().may_deliver(&alice, raw));
+    assert_eq!(acme.section().check_delivery(&alice, raw), Ok(()));
     for who in [&bob, &nameless, &beta] {
-        assert!(!acme.section().may_deliver(who, raw), "delivery skips the inboxes of others");
+        assert_eq!(
+            acme.section().check_delivery(who, raw),
+            Err(Deny::InboxOwner),
+            "delivery skips the inboxes of others"
+        );
     }
 }
 
@@ -101,7 +105,10 @@ fn reply_subjects_belong_to_their_owner_where_the_tenant_says_so() {
     }
     assert!(read(&policy, &bob, ">").is_ok());
     let acme = policy.tenants().by_id("acme").unwrap();
-    assert!(!acme.section().may_deliver(&bob, RawName::parse(b"_INBOX.r.alice.1").unwrap()));
+    assert_eq!(
+        acme.section().check_delivery(&bob, RawName::parse(b"_INBOX.r.alice.1").unwrap()),
+        Err(Deny::ReplyOwner)
+    );
     assert!(write(&policy, &bob, "_INBOX.r.alice.1").is_ok(), "responders answer");
 }
 
@@ -133,8 +140,8 @@ fn deny_lines_win_over_allow_lines_at_subscription_and_delivery() {
     assert_eq!(read(&policy, &alice, "secret.>"), Err(Deny::DenyList));
     assert!(read(&policy, &alice, ">").is_ok());
     let acme = policy.tenants().by_id("acme").unwrap();
-    assert!(!acme.section().may_deliver(&alice, RawName::parse(b"secret.x").unwrap()));
-    assert!(acme.section().may_deliver(&alice, RawName::parse(b"open.x").unwrap()));
+    assert_eq!(acme.section().check_delivery(&alice, RawName::parse(b"secret.x").unwrap()), Err(Deny::DenyList));
+    assert_eq!(acme.section().check_delivery(&alice, RawName::parse(b"open.x").unwrap()), Ok(()));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::TokenBucket;
-use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND};
+use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WAITING_LINES_MAX};
 use crate::time::Time;
 
 /// Limiter for log lines per second, shared by any number of callers. It counts omitted lines.
@@ -38,6 +38,40 @@ impl LineLimit {
     }
 }
 
+/// Limiter for one log line in each [`LOG_SUMMARY_MS`]. It takes no lock, so it may be asked for every message.
+#[derive(Debug, Default)]
+pub struct RareLine {
+    /// Earliest time of the next line.
+    next: AtomicU64,
+}
+
+impl RareLine {
+    /// Returns true if a line may be written now.
+    pub fn allow(&self, now: Time) -> bool {
+        let postpone = |next| (now.0 >= next).then(|| now.plus_millis(LOG_SUMMARY_MS).0);
+        self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
+    }
+}
+
+/// Log lines of code without I/O, until the node writes them.
+#[derive(Debug, Default)]
+pub struct WaitingLines(Mutex<Vec<String>>);
+
+impl WaitingLines {
+    /// Adds a line, unless [`WAITING_LINES_MAX`] are waiting.
+    pub fn push(&self, line: String) {
+        let mut lines = self.0.lock();
+        if lines.len() < WAITING_LINES_MAX {
+            lines.push(line);
+        }
+    }
+
+    /// Removes and returns all lines.
+    pub fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
 /// Limits for the log lines that all sessions of one tenant cause.
 #[derive(Debug)]
 pub struct TenantLines {
@@ -47,19 +81,29 @@ pub struct TenantLines {
     pub allowances: LineLimit,
     /// Lines about opened and ended sessions.
     pub connections: LineLimit,
+    /// Lines about messages that a rule withholds.
+    pub withheld: RareLine,
 }
 
 impl Default for TenantLines {
     fn default() -> Self {
         let denials = LineLimit::new(DENY_LOGS_PER_SECOND);
         let allowances = LineLimit::new(DENY_LOGS_PER_SECOND);
-        Self { denials, allowances, connections: LineLimit::new(CONNECTION_LOGS_PER_SECOND) }
+        let connections = LineLimit::new(CONNECTION_LOGS_PER_SECOND);
+        Self { denials, allowances, connections, withheld: RareLine::default() }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rare_line_is_allowed_at_once_and_then_after_each_interval() {
+        let line = RareLine::default();
+        let times = [0, 1, LOG_SUMMARY_MS - 1, LOG_SUMMARY_MS, LOG_SUMMARY_MS + 1];
+        assert_eq!(times.map(|ms| line.allow(Time::from_millis(ms))), [true, false, false, true, false]);
+    }
 
     #[test]
     fn lines_above_the_limit_are_counted_once() {

@@ -11,7 +11,9 @@ use smallvec::SmallVec;
 use super::Table;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Place, Visitor};
+use super::withheld::{Withheld, Withholding};
 use crate::bundle::Section;
+use crate::deny::Deny;
 use crate::home::HomeGroup;
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::name::{Class, NameForm, QueueGroup, RawName};
@@ -97,6 +99,8 @@ pub struct Match {
     pub in_sync: bool,
     /// Next hops, for the chosen members of groups.
     pub routes: Arc<Routes>,
+    /// Subscriptions on this broker whose agents may not read the name. Few names have any.
+    pub withheld: Option<Box<Withheld>>,
     /// Number of matching subscriptions, both local and announced by other brokers.
     subscriptions: usize,
 }
@@ -110,8 +114,9 @@ impl Match {
 
     /// Returns the approximate number of entries in all lists.
     #[must_use]
-    pub const fn weight(&self) -> usize {
-        1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len() + self.homes.len()
+    pub fn weight(&self) -> usize {
+        let withheld = self.withheld.as_ref().map_or(0, |withheld| 3 + 2 * withheld.group_count());
+        1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len() + self.homes.len() + withheld
     }
 
     /// Frees a part of the memory, until the budget of `work` is spent. Returns true if more is left.
@@ -131,6 +136,8 @@ impl Match {
                 dropped
             } else if let Some(places) = self.group_places.0.pop() {
                 places.len()
+            } else if self.withheld.as_mut().is_some_and(|withheld| withheld.free_group()) {
+                1
             } else {
                 return false;
             };
@@ -298,8 +305,11 @@ impl<'t> Search<'t> {
         if let Some(group) = sub.queue().and_then(HomeGroup::of) {
             return self.found.matched.homes.push((None, group));
         }
-        if !sub.classes().contains(self.class) || !self.section.may_deliver(sub.port().principal(), self.raw) {
+        if !sub.classes().contains(self.class) {
             return;
+        }
+        if let Err(reason) = self.section.check_delivery(sub.port().principal(), self.raw) {
+            return self.found.matched.withhold(sub, reason);
         }
         self.found.matched.responders |= !sub.is_observer();
         self.found.matched.subscriptions += 1;
@@ -401,7 +411,19 @@ impl Match {
             far_responders: false,
             in_sync: false,
             routes,
+            withheld: None,
             subscriptions: 0,
+        }
+    }
+
+    #[cold]
+    fn withhold(&mut self, sub: &Subscription, reason: Deny) {
+        let copy = Withholding { reason, subscriber: Arc::clone(sub.port().principal()), copies: 1 };
+        let is_served = sub.queue().is_some_and(|name| self.group(name).is_some());
+        let withheld = self.withheld.get_or_insert_default();
+        match sub.queue() {
+            Some(name) => withheld.add_member(name, copy, is_served),
+            None => withheld.add_plain(copy),
         }
     }
 
@@ -412,6 +434,9 @@ impl Match {
             self.groups.push(GroupMatch { name: name.clone(), locals: SmallVec::new(), remotes: SmallVec::new() });
             self.group_places.add_last(&self.groups, |group| group.name.clone());
             self.unreached += 1;
+            if let Some(withheld) = &mut self.withheld {
+                withheld.serve(name);
+            }
             self.groups.len() - 1
         });
         let Some(group) = self.groups.get_mut(place) else { return };

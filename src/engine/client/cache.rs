@@ -14,6 +14,7 @@ use glocal_core::policy::{Permit, Rule, Scope, Write};
 use glocal_core::port::SessionHandle;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
 use glocal_core::work::Work;
 
 use crate::batch::Prepared;
@@ -112,6 +113,14 @@ impl Route {
     pub(super) fn pattern<'r>(&'r self, sender: &'r Arc<Sender>, incarnation: u64) -> Message<'r> {
         let destination = Destination::of(self.tenant.id(), self.class, self.name.name());
         Message::pattern(&self.tenant, destination, sender, incarnation)
+    }
+
+    /// Counts the copies of one published message that subscribers here may not read.
+    #[inline]
+    pub(super) fn note_withheld(&self, now: Time) {
+        if let Some(withheld) = &self.found.withheld {
+            self.tenant.note_withheld(self.name.name(), withheld.at_origin(), now);
+        }
     }
 
     /// Returns the size in bytes of its other memory, including prepared copies.

@@ -7,6 +7,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::loss_report::{self, Counts};
 use glocal_core::name::{Destination, OwnedName};
 use glocal_core::routes::BrokerIndex;
+use glocal_core::table::Withholding;
 use glocal_core::tenant::Tenant;
 use glocal_core::work::Work;
 use glocal_wire::data::{DataFrame, PlainRelay};
@@ -34,6 +35,8 @@ pub(super) struct Way {
     /// received from its broker.
     here: Option<(Arc<Delivered>, Counts)>,
     prepared: Prepared,
+    /// Copies that local subscribers may not read.
+    withheld: Box<[Withholding]>,
     /// Versions that the decision is based on: policy epoch, generation of the tenant's table, version of the edge's
     /// tenant sets.
     decided_in: [u64; 3],
@@ -82,6 +85,9 @@ impl Lane {
                 &Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } },
                 whole,
             );
+            if !way.withheld.is_empty() {
+                tenant.note_withheld(way.name.name(), &way.withheld, now);
+            }
             reliable::relieve(batch, shared, now);
         } else {
             counters.dropped(DropReason::Late, 1);
@@ -106,7 +112,11 @@ impl Lane {
         let Some(relay) = PlainRelay::split(bytes, &limits).filter(|_| is_plain) else { return };
         let Some((handle, prepared)) = fields.sender.zip(self.prepare(incoming, message, targets)) else { return };
         let here = targets.iter().any(|(broker, ..)| *broker == incoming.shared.own);
-        let bytes = prepared.bytes();
+        // The subscribers here are the entry that `prepare` has just looked up.
+        let found = self.cache.entries.last().filter(|_| here);
+        let withheld = found.and_then(|found| found.withheld.as_ref());
+        let withheld: Box<[_]> = withheld.map(|withheld| withheld.plain().into()).unwrap_or_default();
+        let bytes = prepared.bytes() + size_of_val(&*withheld);
         let way = Way {
             name: OwnedName::from(message.destination.raw()),
             hops: message.hops,
@@ -115,6 +125,7 @@ impl Lane {
             incarnation: message.incarnation,
             here: here.then(|| (Arc::clone(&source.delivered), Arc::clone(&source.received))),
             prepared,
+            withheld,
             decided_in,
         };
         self.ways.put((relay.fixed, relay.middle), way, bytes);

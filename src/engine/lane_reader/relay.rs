@@ -332,7 +332,7 @@ impl Lane {
         let plain = local.sessions > 0;
         let mut memberless = Vec::new();
         let members = members(found, groups, turn, &mut batch.work);
-        local.finish(members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
+        local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
         if !message.reply.is_empty() && (!memberless.is_empty() || local.sessions == 0) {
             reliable::unserved(shared, message, memberless, plain, now);
         }

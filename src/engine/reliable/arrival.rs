@@ -184,7 +184,7 @@ fn deliver(
     if !local.deliver(ports.iter().flat_map(Piece::plain), message, batch, goes_on) {
         return Err(Stop::Paused);
     }
-    local.finish(members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));
+    local.finish(found, members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));
     Ok(())
 }
 
