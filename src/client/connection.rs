@@ -110,10 +110,10 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
         writer.abort();
         let _ = writer.await;
     }
-    if let Some(quic) = link.quic {
-        quic.close().await;
-    }
-    reason
+    let Some(quic) = link.quic else { return reason };
+    let is_reset = quic.is_reset();
+    quic.close().await;
+    if is_reset { "the broker has restarted or given up the connection (stateless reset)".to_owned() } else { reason }
 }
 
 async fn write_all(inner: Arc<Inner>, mut writer: Writer) -> io::Result<()> {

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::ConnectError;
+use crate::lookup::{Lookups, Resolved, by_system};
 use crate::options::{Address, ConnectOptions};
 use crate::state::Session;
 use crate::tls::{self, TlsConfig};
@@ -25,7 +26,7 @@ pub(crate) struct Established {
     pub(crate) received: BytesMut,
 }
 
-/// Tries every address once, beginning with index `start`.
+/// Tries every address once, beginning with index `start`. An address whose name resolves slowly comes later.
 pub(crate) async fn establish(options: &ConnectOptions, start: usize) -> Result<Established, ConnectError> {
     if options.client_name.len() > CLIENT_NAME_BYTES_MAX {
         return Err(ConnectError::ClientName(CLIENT_NAME_BYTES_MAX));
@@ -33,10 +34,16 @@ pub(crate) async fn establish(options: &ConnectOptions, start: usize) -> Result<
     let mut errors = Vec::new();
     let count = options.addresses.len();
     let rotated = options.addresses.iter().cycle().skip(start.checked_rem(count).unwrap_or(0)).take(count);
-    for address in rotated {
+    let mut lookups = Lookups::new(rotated, options.timeouts.connect, by_system);
+    for _ in 0..count {
         // Reads the files again for every address: they may have changed since the last attempt.
         let tls = tls::config(options)?;
-        match attempt(options, address, &tls).await {
+        let attempted = match lookups.next().await {
+            Some(Ok(resolved)) => attempt(options, resolved, &tls).await,
+            Some(Err(error)) => Err(error),
+            None => break,
+        };
+        match attempted {
             Ok(established) => return Ok(established),
             Err(error) => errors.push(error),
         }
@@ -48,11 +55,16 @@ pub(crate) async fn establish(options: &ConnectOptions, start: usize) -> Result<
     }
 }
 
-async fn attempt(options: &ConnectOptions, address: &Address, tls: &TlsConfig) -> Result<Established, ConnectError> {
+async fn attempt(
+    options: &ConnectOptions,
+    resolved: Resolved<'_>,
+    tls: &TlsConfig,
+) -> Result<Established, ConnectError> {
+    let Resolved { address, targets, took } = resolved;
     let timeout = options.timeouts.connect;
-    let deadline = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout.saturating_sub(took);
     let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
-    let mut link = timeout_at(deadline, transport::dial(address, tls, timeout))
+    let mut link = timeout_at(deadline, transport::dial(address, targets, tls, timeout))
         .await
         .map_err(|_| late("connection and TLS handshake"))??;
     let (mut welcome, received) = timeout_at(deadline, exchange_hello(options, address, tls, &mut link))

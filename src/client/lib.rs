@@ -46,6 +46,7 @@ mod client;
 mod connection;
 mod error;
 mod establish;
+mod lookup;
 mod message;
 mod options;
 mod outbox;

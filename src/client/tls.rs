@@ -86,7 +86,11 @@ impl ConnectOptions {
     pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
         let tls = config(self).ok()?;
         let patience = self.timeouts.connect;
-        let _ = tokio::time::timeout(patience, crate::transport::dial(address, &tls, patience)).await;
+        let dial = async {
+            let targets = crate::lookup::by_system(address).await.ok()?.targets;
+            crate::transport::dial(address, targets, &tls, patience).await.ok()
+        };
+        let _ = tokio::time::timeout(patience, dial).await;
         lock(&tls.verifier.outcome).for_other_hosts.take()
     }
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use glocal_core::limits::CLIENT_KEEP_ALIVE_MS;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ConnectionError, IdleTimeout, TransportConfig, VarInt};
 use rustls::AlertDescription;
@@ -46,6 +47,11 @@ pub(crate) struct QuicLink {
 }
 
 impl QuicLink {
+    /// Returns true if the broker has ended the connection with a stateless reset.
+    pub(crate) fn is_reset(&self) -> bool {
+        self.connection.close_reason() == Some(ConnectionError::Reset)
+    }
+
     /// Closes the connection and waits briefly until the closing packet is sent. If the packet is lost, the idle
     /// timeout ends the connection.
     pub(crate) async fn close(self) {
@@ -54,12 +60,13 @@ impl QuicLink {
     }
 }
 
-/// Connects to one address within `patience`. All IP addresses of its name share this time.
-pub(crate) async fn dial(address: &Address, tls: &TlsConfig, patience: Duration) -> Result<Link, ConnectError> {
-    let targets: Vec<SocketAddr> = tokio::net::lookup_host((address.host(), address.port()))
-        .await
-        .map_err(|source| ConnectError::Resolve { address: address.clone(), source })?
-        .collect();
+/// Connects to one address within `patience`. `targets` are the IP addresses of its name, which share this time.
+pub(crate) async fn dial(
+    address: &Address,
+    targets: Vec<SocketAddr>,
+    tls: &TlsConfig,
+    patience: Duration,
+) -> Result<Link, ConnectError> {
     let name = ServerName::try_from(address.host().to_owned()).map_err(|_| ConnectError::Resolve {
         address: address.clone(),
         source: io::Error::from(io::ErrorKind::InvalidInput),
@@ -165,7 +172,7 @@ fn quic_transport() -> TransportConfig {
         .send_window(u64::from(QUIC_WINDOW_BYTES))
         .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(QUIC_IDLE_MS))))
-        .keep_alive_interval(Some(Duration::from_millis(u64::from(QUIC_IDLE_MS / 3))));
+        .keep_alive_interval(Some(Duration::from_millis(CLIENT_KEEP_ALIVE_MS)));
     transport
 }
 

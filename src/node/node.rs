@@ -209,6 +209,7 @@ fn start_maintenance(context: &Context) {
     context.tasks.spawn(reliable_task::run(context.clone()));
     context.tasks.spawn(reload::watch(context.clone()));
     context.tasks.spawn(log_summary::run(context.clone()));
+    context.tasks.spawn(log_summary::write_withheld(context.clone()));
     context.tasks.spawn(incarnation::watch(context.clone()));
 }
 
@@ -267,12 +268,13 @@ fn quic_endpoints(
     bridge_threads: &tokio::runtime::Handle,
 ) -> Result<(quinn::Endpoint, quinn::Endpoint), StartError> {
     let native = tls::native_quic_server_config(trust)?;
-    let native = endpoint(config.native_quic, Some(native), quinn::EndpointConfig::default())
+    let lasting = |endpoint, port| tls::with_lasting_resets(endpoint, trust.now().identity(), port);
+    let native = endpoint(config.native_quic, Some(native), lasting(quinn::EndpointConfig::default(), "clients"))
         .map_err(listen("quic_port", config.native_quic))?;
     let bridges = tls::bridge_server_config(trust, Arc::clone(certificates))?;
     // The endpoint belongs to the runtime in which it is created.
     let _guard = bridge_threads.enter();
-    let bridges = endpoint(config.bridge, Some(bridges), tls::bridge_endpoint_config())
+    let bridges = endpoint(config.bridge, Some(bridges), lasting(tls::bridge_endpoint_config(), "bridges"))
         .map_err(listen("bridge_port", config.bridge))?;
     Ok((native, bridges))
 }

@@ -37,6 +37,7 @@ mod mesh_full;
 #[cfg(glocal_guards)]
 mod mesh_guards;
 mod mesh_half_dead;
+mod mesh_host;
 mod mesh_hostile_broker;
 mod mesh_hostile_bundle;
 mod mesh_hostile_interest;
@@ -62,6 +63,7 @@ mod mesh_tenant;
 mod mesh_terms;
 mod mesh_timing;
 mod mesh_versions;
+mod mesh_withheld;
 mod samples;
 mod stream_store;
 mod support;

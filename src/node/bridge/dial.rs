@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::future::{select_all, select_ok};
 use glocal_core::deny::Deny;
 use glocal_core::edge::EdgeKey;
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
@@ -71,14 +71,15 @@ fn addresses(context: &Context, status: &EdgeStatus) -> Vec<HostPort> {
 }
 
 /// Tries the addresses one after the other, and all IP addresses of one name concurrently. Runs the first bridge that
-/// comes up until it ends.
+/// comes up until it ends. An address whose name resolves slowly comes later.
 async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]) -> (Ended, Option<SocketAddr>) {
     let mut last = (Ended::new(Failure::Unreachable, "no address is configured"), None);
-    for address in addresses {
-        let resolved = match tokio::net::lookup_host((address.host(), address.port())).await {
-            Ok(resolved) => resolved.collect::<Vec<_>>(),
-            Err(error) => {
-                last = (Ended::new(Failure::Unreachable, format!("{address}: {error}")), None);
+    let mut lookups: Vec<_> = addresses.iter().map(|address| Box::pin(resolve(address))).collect();
+    while let Some(resolved) = next_resolved(&mut lookups).await {
+        let resolved = match resolved {
+            Ok(resolved) => resolved,
+            Err(ended) => {
+                last = (ended, None);
                 continue;
             }
         };
@@ -88,6 +89,26 @@ async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]
         }
     }
     last
+}
+
+async fn resolve(address: &HostPort) -> Result<Vec<SocketAddr>, Ended> {
+    let resolved = tokio::net::lookup_host((address.host(), address.port())).await;
+    resolved.map(Iterator::collect).map_err(|error| Ended::new(Failure::Unreachable, format!("{address}: {error}")))
+}
+
+/// Removes the first lookup and returns its result. If that takes longer than a head start, the other lookups begin, and the
+/// one that ends first is taken.
+async fn next_resolved<F: Future + Unpin>(lookups: &mut Vec<F>) -> Option<F::Output> {
+    let head_start = Duration::from_millis(DIAL_HEAD_START_MS);
+    let (result, place) = match tokio::time::timeout(head_start, lookups.first_mut()?).await {
+        Ok(result) => (result, 0),
+        Err(_) => {
+            let (result, place, _) = select_all(lookups.iter_mut()).await;
+            (result, place)
+        }
+    };
+    lookups.remove(place);
+    Some(result)
 }
 
 /// Tries all IP addresses of one name. Each has a head start before the next one, so an address that drops packets costs
@@ -180,6 +201,19 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_name_without_an_answer_is_passed_over_and_tried_later() {
+        let (answers, mut lookups): (Vec<_>, Vec<_>) = (0..3).map(|_| tokio::sync::oneshot::channel()).unzip();
+        let [first, silent, last] = answers.try_into().unwrap();
+        last.send("last").unwrap();
+        first.send("first").unwrap();
+        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("first")));
+        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("last")));
+        silent.send("late").unwrap();
+        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("late")));
+        assert_eq!(next_resolved(&mut lookups).await, None);
+    }
 
     #[test]
     fn brokers_that_lost_one_peer_redial_at_spread_times() {

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::identity::{LeafName, certificate_facts, leaf_name, put_leaf_first};
 use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, PEM_BYTES_MAX, PEM_CERTIFICATES_MAX};
@@ -139,6 +140,8 @@ pub(super) fn roots_from_pem(pem: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
 pub struct NodeIdentity {
     node: NodeId,
     key: Arc<CertifiedKey>,
+    /// Key from which other secrets are derived. It depends on the private key alone.
+    secrets: hmac::Key,
     not_before: UnixTime,
     not_after: UnixTime,
 }
@@ -170,8 +173,10 @@ impl NodeIdentity {
     pub fn from_pem(certificate: (&str, &[u8]), key: (&str, &[u8]), now: UnixTime) -> Result<Self, CredentialError> {
         let ((file, pem), (key_file, key_pem)) = (certificate, key);
         let (chain, leaf, node) = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
-        let key = certified_key(chain, file, key_pem).map_err(|flaw| flaw.of(key_file))?;
-        Ok(Self { node, key: Arc::new(key), not_before: leaf.not_before, not_after: leaf.not_after })
+        let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
+        let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());
+        let key = certified_key(chain, file, private).map_err(|flaw| flaw.of(key_file))?;
+        Ok(Self { node, key: Arc::new(key), secrets, not_before: leaf.not_before, not_after: leaf.not_after })
     }
 
     /// Returns the broker to which the certificate belongs.
@@ -204,6 +209,11 @@ impl NodeIdentity {
     pub fn is_in(&self, certificate: &Path) -> Result<bool, CredentialError> {
         let chain = read_file(certificate).and_then(|pem| own_chain(&pem));
         chain.map(|chain| chain == self.key.cert).map_err(|flaw| flaw.of(certificate.display()))
+    }
+
+    /// Returns a secret for one purpose. It is the same after a restart, and reveals nothing about the private key.
+    pub(super) fn derive(&self, purpose: &str) -> hmac::Tag {
+        hmac::sign(&self.secrets, purpose.as_bytes())
     }
 
     pub(super) fn certified_key(&self) -> Arc<CertifiedKey> {
@@ -240,11 +250,17 @@ fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, 
     Ok((chain, leaf, node))
 }
 
-/// Combines the chain in `file` with its private key.
-fn certified_key(chain: Vec<CertificateDer<'static>>, file: &str, pem: &[u8]) -> Result<CertifiedKey, Flaw> {
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Flaw> {
     let pem = glocal_core::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
-        .map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))?;
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))
+}
+
+/// Combines the chain in `file` with its private key.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    file: &str,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, Flaw> {
     CertifiedKey::from_der(chain, key, &super::tls::provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Flaw::KeyMismatch(file.to_owned()),
         error => Flaw::UnusableKey(error),

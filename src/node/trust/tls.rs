@@ -8,6 +8,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS, BRIDGE_WINDOW_BYTES,
@@ -17,6 +18,7 @@ use glocal_core::limits::{
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::{MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn_proto::HashedConnectionIdGenerator;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::NoServerSessionStorage;
@@ -110,6 +112,26 @@ pub(crate) fn bridge_endpoint_config() -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::default();
     let set = config.max_udp_payload_size(BRIDGE_DATAGRAM_BYTES_MAX).map(|_| ());
     debug_assert!(set.is_ok(), "the limit lies within QUIC's: {set:?}");
+    config
+}
+
+/// Lets an endpoint end the connections of the node's earlier processes with stateless resets (RFC 9000 section 10.3).
+///
+/// Each `port` needs its own keys. Otherwise one port would answer a copied packet with the reset for a connection of the other.
+pub(crate) fn with_lasting_resets(
+    mut config: quinn::EndpointConfig,
+    identity: &NodeIdentity,
+    port: &str,
+) -> quinn::EndpointConfig {
+    let reset_key = identity.derive(&format!("glocal stateless resets of {port}"));
+    // quinn answers only packets whose connection id it could have made itself.
+    let id_key = identity.derive(&format!("glocal connection ids of {port}"));
+    let id_key = u64::from_le_bytes(id_key.as_ref().first_chunk().copied().unwrap_or_default());
+    config
+        .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref())))
+        .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)))
+        // The default allows 50 resets a second for all clients together. A reset is smaller than the packet that causes it.
+        .min_reset_interval(Duration::ZERO);
     config
 }
 
