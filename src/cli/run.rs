@@ -98,7 +98,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
             if let Some(manager) = manager {
                 manager.stopping(lame_duck).await;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;

@@ -453,7 +453,7 @@ where
             }
             // The layer below the session, such as a WebSocket, has refused the client's bytes.
             End::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                self.context.counters.protocol_errors.add(1)
+                self.context.counters.protocol_errors.add(1);
             }
             End::Closed | End::Io(_) | End::NotReading => {}
         }
