@@ -42,7 +42,7 @@ STREAM_SUITES = {
 }
 COMPILED = ("async-nats", "nats.c", "nats.go")
 # A suite ends itself before this many seconds; this is the backstop.
-SUITE_S = 180
+SUITE_S = 660 if os.environ.get("CHECK_BOUNDS") == "0" else 180
 WITH_HARNESS = ("reconnect", "lame_duck")
 ABSENT = "(absent)"
 

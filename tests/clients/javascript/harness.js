@@ -32,7 +32,7 @@ export function parse() {
       json: { type: "boolean", default: true },
       denied: { type: "string", default: "denied.subject" },
       refused: { type: "string", multiple: true, default: [] },
-      watchdog: { type: "string", default: "120" },
+      watchdog: { type: "string", default: String(120 * SLACK) },
       role: text,
       subject: text,
       queue: text,

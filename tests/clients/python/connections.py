@@ -80,7 +80,7 @@ async def refused(s, **options):
         return True
     # TLS 1.3 lets a client finish before the server has looked at its certificate: it must not get an answer.
     try:
-        await client.flush(2)
+        await client.flush(2 * SLACK)
     except Exception:
         return True
     return not client.is_connected

@@ -25,7 +25,7 @@ ANSWER_S = 3 * SLACK
 # Seconds that one scenario may take, that one that waits for the harness may take, and that the whole program may take.
 SCENARIO_S = 12 * SLACK
 HARNESS_S = 30 * SLACK
-WATCHDOG_S = 120
+WATCHDOG_S = 120 * SLACK
 
 
 def arguments():
@@ -182,8 +182,8 @@ class Scenario:
         This client's flush writes its PING before the commands that still wait in its buffer, so only the second PING is
         surely behind them.
         """
-        await client.flush(5)
-        await client.flush(5)
+        await client.flush(5 * SLACK)
+        await client.flush(5 * SLACK)
 
     async def rest(self, client, subscription):
         """What has arrived up to now: after a flush nothing that was sent before it is still on its way."""

@@ -6,7 +6,7 @@ import time
 import nats.errors
 
 from connections import patient
-from harness import emit, name_of, stdin_line
+from harness import SLACK, emit, name_of, stdin_line
 
 
 async def publish(s):
@@ -14,7 +14,7 @@ async def publish(s):
     client = await s.connect()
     for n in range(options.count):
         await client.publish(options.subject, f"{options.id}-{n}".encode())
-    await client.flush(5)
+    await client.flush(5 * SLACK)
     denied = [str(d) for n, d in client.events if n == "error"]
     return {"published": options.count, "errors": denied}, not denied
 
@@ -31,7 +31,7 @@ async def subscribe(s):
         changed.set()
 
     await client.subscribe(options.subject, queue=options.queue, cb=count)
-    await client.flush(5)
+    await client.flush(5 * SLACK)
     emit({"ready": "sub", "errors": [str(d) for n, d in client.events if n == "error"]})
     stop = stdin_line()
     deadline = time.monotonic() + options.timeout_ms / 1000
@@ -45,7 +45,7 @@ async def subscribe(s):
             if full:
                 break
     try:
-        await client.flush(2)
+        await client.flush(2 * SLACK)
     except nats.errors.Error:
         pass
     by_publisher = {}
@@ -85,13 +85,13 @@ async def answer(s):
         await message.respond(options.id.encode() + b":" + message.data)
 
     await client.subscribe(options.subject, queue=options.queue, cb=respond)
-    await client.flush(5)
+    await client.flush(5 * SLACK)
     emit({"ready": "reply", "errors": [str(d) for n, d in client.events if n == "error"]})
     try:
         await asyncio.wait_for(stdin_line(), options.timeout_ms / 1000)
     except asyncio.TimeoutError:
         pass
-    await client.flush(2)
+    await client.flush(2 * SLACK)
     return {"answered": answered}, True
 
 

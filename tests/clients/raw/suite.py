@@ -315,7 +315,7 @@ def main(cases, run_one):
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--denied", default="denied.subject")
     parser.add_argument("--refused", action="append")
-    parser.add_argument("--watchdog", type=float, default=120)
+    parser.add_argument("--watchdog", type=float, default=120 if CHECKS_BOUNDS else 600)
     options = parser.parse_args()
     timer = threading.Timer(options.watchdog, lambda: os._exit(3))
     timer.daemon = True
