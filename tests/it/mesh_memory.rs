@@ -11,7 +11,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{MEMORY_STEP_BYTES, SLOW_CONSUMER_MS_MAX};
 use glocal_core::memory::MemoryBounds;
 use glocal_core::name::Class;
-use glocal_wire::control::Control;
+use glocal_wire::control::{Control, Pong};
 use tokio::net::TcpSocket;
 
 use crate::support::fabric::Fabric;
@@ -220,6 +220,10 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
         if number % 64 == 63 {
             most = most.max(read("glocal_tenant_memory_used_bytes", &["tenantA"]));
             grown = grown.max(resident(node.child.id()).saturating_sub(before));
+            // On a busy machine, the flood lasts longer than a session may be silent.
+            for peer in &mut peers {
+                peer.send(Pong { token: 0 }).await.unwrap();
+            }
         }
     }
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
@@ -237,7 +241,9 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     // Readers that lose only droppable classes are not disconnected. Acknowledged classes wait for them for at most five seconds.
     assert_eq!(read("glocal_sessions", &[]), readers as u64 + 3);
     let began = Instant::now();
-    for number in 0..64u32 {
+    // More than a reader's share of the memory, which is larger if there are fewer readers.
+    let count: u32 = if bounds::are_checked() { 64 } else { 512 };
+    for number in 0..count {
         publish(&alice, Class::Ctrl, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
         assert_eq!(message(&mut reader).await.payload()[..4], number.to_le_bytes());
     }
