@@ -169,10 +169,28 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
             problems.push(duplicate(text, &lines, &positions, span, place));
         } else {
             only_duplicates = false;
-            problems.push(Problem::new(place, "", format!("not TOML: {}", error.message().replace('\n', "; "))));
+            let line = lines.text_at(text, span.start);
+            let cause = pasted(line).map_or_else(|| error.message().replace('\n', "; "), str::to_owned);
+            problems.push(Problem::new(place, "", format!("not TOML: {cause}")));
         }
     }
     if only_duplicates { Ok(Parsed { entries, problems }) } else { Err(ConfigErrors::sorted(problems)) }
+}
+
+/// Names the cause of a syntax error in a line that was pasted from a web page or a word processor.
+fn pasted(line: &str) -> Option<&'static str> {
+    if line.starts_with("```") {
+        return Some("this line is the fence of a code block in Markdown; remove it");
+    }
+    // Strings and comments may contain these characters.
+    let syntax = line.split(['"', '\'', '#']).next().unwrap_or_default();
+    syntax.chars().find_map(|c| match c {
+        '\u{a0}' | '\u{2000}'..='\u{200d}' | '\u{202f}' | '\u{3000}' => {
+            Some("this line has a no-break space or a similar blank; replace it by a plain space")
+        }
+        '\u{2018}'..='\u{201e}' => Some("this line has typographic quotes; replace them by \""),
+        _ => None,
+    })
 }
 
 /// Message of the parser for a duplicate key.
@@ -204,7 +222,7 @@ fn duplicate(text: &str, lines: &Lines, positions: &Positions, span: std::ops::R
 
 /// Describes a header `[[key]]` at `offset`, if an earlier line has given the same key as `key = […]` or `[key]`.
 fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, place: &Place) -> Option<Problem> {
-    let line_at = |offset| text.lines().nth(lines.line(offset) - 1).unwrap_or_default().trim_start();
+    let line_at = |offset| lines.text_at(text, offset).trim_start();
     let (header, _) = line_at(offset).strip_prefix("[[")?.split_once("]]")?;
     let names: Vec<&str> = header.split('.').map(|name| name.trim().trim_matches(['"', '\''])).collect();
     let is_same_key = |path: &str| path.split('.').filter_map(|name| name.split('[').next()).eq(names.iter().copied());
@@ -284,6 +302,13 @@ impl Lines {
         Self(text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at).collect())
     }
 
+    /// Returns the line of `text` that contains an offset.
+    fn text_at<'t>(&self, text: &'t str, offset: usize) -> &'t str {
+        let index = self.line(offset) - 1;
+        let start = index.checked_sub(1).and_then(|before| self.0.get(before)).map_or(0, |newline| newline + 1);
+        text.get(start..self.0.get(index).copied().unwrap_or(text.len())).unwrap_or_default()
+    }
+
     /// Returns the line number of an offset, from 1.
     fn line(&self, offset: usize) -> usize {
         self.0.partition_point(|newline| *newline < offset) + 1
@@ -299,6 +324,14 @@ mod tests {
             Ok(parsed) => ConfigErrors::sorted(parsed.problems).to_string(),
             Err(errors) => errors.to_string(),
         }
+    }
+
+    #[test]
+    fn pasted_text_has_its_cause_named() {
+        assert!(errors("a = 1\nb =\u{a0}'x'\n").starts_with("p:2: not TOML: this line has a no-break space"));
+        assert!(errors("a = \u{201c}x\u{201d}\n").starts_with("p:1: not TOML: this line has typographic quotes"));
+        assert_eq!(errors("```toml\na = 1\n```\n").matches("Markdown").count(), 2);
+        assert!(!errors("a = x # \u{201c}\n").contains("typographic"));
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! Parser for Cresco's files of `key=value` lines: `.ini`, and `.properties` as `java.util.Properties` reads them.
 //!
 //! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes, and
-//! white space as a separator. Unlike Java, this parser removes quotes around a value and white space behind it. It also
-//! refuses two ambiguous forms: a key that is given twice, and a comment behind a value.
+//! white space as a separator. Only `.ini` has comments behind values, as in Apache Commons Configuration, which Cresco uses.
+//!
+//! Unlike Java, this parser removes quotes around a value and white space behind it. It also refuses two ambiguous forms:
+//! a key that is given twice, and a comment behind a value in `.properties`, which Java would add to the value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -80,11 +82,15 @@ pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -
         };
         if is_ignored(&key) {
             parsed.entries.push(entry(&key, number, RawValue::Loose(String::new())));
-        } else if has_comment(value) {
+            continue;
+        }
+        let uncommented = without_comment(value);
+        if uncommented != value && dialect == Dialect::Properties {
             report(&key, "has a comment behind its value; a comment needs a line of its own");
-        } else if let Some(first) = lines_of_keys.insert(key.clone(), number) {
+        }
+        if let Some(first) = lines_of_keys.insert(key.clone(), number) {
             report(&key, &format!("duplicate key, first given on line {first}"));
-        } else if let Some(value) = unescaped(unquoted(value), dialect) {
+        } else if let Some(value) = unescaped(unquoted(uncommented), dialect) {
             parsed.entries.push(entry(&key, number, RawValue::Loose(value)));
         } else {
             report(&key, BAD_ESCAPE);
@@ -217,11 +223,19 @@ fn unquoted(value: &str) -> &str {
     ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value)
 }
 
-/// Returns true if `#` or `;` follows white space. In a list of sinks, which have arrows, `;` is a separator.
-fn has_comment(value: &str) -> bool {
-    let is_sinks = value.contains("->");
-    let mut marks = value.match_indices(['#', ';']).filter(|(_, mark)| !(is_sinks && *mark == ";"));
-    unquoted(value) == value && marks.any(|(at, _)| value.get(..at).is_some_and(|text| text.ends_with([' ', '\t'])))
+/// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In a list of
+/// sinks, which have arrows, `;` is a separator.
+fn without_comment(value: &str) -> &str {
+    for (at, mark) in value.match_indices(['#', ';']) {
+        let before = value.get(..at).unwrap_or_default();
+        let kept = before.trim_end();
+        let is_in_quotes = kept.starts_with(['"', '\'']) && unquoted(kept) == kept;
+        let is_separator = mark == ";" && kept.contains("->") && unquoted(kept) == kept;
+        if kept != before && !is_in_quotes && !is_separator {
+            return kept;
+        }
+    }
+    value
 }
 
 #[cfg(test)]

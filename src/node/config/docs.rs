@@ -97,11 +97,12 @@ Configurations, plans and flags accept the same forms. In TOML, a value with a u
 
 - Each line is `key=value` or `key: value`. The value is the rest of the line. It needs no quotes.
 - A line that ends in `\\` continues in the next one. In an `.ini` file, a continuation that looks like a key must be indented.
-- Lines that begin with `#`, `;` or `!` are comments.
+- Lines that begin with `#`, `;` or `!` are comments. Behind a value and a space, `#` or `;` begins a comment in an `.ini`
+  file. In a `.properties` file it is an error, because Java would read the comment as a part of the value.
 - Keys come before any section, or in the section `[general]`, in any letter case.
 - A `.properties` file also has the escapes of `java.util.Properties`, such as `\\:` and `\\u00fc`, and may have `key value`.
-- Unlike Java, Glocal removes quotes around a value and white space behind it. A key that is given twice and a comment
-  behind a value are errors, unless the key is ignored.
+- Unlike Java, Glocal removes quotes around a value and white space behind it. A key that is given twice is an error.
+- A key that is ignored may have any value.
 - There are no `[[edges]]`, so the node uses [those of the bundle](#edges).
 
 ## Names

@@ -30,19 +30,14 @@ fn lines_are_keys_and_values() {
 
 #[test]
 fn errors_have_their_lines_and_show_no_values() {
-    let (entries, problems) = parsed(
-        "a=1\nno pair\na=2\nport=7 # the port\npath=/x ; old\nsinks=a->b # old\nkey=-----BEGIN KEY-----\nhush==\n",
-    );
+    let (entries, problems) = parsed("a=1\nno pair\na=2\nkey=-----BEGIN KEY-----\nhush==\n");
     assert_eq!(entries, ["1:a=\"1\""]);
     assert_eq!(
         problems,
         [
             "agent.ini:2: is not of the form key=value",
             "agent.ini:3: a: duplicate key, first given on line 1",
-            "agent.ini:4: port: has a comment behind its value; a comment needs a line of its own",
-            "agent.ini:5: path: has a comment behind its value; a comment needs a line of its own",
-            "agent.ini:6: sinks: has a comment behind its value; a comment needs a line of its own",
-            "agent.ini:7: contains PEM text; write it into a file, and the path of this file here",
+            "agent.ini:4: contains PEM text; write it into a file, and the path of this file here",
         ]
     );
 }
@@ -134,4 +129,15 @@ fn a_bad_escape_is_reported_at_the_first_line_of_its_key() {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         assert_eq!(problems, [format!("a.properties:4: path: {BAD_ESCAPE}")]);
     }
+}
+
+#[test]
+fn a_comment_behind_a_value_is_left_out_of_ini_files_and_refused_in_properties() {
+    let text = "port=7 # a->b\npath=/x ; old\nsinks=a->b ; c->d # old\nquoted='a #b' ; old\n";
+    let (entries, problems) = parsed(text);
+    assert_eq!(entries, ["1:port=\"7\"", "2:path=\"/x\"", "3:sinks=\"a->b ; c->d\"", "4:quoted=\"a #b\""]);
+    assert!(problems.is_empty(), "{problems:?}");
+    let problems = properties(text).problems;
+    assert_eq!(problems.len(), 4);
+    assert!(problems[0].to_string().starts_with("a.properties:1: port: has a comment behind its value"));
 }
