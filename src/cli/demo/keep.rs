@@ -76,6 +76,7 @@ fn word(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
     use std::process::{Command, Stdio};
 
     use super::*;
@@ -85,8 +86,11 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("o'brien; $x");
         std::fs::create_dir(&dir).unwrap();
-        let mut broker =
-            Command::new("sh").args(["-c", "read -r line"]).arg(&dir).stdin(Stdio::piped()).spawn().unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo; read -r line"]).arg(&dir).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut broker = command.spawn().unwrap();
+        // The command line of a process is empty until the process runs.
+        broker.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let script = stop_script(&dir, &broker.id().to_string(), true);
         assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
         assert_eq!(broker.wait().unwrap().code(), None, "a signal ends the broker");
