@@ -182,9 +182,11 @@ fn pasted(line: &str) -> Option<&'static str> {
     if line.starts_with("```") {
         return Some("this line is the fence of a code block in Markdown; remove it");
     }
+    // One long line can have an error in each character, so only its beginning is searched.
+    const SEARCHED_CHARS: usize = 128;
     // Strings and comments may contain these characters.
-    let syntax = line.split(['"', '\'', '#']).next().unwrap_or_default();
-    syntax.chars().find_map(|c| match c {
+    let mut syntax = line.chars().take(SEARCHED_CHARS).take_while(|c| !['"', '\'', '#'].contains(c));
+    syntax.find_map(|c| match c {
         '\u{a0}' | '\u{2000}'..='\u{200d}' | '\u{202f}' | '\u{3000}' => {
             Some("this line has a no-break space or a similar blank; replace it by a plain space")
         }
