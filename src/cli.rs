@@ -103,7 +103,7 @@ enum Command {
     Demo(demo::Args),
     /// Shows the status of a running broker.
     #[command(after_help = status::EXAMPLES)]
-    Status(status::Args),
+    Status(status::StatusArgs),
     /// Shows the edges of a running broker: state, cost, tenants and queues.
     #[command(after_help = edges::EXAMPLES)]
     Edges(status::Args),
@@ -158,7 +158,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
         Command::Demo(args) => demo::run(args),
-        Command::Status(args) => status::run(args, "status", status::show),
+        Command::Status(args) => status::run_status(args),
         Command::Edges(args) => status::run(args, "edges", edges::show),
         Command::Routes(args) => status::run(args, "routes", routes::show),
         Command::Reload(args) => reload::run(args),

@@ -12,13 +12,17 @@ use serde_json::Value;
 use super::output::{self, Out, escape};
 use super::{WithHint, usage};
 
+mod revoked;
+
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   glocal status --state-dir state
   glocal status --socket state/glocal.sock --tenant acme
   glocal status --state-dir state --json | jq '.edges[] | {name, state}'
+  glocal status --state-dir state --revoked carol@region-a.pem
 
-Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
+Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage. With --revoked, 0 also means that the certificate is
+revoked at this broker.";
 
 /// Maximum time for a broker's answer.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -83,6 +87,25 @@ pub(crate) struct Args {
     /// Prints the answer as JSON.
     #[arg(long)]
     json: bool,
+}
+
+/// Arguments of `glocal status`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    report: Args,
+
+    /// Only checks that the bundle in force revokes this certificate; the exit code is 1 if it does not.
+    #[arg(long, value_name = "FILE", conflicts_with = "tenant")]
+    revoked: Option<PathBuf>,
+}
+
+/// Runs `glocal status`.
+pub(crate) fn run_status(args: StatusArgs) -> anyhow::Result<ExitCode> {
+    match args.revoked {
+        Some(file) => revoked::check(args.report.broker, &file, args.report.json),
+        None => run(args.report, "status", show),
+    }
 }
 
 /// Requests the named report from a broker. Prints it as JSON or with `show`.
@@ -150,9 +173,7 @@ pub(crate) fn show(out: &mut Out, status: &Value) -> anyhow::Result<()> {
         text(&bundle, "state"),
         if status.get("lame_duck") == Some(&Value::Bool(true)) { ", LEAVING" } else { "" },
     ))?;
-    for pending in list(status, "pending").iter().filter_map(Value::as_str) {
-        out.line(&format!("refused, and tried again: {}", escape(pending.as_bytes())))?;
-    }
+    out.lines(troubles(status))?;
     let awaited: Vec<Vec<String>> = list(&bundle, "awaited").iter().map(awaited_row).collect();
     further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
@@ -161,6 +182,29 @@ pub(crate) fn show(out: &mut Out, status: &Value) -> anyhow::Result<()> {
     out.line("")?;
     let tenants: Vec<Vec<String>> = list(status, "tenants").iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)
+}
+
+/// Returns a line for each refused file or bundle, and for each tenant with changes that are not in force.
+fn troubles(status: &Value) -> Vec<String> {
+    let texts = |of: &Value, key| -> Vec<String> {
+        list(of, key).iter().filter_map(Value::as_str).map(|text| escape(text.as_bytes())).collect()
+    };
+    let pending = texts(status, "pending");
+    let mut lines: Vec<_> = pending.iter().map(|text| format!("refused, and tried again: {text}")).collect();
+    let Some(bundle) = status.get("bundle") else { return lines };
+    for refused in list(bundle, "refused") {
+        let parts = cells(refused, &["from", "reason", "detail"]);
+        let line = parts.join(": ");
+        if !pending.contains(&line) {
+            lines.push(format!("refused bundle from {}", line.trim_end_matches(": ")));
+        }
+    }
+    for tenant in texts(bundle, "undone") {
+        lines.push(format!(
+            "not in force: changes by administrators of {tenant}; give this bundle to the re-signer, which adds them again"
+        ));
+    }
+    lines
 }
 
 fn awaited_row(section: &Value) -> Vec<String> {

@@ -15,11 +15,14 @@ mod checked;
 mod elsewhere;
 mod error;
 mod holding;
+mod older;
 mod resign;
 mod revocations;
 mod rules;
 mod streams;
+mod tenant_changes;
 mod terms;
+mod versions;
 
 pub use administration::{
     Administrators, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
@@ -29,9 +32,12 @@ pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
-pub use resign::{Resign, ResignHold, SignerState, resign, resign_pause_ms, successor};
+pub use older::NotInForce;
+pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
 pub use streams::StreamTerms;
+pub use tenant_changes::{Restored, TenantChanges};
 pub use terms::EdgeTerms;
+pub use versions::{is_operator_version, operator_version};
 
 /// SHA-256 of one section's bytes.
 pub type SectionDigest = [u8; 32];
@@ -284,8 +290,8 @@ pub enum Revocation {
         region: Label,
         /// The agent; `None` for all.
         agent: Option<Label>,
-        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes, so a
-        /// replacement must be issued at least that much later.
+        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes, but
+        /// must not date a replacement back beyond this time.
         before: UnixTime,
     },
 }
@@ -305,5 +311,7 @@ pub struct AgentRule {
     pub filter: crate::name::RawFilter,
 }
 
+#[cfg(test)]
+mod succession_tests;
 #[cfg(test)]
 mod tests;

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Holding, Piece, SignedHead, Standing};
+use glocal_core::bundle::{Bundle, Holding, Piece, SignedHead, Standing, TenantChanges};
 use glocal_core::edge::EdgeKey;
 use glocal_core::limits::EDGE_KEYS_MAX;
 use glocal_core::name::Label;
 use glocal_core::routes::Brokers;
 use glocal_core::tenant::Tenants;
-use glocal_core::time::UnixTime;
+use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Change, Command, Renewal};
 use glocal_engine::link::Link;
 use glocal_engine::shared::Shared;
@@ -26,12 +26,14 @@ use crate::trust::{BundleSigner, Trust, TrustError, unix_now};
 
 mod administration;
 mod awaited;
+mod bundle_file;
 mod configuration;
 mod files;
 mod identity;
 mod pending;
 mod refusal;
 mod resign;
+mod restore;
 pub(crate) mod stored;
 mod watch;
 
@@ -39,7 +41,7 @@ pub use awaited::{AwaitedSection, awaited, sources};
 pub use configuration::{Report, reloadable_keys};
 pub(crate) use files::Files;
 pub use pending::Pending;
-pub use refusal::{BundleRefusal, BundleRefusals, Refused};
+pub use refusal::{BundleRefusal, BundleRefusals, Refused, RefusedBundle};
 pub use resign::Resigner;
 pub(crate) use watch::watch;
 
@@ -56,6 +58,9 @@ pub struct Reloader {
     /// Updates that are tried again.
     pub pending: Pending,
     files: Arc<parking_lot::Mutex<Files>>,
+    /// Digest of the head in the bundle file, when the file was last accepted or at the start.
+    accepted_file: parking_lot::Mutex<Option<[u8; 32]>>,
+    tenant_changes: parking_lot::Mutex<TenantChanges>,
 }
 
 #[derive(Debug)]
@@ -93,7 +98,20 @@ impl Reloader {
             refusals: BundleRefusals::default(),
             pending: Pending::default(),
             files: Arc::new(files.into()),
+            accepted_file: parking_lot::Mutex::default(),
+            tenant_changes: parking_lot::Mutex::default(),
         }
+    }
+
+    /// Takes over the findings about the configured and the stored bundle at the start.
+    pub(crate) fn with_findings(mut self, findings: stored::Findings, now: Time) -> Self {
+        if let Some(refused) = &findings.refused {
+            self.refusals.record(refused, &findings.file, now);
+        }
+        self.refusals.set_file(&findings.file, findings.refused.is_some());
+        self.accepted_file = findings.accepted.into();
+        self.tenant_changes = findings.tenant_changes.into();
+        self
     }
 
     pub(crate) fn set_overrides(&mut self, overrides: Vec<(String, String)>) {
@@ -121,7 +139,9 @@ impl Reloader {
     ) -> Result<bool, Refused> {
         let mut held = self.held.lock().await;
         let result = held.offer(context, signed, pieces, complete).await;
-        self.record(&held, result, context, from)
+        let result = self.record(&held, result, context, from);
+        self.restore(context, &mut held).await;
+        result
     }
 
     /// Adds sections that the current head lists. Returns true if anything has changed.
@@ -139,7 +159,9 @@ impl Reloader {
                 Err(error) => Err(Refused::new(BundleRefusal::Malformed, error)),
             }
         };
-        self.record(&held, result, context, from)
+        let result = self.record(&held, result, context, from);
+        self.restore(context, &mut held).await;
+        result
     }
 
     /// Stores the current bundle again if the last attempt failed.
@@ -172,6 +194,9 @@ impl Reloader {
     ) -> Result<bool, Refused> {
         match &result {
             Ok(true) => {
+                let is_newer = self.holding().signed().digest != held.holding.signed().digest;
+                self.refusals.settle(from, is_newer);
+                self.tenant_changes.lock().follow(held.holding.bundle());
                 self.holding.replace(Arc::new(held.holding.clone()));
                 context.changes.announce();
             }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::bundle::{Bundle, Revocation};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, KnownEdge};
 use crate::edge_status::{EdgeStatus, State};
-use crate::reload::awaited;
+use crate::reload::{RefusedBundle, awaited};
 use crate::trust::unix_now;
 
 /// Returns the tenants that a report may contain.
@@ -32,6 +33,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
     let (trust, tenants) = (context.trust(), permitted(context, permit));
     let (head, one, memory) = (trust.bundle().head(), permit.tenant(), context.shared.tenants().memory().clone());
     let awaited = awaited(context).into_iter().filter(|of| one.is_none_or(|one| one.id().as_str() == of.tenant));
+    let is_shown = |tenant: &TenantId| one.is_none_or(|one| one.id() == tenant);
+    let undone = context.reloader.undone_tenants().into_iter().filter(is_shown).map(|tenant| tenant.to_string());
     let count = |counts: &[(String, usize)], id: &str| counts.iter().find(|(t, _)| t == id).map_or(0, |(_, n)| *n);
     let reports = tenants.iter().filter_map(|tenant| {
         let id = tenant.id().as_str();
@@ -53,6 +56,11 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
             // `fresh`, `ageing`, `grace` or `dead`.
             "state": format!("{:?}", trust.bundle().state(unix_now())).to_lowercase(),
             "awaited": awaited.collect::<Vec<_>>(),
+            // Bundles from the file or from neighbours that are not in force.
+            "refused": refused_bundles(context, one.is_some()),
+            // Tenants with changes by their administrators that this bundle lacks.
+            "undone": undone.collect::<Vec<_>>(),
+            "revocations": revocations(trust.bundle(), is_shown),
         },
         // Refused files, and a bundle that cannot be stored. The node tries them again. Empty in a report for one tenant.
         "pending": if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
@@ -67,6 +75,36 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         // Tenants that have been active on this node.
         "tenants": reports.collect::<Vec<_>>(),
     })
+}
+
+/// Returns the refused bundles. A report for one tenant has no details, because they can name other tenants.
+fn refused_bundles(context: &Context, is_for_one: bool) -> Vec<RefusedBundle> {
+    let mut refused = context.reloader.refusals.open();
+    if is_for_one {
+        for one in &mut refused {
+            one.detail.clear();
+        }
+    }
+    refused
+}
+
+/// Returns the revocations in force. Those of brokers have no tenant.
+fn revocations(bundle: &Bundle, is_shown: impl Fn(&TenantId) -> bool) -> Vec<Value> {
+    let report = |tenant: Option<&str>, revocation: &Revocation| match revocation {
+        Revocation::Serial { issuer, serial } => {
+            let serial: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+            json!({ "tenant": tenant, "issuer": issuer.to_string(), "serial": serial })
+        }
+        Revocation::IssuedBefore { region, agent, before } => {
+            let agent = agent.as_ref().map(ToString::to_string);
+            json!({ "tenant": tenant, "region": region.as_str(), "agent": agent, "before": before.0 })
+        }
+    };
+    let mut found: Vec<_> = bundle.head().revocations.iter().map(|one| report(None, one)).collect();
+    for section in bundle.sections().filter(|section| is_shown(&section.tenant)) {
+        found.extend(section.revocations.iter().map(|one| report(Some(section.tenant.as_str()), one)));
+    }
+    found
 }
 
 /// Report about one edge: the common state, and fields of one kind of report.

@@ -23,7 +23,7 @@ use glocal_engine::shared::Shared;
 use crate::clock::Clock;
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note};
 use crate::live::Live;
-use crate::reload::stored::{newest, store};
+use crate::reload::stored::{newest_with_findings, store};
 use crate::reload::{Files, Reloader};
 use crate::state::{self, StateError, StateLock};
 use crate::trust::{
@@ -176,7 +176,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     let now = unix_now();
     let roots = roots(&config, now)?;
     let identity = identity(&config)?;
-    let holding = newest(&config, &roots, now)?;
+    let (holding, findings) = newest_with_findings(&config, &roots, now)?;
     if let ClientAuth::AnonymousAs(tenant) = &config.clients {
         tracing::warn!(%tenant, "clients without a certificate are accepted as tenant '{tenant}' (anonymous_tenant)");
     }
@@ -201,7 +201,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     let incarnation = state::next_incarnation(&config.state_dir)?;
     let clock = Clock::start();
     let (shared, driver) = assemble(&config, &trust, incarnation, clock)?;
-    let reloader = Reloader::new(raw, holding, &shared, files, signer);
+    let reloader = Reloader::new(raw, holding, &shared, files, signer).with_findings(findings, clock.now());
     Ok(Prepared { config: Arc::new(config), trust, shared, driver, clock, reloader, lock })
 }
 

@@ -103,13 +103,23 @@ pub fn resign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> 
 /// The reason to sign nothing.
 pub fn successor(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Result<Head, ResignHold> {
     may_sign(own, held, state, now)?;
+    let expires = UnixTime(now.0.saturating_add(lifetime(held)));
+    Ok(Head { issued: now, expires, ..amendment(own, held, state)? })
+}
+
+/// Returns the head after the one in force, with the same dates. It needs no clock, so the re-signer can amend a bundle at once
+/// even if the operator's clock is ahead.
+///
+/// # Errors
+/// The reason to sign nothing.
+pub fn amendment(own: &NodeId, held: &Head, state: &SignerState) -> Result<Head, ResignHold> {
+    may_sign(own, held, state, held.issued)?;
     if state.newest_seen > (held.epoch, held.version) {
         return Err(ResignHold::Outrun);
     }
     let set_aside = if state.set_aside.0 == held.epoch { state.set_aside.1 } else { 0 };
     let version = held.version.max(set_aside).checked_add(1).ok_or(ResignHold::Exhausted)?;
-    let expires = UnixTime(now.0.saturating_add(lifetime(held)));
-    Ok(Head { version, issued: now, expires, ..held.clone() })
+    Ok(Head { version, ..held.clone() })
 }
 
 fn may_sign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Result<(), ResignHold> {

@@ -2,11 +2,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{BundleError, Revocation};
+use super::{Bundle, BundleError, Revocation};
 use crate::identity::{KeyId, LeafName};
 use crate::limits::SERIAL_BYTES_MAX;
-use crate::name::Label;
+use crate::name::{Label, TenantId};
 use crate::time::UnixTime;
+
+impl Revocation {
+    /// Returns true if this revocation covers the leaf. The caller compares the tenant.
+    #[must_use]
+    pub fn covers(&self, leaf: &LeafName, issuer: KeyId) -> bool {
+        RevocationIndex::build(std::slice::from_ref(self), String::new).is_ok_and(|index| index.covers(leaf, issuer))
+    }
+}
+
+impl Bundle {
+    /// Returns true if the bundle revokes the leaf of an agent or a broker.
+    #[must_use]
+    pub fn revokes(&self, leaf: &LeafName, issuer: KeyId) -> bool {
+        self.revocations_of(&leaf.tenant, leaf.node.is_some()).any(|index| index.covers(leaf, issuer))
+    }
+
+    /// Returns the earliest start of validity with which a leaf of this name is not revoked. Returns `None` if any start will do.
+    #[must_use]
+    pub fn revoked_before(&self, tenant: &TenantId, region: &Label, agent: &Label, is_node: bool) -> Option<UnixTime> {
+        self.revocations_of(tenant, is_node).filter_map(|index| index.date(region, Some(agent))).max()
+    }
+
+    fn revocations_of(&self, tenant: &TenantId, is_node: bool) -> impl Iterator<Item = &RevocationIndex> {
+        let of_tenant = self.tenant(tenant).map(|entry| &entry.revocations);
+        of_tenant.into_iter().chain(is_node.then_some(&self.node_revocations))
+    }
+}
 
 /// Revocations by serial number and by agent.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +67,20 @@ impl RevocationIndex {
             }
         }
         Ok(index)
+    }
+
+    /// Returns true if all certificates that `revocation` covers are revoked.
+    pub(super) fn includes(&self, revocation: &Revocation) -> bool {
+        match revocation {
+            Revocation::Serial { issuer, serial } => self.serials.get(issuer).is_some_and(|all| all.contains(serial)),
+            Revocation::IssuedBefore { region, agent, before } => self.date(region, agent.as_ref()) >= Some(*before),
+        }
+    }
+
+    /// Returns the date before which the certificates of one agent, or of all agents, of a region are revoked.
+    fn date(&self, region: &Label, agent: Option<&Label>) -> Option<UnixTime> {
+        let date = |agent: Option<&Label>| self.before.get(&agent.cloned())?.get(region).copied();
+        date(None).max(date(agent))
     }
 
     /// Returns true if the leaf is revoked. A leaf without a region counts as one of every region.

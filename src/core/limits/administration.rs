@@ -20,3 +20,6 @@ pub const TENANT_CHANGE_SECONDS: u64 = 60;
 pub const TENANT_CHANGES_MS_MIN: u64 = 2_000;
 /// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle first.
 pub const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
+/// Distance between the versions that an operator signs. The versions between them are for the re-signer, which renews a bundle at
+/// most twice a day. A power of ten keeps both counts readable.
+pub const BUNDLE_VERSION_STEP: u64 = 1_000_000;

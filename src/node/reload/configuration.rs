@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::{BundleRefusal, Refused, Reloader, names};
+use super::refusal::CONFIGURATION;
+use super::{Refused, Reloader, names};
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
 use crate::start;
-use crate::trust::{read_bundle_file, unix_now};
+use crate::trust::unix_now;
 
 /// Result of a reload.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -103,43 +104,26 @@ impl Reloader {
         }
         let holding = held.holding.clone();
         let applied = held.apply(context, holding, Some(new)).await.map(|()| true);
-        match self.record(&held, applied, context, "configuration") {
+        match self.record(&held, applied, context, CONFIGURATION) {
             Ok(_) => report.changed.extend(changes),
             Err(refused) => report.refused.push(refused.to_string()),
         }
     }
 
     async fn reload_bundle(&self, context: &Context, report: &mut Report) {
-        let config = context.config();
-        let (trust, file) = (context.trust(), config.bundle.display().to_string());
-        let read = read_bundle_file(&config.bundle, trust.configured_roots(), config.bundle_min_version, unix_now());
         let before = context.shared.bundle();
-        let result = match read {
-            Ok(read) => {
-                let complete = read.is_for(&config.node);
-                self.offer(context, read.signed, read.pieces, complete, &file).await
-            }
-            Err(error) => {
-                let reason = BundleRefusal::of_file(&error.source);
-                let refused = Refused::new(reason, format!("{error}: {}", error.source));
-                self.refusals.record(&refused, &file, context.clock.now());
-                Err(refused)
-            }
-        };
-        match result {
-            Ok(true) => {
-                let now = context.shared.bundle();
-                report.changed.push(if now == before {
-                    format!("sections of bundle {}.{}", now.0, now.1)
-                } else {
-                    format!("bundle {}.{} -> {}.{}", before.0, before.1, now.0, now.1)
-                });
-            }
-            Ok(false) => {}
-            Err(Refused { reason, text }) => {
-                let list = if reason.may_pass() { &mut report.refused } else { &mut report.outdated };
-                list.push(format!("{file}: {}: {text}", reason.code()));
-            }
+        let outcome = self.read_bundle_file(context).await;
+        if outcome.has_changed {
+            let now = context.shared.bundle();
+            report.changed.push(if now == before {
+                format!("sections of bundle {}.{}", now.0, now.1)
+            } else {
+                format!("bundle {}.{} -> {}.{}", before.0, before.1, now.0, now.1)
+            });
+        }
+        if let Some(Refused { reason, text }) = outcome.refused {
+            let list = if reason.may_pass() { &mut report.refused } else { &mut report.outdated };
+            list.push(format!("{}: {}: {text}", context.config().bundle.display(), reason.code()));
         }
     }
 }

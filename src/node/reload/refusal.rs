@@ -1,10 +1,13 @@
 //! Reasons why a bundle or a section was refused. Each reason is counted, and logged at most once a minute.
 
+use std::collections::BTreeMap;
+
 use glocal_core::bundle::Standing;
 use glocal_core::count::Counter;
 use glocal_core::deny::Escaped;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
+use serde::Serialize;
 
 use crate::reasons::reasons;
 use crate::trust::{BundleFileError, HeadError, TrustError};
@@ -97,6 +100,28 @@ impl Refused {
     }
 }
 
+/// Last refusal of one source, for `glocal status`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RefusedBundle {
+    /// Path of the bundle file, or name of a neighbour.
+    pub from: String,
+    /// Code of the reason.
+    pub reason: &'static str,
+    /// Description of the error.
+    pub detail: String,
+}
+
+/// Source of updates that change only the configuration. Their refusals are not about a bundle.
+pub(super) const CONFIGURATION: &str = "configuration";
+
+/// Refusals that still matter. There is at most one for the file and one for each neighbour.
+#[derive(Debug, Default)]
+struct Open {
+    by_source: BTreeMap<String, RefusedBundle>,
+    /// Path of the bundle file.
+    file: String,
+}
+
 /// Minimum time between two log lines with the same reason, in milliseconds.
 const LOG_PAUSE_MS: u64 = 60_000;
 
@@ -105,6 +130,7 @@ const LOG_PAUSE_MS: u64 = 60_000;
 pub struct BundleRefusals {
     counts: [Counter; BundleRefusal::ALL.len()],
     logged: Mutex<[Option<Time>; BundleRefusal::ALL.len()]>,
+    open: Mutex<Open>,
     /// Number of times that two different bundles with the same version were seen.
     pub alarms: Counter,
 }
@@ -115,6 +141,11 @@ impl BundleRefusals {
         let index = refused.reason as usize;
         if let Some(counter) = self.counts.get(index) {
             counter.add(1);
+        }
+        if from != CONFIGURATION {
+            let entry =
+                RefusedBundle { from: from.to_owned(), reason: refused.reason.code(), detail: refused.text.clone() };
+            self.open.lock().by_source.insert(from.to_owned(), entry);
         }
         let is_alarm = refused.reason == BundleRefusal::Equivocation;
         if is_alarm {
@@ -138,6 +169,37 @@ impl BundleRefusals {
         } else {
             tracing::warn!(from, reason = refused.reason.code(), "bundle refused: {text}");
         }
+    }
+
+    /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It does not end
+    /// that of the file, because a renewal does not bring the file's contents into force.
+    pub(super) fn settle(&self, from: &str, is_newer: bool) {
+        let Open { by_source, file } = &mut *self.open.lock();
+        by_source.retain(|source, _| source == file || !(is_newer || source == from));
+    }
+
+    /// Notes that the bundle file was read. Its recorded refusal stays only if `is_refused` is true.
+    pub(super) fn set_file(&self, path: &str, is_refused: bool) {
+        let Open { by_source, file } = &mut *self.open.lock();
+        if file != path {
+            by_source.remove(file);
+            path.clone_into(file);
+        }
+        if !is_refused {
+            by_source.remove(path);
+        }
+    }
+
+    /// Returns true if the bundle file is refused.
+    pub(super) fn has_file(&self) -> bool {
+        let open = self.open.lock();
+        open.by_source.contains_key(&open.file)
+    }
+
+    /// Returns the refusals that still matter.
+    #[must_use]
+    pub fn open(&self) -> Vec<RefusedBundle> {
+        self.open.lock().by_source.values().cloned().collect()
     }
 
     /// Returns the number of refusals with this reason.

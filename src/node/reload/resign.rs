@@ -6,6 +6,7 @@
 
 use glocal_core::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign, resign_pause_ms};
 use glocal_core::count::Counter;
+use glocal_core::limits::RELOAD_RETRY_MS_MAX;
 use glocal_core::time::{Time, UnixTime};
 use parking_lot::Mutex;
 
@@ -39,6 +40,8 @@ pub struct Resigner {
     pub signed: Counter,
     failures: [Counter; FAILURES],
     tries: Mutex<Tries>,
+    /// Earliest time of the next attempt to restore changes of tenants.
+    restores_from: Mutex<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +61,7 @@ impl Resigner {
             signed: Counter::default(),
             failures: Default::default(),
             tries: Mutex::default(),
+            restores_from: Mutex::default(),
         }
     }
 
@@ -78,6 +82,16 @@ impl Resigner {
     pub fn has_looked(&self) -> bool {
         let tries = self.tries.lock();
         tries.next.is_some() || tries.logged.is_some() || self.signed.value() > 0
+    }
+
+    /// Returns true during the pause after a failure to restore changes of tenants. Failed renewals cause no such pause.
+    pub(super) fn pauses_restoring(&self, now: Time) -> bool {
+        now < *self.restores_from.lock()
+    }
+
+    pub(super) fn failed_restoring(&self, failed: Failed, now: Time) {
+        *self.restores_from.lock() = now.plus_millis(RELOAD_RETRY_MS_MAX);
+        self.failed(failed, now);
     }
 
     fn failed(&self, failed: Failed, now: Time) {
@@ -115,10 +129,11 @@ impl Reloader {
     /// Signs the contents of the bundle again, if this node is the re-signer and the time has come.
     pub(crate) async fn resign(&self, context: &Context) {
         let (Some(resigner), now) = (&self.resigner, context.clock.now()) else { return };
+        let mut held = self.held.lock().await;
+        self.restore(context, &mut held).await;
         if now < resigner.tries.lock().not_before {
             return;
         }
-        let mut held = self.held.lock().await;
         match held.resign(context, &resigner.signer) {
             Ok(Done::Waits(until)) => resigner.waits(until),
             Ok(Done::Signed(signed)) => {

@@ -2,10 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::{BundleError, Earlier, Holding, Standing};
+use glocal_core::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
+use super::bundle_file::{read_superseded, refusal_of_older, unreadable};
+use super::{BundleRefusal, Refused};
 use crate::config::Config;
 use crate::state::write_atomically;
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
@@ -17,28 +19,74 @@ fn path(config: &Config) -> PathBuf {
     config.state_dir.join(FILE)
 }
 
+/// Results of the comparison of the configured file with the stored bundle, for the reloader.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Path of the configured file.
+    pub(super) file: String,
+    /// Reason why its contents are not in force.
+    pub(super) refused: Option<Refused>,
+    /// Digest of its head, unless it is refused.
+    pub(super) accepted: Option<[u8; 32]>,
+    /// Changes of tenants' administrators in both bundles.
+    pub(super) tenant_changes: TenantChanges,
+}
+
 /// Combines the configured file with the bundle in `state_dir`, as if the file had arrived while the node was running.
 ///
 /// # Errors
 /// The error of the configured file. If the file is only too old, the stored bundle is used alone. Also fails if a later release
 /// wrote the stored bundle.
 pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<Holding, BundleLoadError> {
+    newest_with_findings(config, roots, now).map(|(holding, _)| holding)
+}
+
+/// Works as [`newest`], and also returns the findings.
+///
+/// # Errors
+/// As [`newest`].
+pub(crate) fn newest_with_findings(
+    config: &Config,
+    roots: &Roots,
+    now: UnixTime,
+) -> Result<(Holding, Findings), BundleLoadError> {
     let read = |file: &Path| read_bundle_file(file, roots, config.bundle_min_version, now);
     let failed = |file: &Path| {
         let file = file.display().to_string();
         move |error| BundleLoadError { file, source: BundleFileError::Contents(error) }
     };
     let stored = stored(&path(config), |file| hold(read(file)?, now).map_err(failed(file)))?;
+    let mut findings = Findings { file: config.bundle.display().to_string(), ..Findings::default() };
+    if let Some(held) = &stored {
+        findings.tenant_changes.follow(held.bundle());
+    }
     let joined = match (read(&config.bundle), stored) {
-        (Ok(file), None) => hold(file, now),
-        (Ok(file), Some(held)) => join(held, file, config, now),
+        (Ok(file), None) => {
+            findings.accepted = Some(file.signed.digest);
+            hold(file, now)
+        }
+        (Ok(file), Some(held)) => join(held, file, config, now, &mut findings),
         (Err(error), Some(held)) if is_only_old(&error.source) => {
             tracing::warn!("{error}: {}; the newer one in state_dir is used", error.source);
+            match read_superseded(config, roots, &error.source, &held, now) {
+                Some(file) => findings.compare(&held, &file),
+                None => findings.refused = Some(unreadable(&error)),
+            }
             Ok(held)
         }
         (Err(error), _) => return Err(error),
     };
-    joined.map_err(failed(&config.bundle))
+    let holding = joined.map_err(failed(&config.bundle))?;
+    findings.tenant_changes.follow(holding.bundle());
+    Ok((holding, findings))
+}
+
+impl Findings {
+    /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to have been.
+    fn compare(&mut self, held: &Holding, file: &BundleFile) {
+        self.refused = refusal_of_older(held, file, true);
+        self.accepted = self.refused.is_none().then_some(file.signed.digest);
+    }
 }
 
 fn hold(file: BundleFile, now: UnixTime) -> Result<Holding, BundleError> {
@@ -46,19 +94,28 @@ fn hold(file: BundleFile, now: UnixTime) -> Result<Holding, BundleError> {
 }
 
 /// Applies the configured file to the stored bundle.
-fn join(held: Holding, file: BundleFile, config: &Config, now: UnixTime) -> Result<Holding, BundleError> {
+fn join(
+    held: Holding,
+    file: BundleFile,
+    config: &Config,
+    now: UnixTime,
+    findings: &mut Findings,
+) -> Result<Holding, BundleError> {
     match held.standing(&file.signed.head, &file.signed.digest) {
-        Standing::Foreign => hold(file, now),
+        Standing::Foreign => {
+            findings.accepted = Some(file.signed.digest);
+            findings.tenant_changes = TenantChanges::default();
+            hold(file, now)
+        }
         Standing::Equivocates => {
             let (epoch, version) = (file.signed.head.epoch, file.signed.head.version);
-            tracing::error!(
-                epoch,
-                version,
-                "bundle alarm: two different bundles have this version: the first one, in state_dir, is kept"
-            );
+            let text =
+                format!("two different bundles have version {epoch}.{version}: the first one, in state_dir, is kept");
+            findings.refused = Some(Refused::new(BundleRefusal::Equivocation, text));
             Ok(held)
         }
         Standing::Newer | Standing::Same | Standing::Older => {
+            findings.compare(&held, &file);
             let complete = file.is_for(&config.node);
             held.renewed(file.signed, file.pieces, complete, now)
         }
@@ -84,7 +141,7 @@ fn stored(
     }
 }
 
-const fn is_only_old(error: &BundleFileError) -> bool {
+pub(super) const fn is_only_old(error: &BundleFileError) -> bool {
     matches!(error, BundleFileError::Expired(_) | BundleFileError::BelowMinimum { .. })
 }
 

@@ -49,6 +49,7 @@ fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
 /// the node ends.
 pub(crate) async fn watch(context: Context) {
     let (mut aged, mut warned, mut notices) = (BundleState::Fresh, None, Notices::default());
+    let mut compared = Arc::downgrade(&context.reloader.holding());
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -70,6 +71,12 @@ pub(crate) async fn watch(context: Context) {
             reloader.store_again(&context).await;
             reloader.read_again(&context).await;
         }
+        // Another bundle may have brought the contents of a refused file into force.
+        let in_force = Arc::downgrade(&reloader.holding());
+        if !in_force.ptr_eq(&compared) && reloader.refusals.has_file() {
+            reloader.read_bundle_file(&context).await;
+        }
+        compared = in_force;
     }
 }
 

@@ -1,0 +1,52 @@
+//! Comparison of an older bundle with the one in force.
+//!
+//! A broker's bundle file is usually older than its bundle in force, because the re-signer renews only the latter. This is harmless
+//! as long as the contents of the file are in force.
+
+use std::collections::BTreeSet;
+
+use super::{Bundle, Head, Piece, Section};
+
+/// Contents of an older bundle that are not in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotInForce {
+    /// Number of its revocations that have no effect.
+    pub revocations: usize,
+}
+
+impl Bundle {
+    /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in version and
+    /// dates, and in the parts of tenants' administrators.
+    #[must_use]
+    pub fn lacks(&self, older: &Head, pieces: &[Piece]) -> Option<NotInForce> {
+        let mut differs = !is_renewal(self.head(), older);
+        let mut revocations = older.revocations.iter().filter(|one| !self.node_revocations.includes(one)).count();
+        for piece in pieces.iter().filter(|piece| self.head().section(&piece.digest).is_none()) {
+            // A section that has not arrived is reported as awaited.
+            let held = self.tenant(&piece.section.tenant);
+            let Some(held) = held.filter(|held| self.head().section(&held.digest).is_some()) else { continue };
+            differs |= !is_tenants_change(&held.section, &piece.section);
+            revocations += piece.section.revocations.iter().filter(|one| !held.revocations.includes(one)).count();
+        }
+        differs.then_some(NotInForce { revocations })
+    }
+}
+
+/// Returns true if two heads differ at most in version, dates, and the digests of their sections.
+fn is_renewal(newer: &Head, older: &Head) -> bool {
+    let ids = |head: &Head| head.sections.iter().map(|entry| entry.id).collect::<BTreeSet<_>>();
+    let renewed = Head {
+        version: newer.version,
+        issued: newer.issued,
+        expires: newer.expires,
+        sections: newer.sections.clone(),
+        ..older.clone()
+    };
+    renewed == *newer && older.sections.len() == newer.sections.len() && ids(older) == ids(newer)
+}
+
+/// Returns true if two sections differ only by later changes of the tenant's administrators.
+fn is_tenants_change(newer: &Section, older: &Section) -> bool {
+    let revision = newer.administrators.revision;
+    older.administrators.revision < revision && older.with_part(newer.part(), revision) == *newer
+}

@@ -1,0 +1,65 @@
+//! Changes of tenants' administrators that a newer bundle lacks.
+//!
+//! An operator signs without contact to a broker, so the new bundle can have an older revision of a tenant's part than the brokers.
+//! Every broker notices this. The re-signer puts the tenant's part into the operator's section, and signs the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Bundle, Section, SectionDigest};
+use crate::name::TenantId;
+
+/// Section with the highest known revision, for each tenant that its administrators have changed.
+#[derive(Clone, Debug, Default)]
+pub struct TenantChanges(BTreeMap<TenantId, Arc<Section>>);
+
+/// An operator's section with the changes of the tenant's administrators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Digest of the section that it replaces.
+    pub base: SectionDigest,
+    /// The new section.
+    pub section: Section,
+}
+
+impl TenantChanges {
+    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or have no administrators.
+    pub fn follow(&mut self, bundle: &Bundle) {
+        if !self.0.is_empty() {
+            let listed: BTreeSet<_> = bundle.head().sections.iter().filter_map(|entry| entry.id).collect();
+            self.0.retain(|tenant, known| match bundle.section(tenant.as_str()) {
+                Some(section) => !section.administrators.agents.is_empty(),
+                None => listed.contains(&known.id()),
+            });
+        }
+        for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
+            if !self.is_undone(section) {
+                self.0.insert(section.tenant.clone(), Arc::clone(section));
+            }
+        }
+    }
+
+    /// Returns the tenants for which `bundle` lacks known changes.
+    pub fn undone<'a>(&'a self, bundle: &'a Bundle) -> impl Iterator<Item = &'a TenantId> {
+        self.0.keys().filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
+    }
+
+    /// Returns the sections that bring the lacking changes back. A section that awaits its successor is left out until that arrives.
+    #[must_use]
+    pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
+        let restore = |tenant: &TenantId| {
+            let known = self.0.get(tenant)?;
+            let entry = bundle.tenant(tenant)?;
+            bundle.head().section(&entry.digest)?;
+            let section = entry.section.with_part(known.part(), known.administrators.revision);
+            bundle.check_section(&section).ok()?;
+            Some(Restored { base: entry.digest, section })
+        };
+        self.undone(bundle).filter_map(restore).collect()
+    }
+
+    fn is_undone(&self, section: &Section) -> bool {
+        let known = self.0.get(&section.tenant);
+        known.is_some_and(|known| section.administrators.revision < known.administrators.revision)
+    }
+}

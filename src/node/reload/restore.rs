@@ -1,0 +1,71 @@
+//! Signs the changes of tenants' administrators again, if an operator's newer bundle lacks them
+//! (`glocal_core::bundle::TenantChanges`).
+
+use std::sync::Arc;
+
+use glocal_core::bundle::{Piece, Restored, amendment};
+use glocal_core::name::TenantId;
+use glocal_wire::bundle::encode_section;
+
+use super::resign::{Failed, Fault};
+use super::{Held, Reloader, Resigner};
+use crate::context::Context;
+use crate::trust::unix_now;
+
+impl Reloader {
+    /// Returns the tenants with changes by their administrators that the bundle in force lacks.
+    #[must_use]
+    pub fn undone_tenants(&self) -> Vec<TenantId> {
+        let holding = self.holding();
+        self.tenant_changes.lock().undone(holding.bundle()).cloned().collect()
+    }
+
+    /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The check of every second repeats a
+    /// failed attempt.
+    pub(super) async fn restore(&self, context: &Context, held: &mut Held) {
+        let Some(resigner) = self.resigner() else { return };
+        if held.holding.signed().head.resigner.as_ref() != Some(&held.raw.node) {
+            return;
+        }
+        let restored = self.tenant_changes.lock().restored(held.holding.bundle());
+        let now = context.clock.now();
+        if restored.is_empty() || resigner.pauses_restoring(now) {
+            return;
+        }
+        let tenants = restored.len();
+        match self.sign_restored(context, resigner, held, restored).await {
+            Ok(()) => {
+                let version = held.holding.signed().head.version;
+                tracing::info!(
+                    tenants,
+                    version,
+                    "the operator's bundle lacked changes of tenants; they are signed again"
+                );
+            }
+            Err(failed) => resigner.failed_restoring(failed, now),
+        }
+    }
+
+    async fn sign_restored(
+        &self,
+        context: &Context,
+        resigner: &Resigner,
+        held: &mut Held,
+        restored: Vec<Restored>,
+    ) -> Result<(), Failed> {
+        let state = held.signer_state(context, &resigner.signer)?;
+        let mut next = amendment(&held.raw.node, &held.holding.signed().head, &state).map_err(Failed::Hold)?;
+        let mut pieces = Vec::new();
+        for Restored { base, section } in restored {
+            let bytes =
+                encode_section(&section).map_err(|error| Failed::Fault(Fault::Unverified, error.to_string()))?;
+            let digest = glocal_pki::sha256(&bytes);
+            next.replace(&base, digest);
+            pieces.push(Piece { section: Arc::new(section), digest, bytes: bytes.into() });
+        }
+        let signed = held.sign(context, &resigner.signer, next, unix_now())?;
+        let result = held.offer(context, signed, pieces, false).await;
+        let recorded = self.record(held, result, context, "the re-signer");
+        recorded.map(drop).map_err(|refused| Failed::Fault(Fault::NotTaken, refused.to_string()))
+    }
+}
