@@ -36,13 +36,13 @@ pub enum NameError {
     #[error("control character, space or bad UTF-8 in name")]
     BadCharacter,
     /// The tenant id is outside `[A-Za-z0-9][A-Za-z0-9_-]{0,62}`.
-    #[error("tenant id is not of the form [A-Za-z0-9][A-Za-z0-9_-]{{0,62}}")]
+    #[error("a tenant id has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit")]
     BadTenant,
     /// A literal tenant id begins with the prefix of opaque ids.
     #[error("tenant id begins with the reserved prefix 'tn-'")]
     ReservedTenant,
     /// A region or agent label is outside the same form.
-    #[error("label is not of the form [A-Za-z0-9][A-Za-z0-9_-]{{0,62}}")]
+    #[error("a name has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit")]
     BadLabel,
     /// The text begins with the token `T` but has no tenant, class and raw part.
     #[error("qualified name is not of the form T.<tenant>.<class>.<name>")]

@@ -141,7 +141,7 @@ fn errors_in_key_value_files_have_lines_and_keys() {
         )),
         [
             "agent.ini:1: is_region: one of is_global, is_region and is_agent must be true; none is",
-            "agent.ini:1: regionname: \"a b\" is not valid: label is not of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}",
+            "agent.ini:1: regionname: \"a b\" is not valid: a name has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit",
             "agent.ini:2: is not of the form key=value",
             "agent.ini:3: broker_prot: unknown key; did you mean broker_port?",
             "agent.ini:4: quic_port: expected an integer from 0 to 65535, found \"x\"",

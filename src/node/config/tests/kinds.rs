@@ -83,7 +83,7 @@ fn types_and_values_are_checked() {
         (
             "broker_superuser_tenants",
             r#""a,,b""#,
-            r#": "" is not valid: tenant id is not of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}"#,
+            r#": "" is not valid: a tenant id has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit"#,
         ),
         ("broker_superuser_tenants", r#"["a", "a"]"#, r#"[1]: "a" is in the list twice"#),
     ] {

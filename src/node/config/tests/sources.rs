@@ -47,8 +47,8 @@ fn every_error_comes_at_once_in_order() {
         [
             "node.toml:1: agentname: is missing; expected a name",
             "node.toml:1: is_region: one of is_global, is_region and is_agent must be true; none is",
-            "node.toml:1: regionname: the string \"a b\" is not valid: label is not of the form \
-             [A-Za-z0-9][A-Za-z0-9_-]{0,62}",
+            "node.toml:1: regionname: the string \"a b\" is not valid: a name \
+             has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit",
             "node.toml:2: broker_prot: unknown key; did you mean broker_port?",
             "node.toml:3: quic_port: expected an integer from 0 to 65535, found the integer 70000",
             "node.toml:4: state_dir: expected a path, found the integer 5",
