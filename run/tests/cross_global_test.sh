@@ -97,7 +97,7 @@ UPS=$(metric $ONE glocal_edge_ups_total edge=$EDGE)
 check 'tenantA is flowing' wait_for 10 received_lines steady 200
 crossing '"tenantA", "tenantB", "cresco-system"'
 hand $B
-check 'the farthest broker hears of the new bundle' wait_for 10 all_have_version 2
+check 'the farthest broker hears of the new bundle' wait_for 10 all_have_version 1000000
 check 'tenantB crosses now' wait_for 10 across berta $BOB $A during-b
 check 'global-1 sends tenantB' metric_at_least $ONE 1 glocal_relayed_out_total tenant=tenantB
 
@@ -105,7 +105,7 @@ check 'global-1 sends tenantB' metric_at_least $ONE 1 glocal_relayed_out_total t
 
 crossing '"tenantA", "cresco-system"'
 hand $ONE
-check 'every broker hears of the narrowing' wait_for 10 all_have_version 3
+check 'every broker hears of the narrowing' wait_for 10 all_have_version 2000000
 SENT=$(sent_over $ONE)
 publish $BOB $A orders.new after-b
 publish $ALICE $A orders.end after-end

@@ -60,8 +60,11 @@ Examples:
          --host broker-c.example --host 192.0.2.7 --out broker-c
   glocal pki issue --region-ca certs/demo/regions/region-a --tenant tenantA --agent broker-a \\
          --dedicated --out certs/demo/nodes/region-a-broker-a/tenantA
+  glocal pki issue --region-ca certs/demo/regions/region-a --tenant tenantA --agent carol \\
+         --bundle state/bundle.glocal --out carol
 
-The command looks for the root and the signed bundle near the CA, and writes no certificate that brokers would refuse.")]
+The command looks for the root and the signed bundle near the CA, and writes no certificate that brokers would refuse.
+If the bundle has revoked the name, the certificate begins at the end of the revocation, so that it is valid at once.")]
 struct IssueArgs {
     /// Directory of the region's CA, with ca.pem and ca.key.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "ca_key"], required_unless_present = "ca")]
@@ -97,6 +100,9 @@ struct IssueArgs {
     /// Directory for <agent>@<region>.pem and .key.
     #[arg(long, value_name = "DIR", value_parser = new_path)]
     out: PathBuf,
+    /// Signed bundle; by default the one near the CA. That of a broker also has the revocations by tenants' administrators.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
     /// Issues the certificate even if the bundle does not allow it yet.
     #[arg(long)]
     no_check: bool,
@@ -130,11 +136,11 @@ struct VerifyArgs {
 }
 
 fn label(text: &str) -> Result<Label, String> {
-    Label::parse(text).map_err(|error| error.to_string())
+    plan::label_name(text).map_err(|error| error.to_string())
 }
 
 fn tenant(text: &str) -> Result<TenantId, String> {
-    TenantId::parse(text).map_err(|error| error.to_string())
+    plan::tenant_name(text).map_err(|error| error.to_string())
 }
 
 fn host(text: &str) -> Result<String, String> {
@@ -165,10 +171,14 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
     let root = beside(&certificate, "root.pem", "root/root.pem");
-    let bundle = beside(&certificate, "bundle.glocal", "bundle/bundle.glocal");
-    let trust = root.as_deref().zip(bundle.as_deref()).filter(|_| !args.no_check);
+    let bundle = args.bundle.or_else(|| {
+        let near = beside(&certificate, "bundle.glocal", "bundle/bundle.glocal");
+        // Without the check, a damaged bundle is no obstacle.
+        near.filter(|file| !args.no_check || bundle::read(file).is_ok())
+    });
+    let trust = issue::Trust { bundle: bundle.as_deref(), root: root.as_deref().filter(|_| !args.no_check) };
     let issued = issue::issue(&certificate, &key, &request, &args.out, trust)?;
-    if trust.is_none() && !args.no_check {
+    if (root.is_none() || bundle.is_none()) && !args.no_check {
         output::complain("note", "no root and bundle are near the CA; check the certificate with 'glocal pki verify'");
     }
     let shown = inspect(&issued.der)?;

@@ -1,9 +1,9 @@
 //! Applying a plan to a directory. Missing files are made, matching files are kept, and conflicts are refused.
 //!
 //! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan
-//! makes nothing. Only bundles and unedited configurations are ever replaced.
+//! makes nothing. Only bundles, unedited configurations and certificates that are renewed on request are ever replaced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use glocal_core::limits::VALIDITY_DAYS_MAX;
+use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 
 use crate::bundle::BundleFileError;
@@ -60,7 +61,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Bundle in force that the new one must replace, if a re-signer has signed it and the directory does not have it.
+/// Bundle in force that the new one must replace, if it does not stem from the last one in the directory.
 #[derive(Clone, Debug)]
 pub enum Above {
     /// Its version.
@@ -69,10 +70,58 @@ pub enum Above {
     Bundle(PathBuf),
 }
 
-impl From<u64> for Above {
-    fn from(version: u64) -> Self {
-        Self::Version(version)
+/// Certificates that an apply renews if two thirds of their lifetime have passed. Revoked ones are never renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Renew {
+    /// None; the apply only warns.
+    Nothing,
+    /// Those of the brokers and agents in the plan.
+    Planned,
+    /// Also those that `glocal pki issue` wrote below `agents/` and `nodes/`.
+    All,
+}
+
+/// Options of an apply.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Bundle that the new one must replace.
+    pub above: Above,
+    /// Certificates to renew.
+    pub renew: Renew,
+}
+
+impl From<Above> for Options {
+    fn from(above: Above) -> Self {
+        Self { above, renew: Renew::Nothing }
     }
+}
+
+impl From<u64> for Options {
+    fn from(version: u64) -> Self {
+        Above::Version(version).into()
+    }
+}
+
+/// A revocation that the previous bundle did not have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewRevocation {
+    /// Position among the revocations of the plan, from 0.
+    pub index: usize,
+    /// Description of the revocation.
+    pub what: String,
+    /// Certificates in the directory that it revokes.
+    pub hits: Vec<Hit>,
+}
+
+/// A certificate that a revocation hits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hit {
+    /// Path below the output directory.
+    pub path: PathBuf,
+    /// Agent or broker, in words.
+    pub owner: String,
+    /// Serial number in hex digits.
+    pub serial: String,
 }
 
 /// Result of an apply.
@@ -92,6 +141,14 @@ pub struct Applied {
     pub bundle_expires: UnixTime,
     /// Notes for the operator: parts of the plan that have no effect or need further steps.
     pub notes: Vec<String>,
+    /// Warnings: results that the operator may not have meant, and certificates that need a renewal.
+    pub warnings: Vec<String>,
+    /// Revocations that the previous bundle did not have.
+    pub revocations: Vec<NewRevocation>,
+    /// Re-signer in the bundle. The directory can change the plan's default.
+    pub resigner: Option<NodeId>,
+    /// Homes of streams in the bundle. The directory can change the plan's defaults.
+    pub homes: BTreeMap<TenantId, NodeId>,
 }
 
 impl Applied {
@@ -170,26 +227,25 @@ pub fn apply(plan: &Plan, out: &Path, progress: &mut dyn FnMut(Event)) -> Result
     apply_at(plan, out, 0, now(), progress)
 }
 
-/// Works as [`apply`] at a given time, and signs a bundle with a version greater than that of `above`. This is needed if a
-/// broker has signed the bundle since the last apply.
+/// Works as [`apply`] with options, at a given time.
 ///
 /// # Errors
 /// As [`apply`].
 pub fn apply_at(
     plan: &Plan,
     out: &Path,
-    above: impl Into<Above>,
+    options: impl Into<Options>,
     now: UnixTime,
     progress: &mut dyn FnMut(Event),
 ) -> Result<Applied, ApplyError> {
-    let above = &above.into();
+    let options = &options.into();
     if out.exists() {
         // Finds conflicts before anything is written to the directory.
-        prepare::prepare(plan, Some(out), above, now)?;
+        prepare::prepare(plan, Some(out), options, now)?;
     }
     files::make_directory(out, 0o755).map_err(FileError::at(out))?;
     let _lock = lock(out)?;
-    let prepared = prepare::prepare(plan, Some(out), above, now)?;
+    let prepared = prepare::prepare(plan, Some(out), options, now)?;
     let mut ready = BTreeSet::new();
     for item in &prepared.items {
         let path = out.join(&item.path);
@@ -201,7 +257,7 @@ pub fn apply_at(
         }
         progress(item.event());
     }
-    Ok(prepared.applied())
+    Ok(prepared.applied)
 }
 
 /// Excludes other applies from a directory until the returned file is dropped.
@@ -221,9 +277,13 @@ pub(crate) fn lock(out: &Path) -> Result<File, ApplyError> {
 ///
 /// # Errors
 /// As [`apply`].
-pub fn preview(plan: &Plan, out: Option<&Path>, above: impl Into<Above>) -> Result<(Applied, Vec<Event>), ApplyError> {
-    let prepared = prepare::prepare(plan, out, &above.into(), now())?;
-    Ok((prepared.applied(), prepared.items.iter().map(Item::event).collect()))
+pub fn preview(
+    plan: &Plan,
+    out: Option<&Path>,
+    options: impl Into<Options>,
+) -> Result<(Applied, Vec<Event>), ApplyError> {
+    let prepared = prepare::prepare(plan, out, &options.into(), now())?;
+    Ok((prepared.applied, prepared.items.iter().map(Item::event).collect()))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use glocal_core::bundle::{
     Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, NodeEntry, Revocation, Section, SectionDigest,
-    StreamTerms,
+    StreamTerms, operator_version,
 };
 use glocal_core::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -24,7 +24,7 @@ use rustls_pki_types::CertificateDer;
 use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::pki::{DAY_SECONDS, PkiError};
-use crate::plan::{Plan, Revoked, TenantPlan};
+use crate::plan::{Plan, RevocationPlan, Revoked, TenantPlan};
 
 /// Epoch of the first bundle key.
 pub const EPOCH: u64 = 1;
@@ -182,12 +182,28 @@ pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
     bundle.sections().filter(|section| !section.administrators.agents.is_empty()).map(|section| &section.tenant)
 }
 
-/// Returns the reason why a version alone does not suffice for a newer bundle.
-pub(crate) fn lacks_changes(tenant: &TenantId) -> String {
-    format!(
-        "administrators of '{tenant}' may have changed its rules since; apply with '--above FILE', where FILE is \
-         'state/bundle.glocal' of the re-signer"
-    )
+/// Returns the warning for a bundle that was signed without the re-signer's file, if there are tenants with administrators.
+pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
+    let tenants = crate::diff::some(tenants);
+    (!tenants.is_empty()).then(|| {
+        format!(
+            "this bundle lacks the rules, grants and revocations that administrators of {tenants} may have changed \
+             since. Give it to the re-signer first, which adds them again; one of release 0.1.0 drops them. To include \
+             them now, run 'glocal fabric apply --above FILE', where FILE is 'state/bundle.glocal' of the re-signer"
+        )
+    })
+}
+
+/// Returns the warning for the successor of a bundle in the first layout, in which sections have no ids.
+pub(crate) fn needs_upgrade(last: &Bundle) -> Option<String> {
+    let text = "the last bundle is from the first release (ccba7be), whose brokers cannot read the new files; upgrade the \
+                brokers before you copy them";
+    last.head().sections.iter().any(|entry| entry.id.is_none()).then(|| text.to_owned())
+}
+
+/// Returns the version of the operator's next bundle. The error is for the file of the `last` bundle.
+pub(crate) fn next_version(last: Option<&Bundle>, above: u64, now: UnixTime) -> Result<u64, &'static str> {
+    operator_version(last, above, now).ok_or("there is no higher version than that of this bundle or of --above")
 }
 
 /// Returns the names of the edges that carry each tenant.
@@ -232,18 +248,18 @@ fn of_tenant<T: Clone>(id: &TenantId, items: &[(TenantId, T)]) -> Vec<T> {
 }
 
 fn revocations(plan: &Plan, tenant: &TenantId, keys: &RegionKeys) -> Vec<Revocation> {
-    plan.revocations
-        .iter()
-        .filter(|r| r.tenant == *tenant)
-        .filter_map(|r| match &r.what {
-            Revoked::Serial(serial) => {
-                Some(Revocation::Serial { issuer: *keys.get(&r.region)?, serial: serial.clone() })
-            }
-            Revoked::IssuedBefore { agent, before } => {
-                Some(Revocation::IssuedBefore { region: r.region.clone(), agent: agent.clone(), before: *before })
-            }
-        })
-        .collect()
+    plan.revocations.iter().filter(|r| r.tenant == *tenant).filter_map(|r| revocation(r, keys)).collect()
+}
+
+/// Returns a revocation of the plan as the bundle has it.
+pub(crate) fn revocation(planned: &RevocationPlan, keys: &RegionKeys) -> Option<Revocation> {
+    let region = &planned.region;
+    Some(match &planned.what {
+        Revoked::Serial(serial) => Revocation::Serial { issuer: *keys.get(region)?, serial: serial.clone() },
+        Revoked::IssuedBefore { agent, before } => {
+            Revocation::IssuedBefore { region: region.clone(), agent: agent.clone(), before: *before }
+        }
+    })
 }
 
 /// Returns the tenants with sections that a broker needs: tenants on its edges, tenants with agents from its region,

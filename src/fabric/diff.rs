@@ -115,5 +115,15 @@ pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// Joins the texts of the first items with commas, and counts the rest.
+pub(crate) fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
+    const NAMED: usize = 5;
+    let named = join(items.by_ref().take(NAMED));
+    match items.count() {
+        0 => named,
+        rest => format!("{named} and {rest} more"),
+    }
+}
+
 #[cfg(test)]
 mod tests;

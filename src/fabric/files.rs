@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
+
 /// Mode of private keys and other secrets.
 pub(crate) const SECRET: u32 = 0o600;
 /// Mode of everything else.
@@ -54,6 +56,19 @@ pub fn read(path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
 /// Reads an existing file.
 pub(crate) fn read_existing(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     read(path, limit)?.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no such file"))
+}
+
+/// Returns the problem of a file that a later release wrote.
+pub(crate) fn too_new(newer: NewerFormat) -> String {
+    format!("{newer}; {UPGRADE_HINT}")
+}
+
+/// Returns the lines of a state file after its version, each with its number.
+pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
+    let text = String::from_utf8_lossy(file);
+    let rest = format::after_version_line(&text, format::FIRST).map_err(too_new)?;
+    let first = if rest.len() < text.len() { 2 } else { 1 };
+    Ok((first..).zip(rest.lines().map(str::to_owned)).collect())
 }
 
 /// Creates a directory and its parents. Existing ones are unchanged.

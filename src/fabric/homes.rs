@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use glocal_core::bundle::{Bundle, StreamTerms};
 use glocal_core::name::{NodeId, TenantId};
 
+use crate::files::state_lines;
 use crate::plan::Plan;
 
 /// Generation and broker of each tenant's last home.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Homes(BTreeMap<TenantId, (u32, NodeId)>);
 
 impl Homes {
@@ -22,8 +23,7 @@ impl Homes {
             Some((TenantId::parse(tenant).ok()?, (generation.parse().ok()?, NodeId::parse(home).ok()?)))
         };
         let wrong = |number| format!("line {number} is not '<tenant> <broker> <generation>'; restore the file");
-        let text = String::from_utf8_lossy(file);
-        let entries = text.lines().zip(1..).map(|(line, number)| entry(line).ok_or_else(|| wrong(number)));
+        let entries = state_lines(file)?.into_iter().map(|(number, line)| entry(&line).ok_or_else(|| wrong(number)));
         entries.collect::<Result<_, _>>().map(Self)
     }
 
@@ -61,6 +61,11 @@ impl Homes {
             }
         }
         notes
+    }
+
+    /// Returns the last home of a tenant.
+    pub(crate) fn last(&self, tenant: &TenantId) -> Option<&NodeId> {
+        self.0.get(tenant).map(|(_, home)| home)
     }
 
     pub(crate) fn generation(&self, tenant: &TenantId) -> u32 {

@@ -5,8 +5,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use glocal_core::bundle::Bundle;
+use glocal_core::deny::Deny;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::Label;
+use glocal_core::time::UnixTime;
 use glocal_pki::Roots;
 use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
@@ -15,7 +18,8 @@ use crate::apply::now;
 use crate::bundle;
 use crate::explain::explain_renewed;
 use crate::files::{self, FileError, PUBLIC, SECRET};
-use crate::pki::{self, Ca, LeafRequest, PkiError};
+use crate::inspect::date;
+use crate::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PkiError};
 
 /// An issued leaf and its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +30,25 @@ pub struct Issued {
     pub key: PathBuf,
     /// Leaf as DER.
     pub der: CertificateDer<'static>,
+}
+
+/// Files of the fabric that are consulted for a new leaf.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Trust<'p> {
+    /// Bundle with the revocations.
+    pub bundle: Option<&'p Path>,
+    /// Root certificate. With it, the bundle must admit the leaf.
+    pub root: Option<&'p Path>,
+}
+
+/// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that has ended.
+pub(crate) fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
+    let usual = UnixTime(now.0.saturating_sub(BACKDATE_SECONDS));
+    revoked_before(bundle, request).filter(|end| *end <= now).map_or(usual, |end| end.max(usual))
+}
+
+fn revoked_before(bundle: Option<&Bundle>, request: &LeafRequest) -> Option<UnixTime> {
+    bundle?.revoked_before(&request.tenant, &request.region, &request.agent, request.kind != LeafKind::Agent)
 }
 
 /// Reads the certificates of a PEM or DER file, leaf first.
@@ -72,8 +95,7 @@ pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), Fi
     Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?, region))
 }
 
-/// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`. `trust` has the files of
-/// the root and of the bundle that must admit the leaf.
+/// Issues a leaf with the CA of its region and writes it to `<out>/<agent>@<region>.pem` and `.key`.
 ///
 /// # Errors
 /// [`FileError`] if the CA is of another region, the bundle refuses the leaf, a file exists, or writing fails.
@@ -82,7 +104,7 @@ pub fn issue(
     key: &Path,
     request: &LeafRequest,
     out: &Path,
-    trust: Option<(&Path, &Path)>,
+    trust: Trust<'_>,
 ) -> Result<Issued, FileError> {
     let (ca, region) = open_ca(certificate, key)?;
     if region.as_ref() != Some(&request.region) {
@@ -93,15 +115,26 @@ pub fn issue(
             request.region
         )));
     }
+    let now = now();
+    let envelope = trust.bundle.map(bundle::read).transpose()?;
+    // The revocations only move the start of validity, so their signature does not matter.
+    let rules = envelope.as_ref().and_then(|envelope| bundle::unverified(envelope).ok());
+    let start = start_of_validity(rules.as_ref(), request, now);
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
-    let der = pki::issue(&ca, request, &leaf_key, now()).map_err(FileError::at(certificate))?;
-    if let Some((root, file)) = trust {
-        let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, &bundle::read(file)?, now());
+    let der = pki::issue_from(&ca, request, &leaf_key, start, now).map_err(FileError::at(certificate))?;
+    if let (Some(root), Some(file), Some(envelope)) = (trust.root, trust.bundle, &envelope) {
+        let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, envelope, now);
         if let Some(step) = answer.steps.iter().find(|step| !step.passed) {
             let code = step.deny.map_or("bundle", |deny| deny.code());
+            let remedy = match revoked_before(rules.as_ref(), request).filter(|_| step.deny == Some(Deny::CertRevoked))
+            {
+                Some(end) => {
+                    format!("the name is revoked until {}: wait, or apply a plan with an earlier time", date(end))
+                }
+                None => "correct the names, apply a plan that allows them, or pass --no-check".to_owned(),
+            };
             return Err(FileError::at(file)(format!(
-                "brokers would refuse the certificate, so it was not written: {code}: {}; correct the names, apply a \
-                 plan that allows them, or pass --no-check",
+                "brokers would refuse the certificate, so it was not written: {code}: {}; {remedy}",
                 step.text
             )));
         }
@@ -109,7 +142,9 @@ pub fn issue(
     let stem = format!("{}@{}", request.agent, request.region);
     let (pem_path, key_path) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
     if let Some(path) = [&pem_path, &key_path].into_iter().find(|path| path.exists()) {
-        return Err(FileError::at(path)("exists and is not overwritten"));
+        return Err(FileError::at(path)(
+            "exists and is not overwritten; move certificate and key away, or choose another --out",
+        ));
     }
     files::make_directory(out, files::SECRET_DIRECTORY).map_err(FileError::at(out))?;
     files::write(&key_path, leaf_key.serialize_pem().as_bytes(), SECRET, false).map_err(FileError::at(&key_path))?;
@@ -124,7 +159,6 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{label, tenant};
-    use crate::pki::LeafKind;
 
     #[test]
     fn one_leaf_is_issued_and_never_over_another() {
@@ -139,15 +173,15 @@ mod tests {
         let mut request =
             LeafRequest { tenant: tenant("acme"), region, agent: label("alice"), kind: LeafKind::Agent, days: 7 };
         let out = path("out");
-        let issued = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap();
+        let issued = issue(&path("ca.pem"), &path("ca.key"), &request, &out, Trust::default()).unwrap();
         assert_eq!(issued.certificate, out.join("alice@r.pem"));
         let chain = read_certificates(&issued.certificate).unwrap();
         assert_eq!(chain.len(), 2);
         assert_eq!(leaf_name(&chain[0]).unwrap().tenant.as_str(), "acme");
-        let again = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap_err().to_string();
-        assert!(again.ends_with("alice@r.pem: exists and is not overwritten"), "{again}");
+        let again = issue(&path("ca.pem"), &path("ca.key"), &request, &out, Trust::default()).unwrap_err().to_string();
+        assert!(again.contains("alice@r.pem: exists and is not overwritten"), "{again}");
         request.region = label("other");
-        let text = issue(&path("ca.pem"), &path("ca.key"), &request, &out, None).unwrap_err().to_string();
+        let text = issue(&path("ca.pem"), &path("ca.key"), &request, &out, Trust::default()).unwrap_err().to_string();
         assert!(
             text.ends_with("belongs to 'r CA', not to region 'other': brokers would refuse its certificates"),
             "{text}"

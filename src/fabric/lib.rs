@@ -1,14 +1,15 @@
 //! Fabric plans, certificates and signed bundles of the Glocal mesh.
 //!
 //! [`apply()`] turns one readable [`Plan`] into a PKI, a signed bundle and a directory for each broker and agent. A
-//! plan with any mistake changes nothing. Only bundles and unedited configurations are ever overwritten. Private keys
-//! are readable only by their owner from the start. This crate uses no network, and its messages contain no secrets.
+//! plan with any mistake changes nothing. Only bundles, unedited configurations and, on request, old certificates are
+//! overwritten. Private keys are readable only by their owner from the start. This crate uses no network, and its messages contain no secrets.
 
 pub mod apply;
 pub mod bundle;
 pub mod diff;
 pub mod explain;
 pub mod files;
+mod former_defaults;
 mod homes;
 pub mod inspect;
 pub mod issue;
@@ -18,7 +19,7 @@ pub mod plan;
 pub mod sign;
 pub mod testing;
 
-pub use apply::{Above, Action, Applied, ApplyError, Event, apply, apply_at, preview};
+pub use apply::{Above, Action, Applied, ApplyError, Event, NewRevocation, Options, Renew, apply, apply_at, preview};
 pub use files::FileError;
 pub use plan::Plan;
 

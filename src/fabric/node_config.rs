@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use glocal_core::format::{self, NewerFormat};
+
 use crate::plan::{EdgePlan, NodePlan, NodeRole, Plan};
 
 /// File name of the re-signer's own bundle key, in its directory.
@@ -22,6 +24,13 @@ pub fn render(plan: &Plan, node: &NodePlan) -> String {
 pub fn is_as_written(text: &str) -> bool {
     let marked = text.strip_prefix(MARK).and_then(|rest| rest.split_once('\n'));
     marked.is_some_and(|(mark, body)| mark == hash(body))
+}
+
+/// Checks the key `format` of an existing configuration, so that an apply neither replaces nor compares one of a later release.
+pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
+    let table: toml::Table = text.parse().unwrap_or_default();
+    let found = table.get("format").and_then(toml::Value::as_integer).and_then(|found| u64::try_from(found).ok());
+    format::check(found.unwrap_or(format::FIRST), format::FIRST)
 }
 
 /// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned` one.

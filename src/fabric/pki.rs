@@ -13,7 +13,7 @@ use glocal_core::pem::{self, PemError};
 use glocal_core::time::UnixTime;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, SanType, SerialNumber,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -22,7 +22,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 /// Time between the start of validity and the issue, in seconds. It allows for different clocks.
-const BACKDATE_SECONDS: i64 = 300;
+pub(crate) const BACKDATE_SECONDS: i64 = 300;
 /// Validity of a root, in days: ten years.
 const ROOT_DAYS: u32 = 3653;
 /// Validity of region CAs and bundle key certificates, in days: five years.
@@ -88,6 +88,11 @@ pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
 /// [`PkiError::Malformed`].
 pub fn key_id(der: &[u8]) -> Result<KeyId, PkiError> {
     Ok(glocal_pki::key_id(parse(der)?.tbs_certificate.subject_pki.raw))
+}
+
+/// Returns the public key of a certificate.
+pub(crate) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfo, PkiError> {
+    Ok(SubjectPublicKeyInfo::from_der(parse(der)?.tbs_certificate.subject_pki.raw)?)
 }
 
 /// Returns the first common name of a certificate.
@@ -166,7 +171,6 @@ pub fn new_bundle_key() -> Result<KeyPair, PkiError> {
 /// Returns true if the key belongs to the certificate.
 #[must_use]
 pub fn key_fits(key: &KeyPair, certificate: &[u8]) -> bool {
-    use rcgen::PublicKeyData;
     key_id(certificate).is_ok_and(|id| id == glocal_pki::key_id(&key.subject_public_key_info()))
 }
 
@@ -292,6 +296,19 @@ pub fn issue(
     now: UnixTime,
 ) -> Result<CertificateDer<'static>, PkiError> {
     Ok(leaf_params(request, now)?.signed_by(key, ca.issuer())?.into())
+}
+
+/// Issues a leaf that is valid from `start`, for a public key.
+pub(crate) fn issue_from(
+    ca: &Ca,
+    request: &LeafRequest,
+    key: &impl PublicKeyData,
+    start: UnixTime,
+    now: UnixTime,
+) -> Result<CertificateDer<'static>, PkiError> {
+    let mut params = leaf_params(request, now)?;
+    params.not_before = OffsetDateTime::from_unix_timestamp(start.0).map_err(|_| PkiError::Date)?;
+    Ok(params.signed_by(key, ca.issuer())?.into())
 }
 
 /// Returns the unsigned parameters of a leaf. [`crate::testing`] modifies them.

@@ -11,13 +11,18 @@ use glocal_core::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::rate::RateLimits;
 use glocal_core::time::UnixTime;
-use glocal_settings::ConfigErrors;
+use glocal_settings::{ConfigErrors, Problem};
 
+mod names;
+mod omitted;
 mod parse;
 mod part;
+mod reach;
 mod read;
 mod topology;
 
+pub use names::{BadName, label_name, tenant_name};
+pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
 
 /// Default validity of leaves, in days.
@@ -68,6 +73,10 @@ pub struct Plan {
     pub rules: Vec<(TenantId, AgentRule)>,
     /// Revoked certificates.
     pub revocations: Vec<RevocationPlan>,
+    /// Keys that the plan leaves out.
+    pub omitted: Omitted,
+    /// Valid settings that are probably mistakes, each with its line and key.
+    pub warnings: Vec<Problem>,
 }
 
 /// Level of a broker in the hierarchy, highest first.

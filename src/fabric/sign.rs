@@ -27,9 +27,11 @@ pub struct Signed {
     pub version: u64,
     /// Expiry date of the bundle.
     pub expires: UnixTime,
+    /// Warnings for the operator.
+    pub warnings: Vec<String>,
 }
 
-/// Renews the bundle of a fabric directory with a version greater than `above`. Its validity is `days`, or the same as
+/// Renews the bundle of a fabric directory with a version above `above` and above those of the re-signer. Its validity is `days`, or the same as
 /// before.
 ///
 /// # Errors
@@ -48,11 +50,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
     let main = PathBuf::from("bundle/bundle.glocal");
     let (envelope, checked) = verified(&out.join(&main))?;
     let version = checked.head().version;
-    if above > version
-        && let Some(tenant) = bundle::administered(&checked).next()
-    {
-        return Err(FileError::at(&out.join(main))(bundle::lacks_changes(tenant)).into());
-    }
+    let next = bundle::next_version(Some(&checked), above, now).map_err(FileError::at(&out.join(&main)))?;
     // Writes the main bundle first: after an error, the other files are only older.
     let mut writes = vec![(main, None)];
     for path in node_bundles(out).map_err(FileError::at(out))? {
@@ -63,7 +61,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
         let tenants = held.sections.iter().filter_map(|bytes| Some(decode_section(bytes).ok()?.tenant)).collect();
         writes.push((path, Some::<(Vec<_>, _)>((tenants, held.node))));
     }
-    let fresh = signed_afresh(out, &envelope, days, above, now)?;
+    let fresh = signed_afresh(out, &envelope, days, next, now)?;
     let mut files = Vec::new();
     for (path, of_node) in writes {
         let mode = if of_node.is_some() { files::PUBLIC } else { files::SECRET };
@@ -77,14 +75,16 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
         files.push(path);
     }
     let head = decode_head(&fresh.head).map_err(BundleFileError::Codec)?;
-    Ok(Signed { files, epoch: head.epoch, version: head.version, expires: head.expires })
+    let warnings = bundle::may_lack_changes(bundle::administered(&checked));
+    let warnings = warnings.into_iter().chain(bundle::needs_upgrade(&checked)).collect();
+    Ok(Signed { files, epoch: head.epoch, version: head.version, expires: head.expires, warnings })
 }
 
 fn signed_afresh(
     out: &Path,
     envelope: &Envelope,
     days: Option<u32>,
-    above: u64,
+    version: u64,
     now: UnixTime,
 ) -> Result<Envelope, ApplyError> {
     let path = out.join("bundle/bundle.key");
@@ -94,7 +94,7 @@ fn signed_afresh(
     }
     let mut head = decode_head(&envelope.head).map_err(BundleFileError::Codec)?;
     let seconds = days.map_or(head.expires.0 - head.issued.0, |days| i64::from(days) * DAY_SECONDS);
-    head.version = head.version.max(above).saturating_add(1);
+    head.version = version;
     head.issued = now;
     head.expires = UnixTime(now.0.saturating_add(seconds));
     let bytes = encode_head(&head).map_err(BundleFileError::Codec)?;

@@ -52,6 +52,7 @@ mod mesh_reload;
 mod mesh_renewal;
 mod mesh_reserved;
 mod mesh_resign;
+mod mesh_revocation;
 mod mesh_service;
 mod mesh_slow;
 mod mesh_snapshot;

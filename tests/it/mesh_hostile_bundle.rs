@@ -2,6 +2,7 @@
 //! not requested close the bridge.
 
 use glocal_core::limits::ALLOWED_UPDATES_PER_MINUTE_MAX;
+use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{AllowedUpdate, BundleNotice, BundlePart};
 
@@ -58,27 +59,27 @@ async fn older_forged_and_equivocating_heads_are_refused_by_name_and_change_noth
     fabric.reshape(&Shape { edge_tenants: ["\"*\"", "\"tenantA\""], ..Shape::default() });
     let (global, hostile) = attacked(&fabric).await;
     let bundle = || global.0.context().shared.bundle();
-    assert_eq!(bundle(), (1, 2));
+    assert_eq!(bundle(), (1, STEP));
     // Invented head with the highest version.
     tell(&hostile, u64::MAX, [7; 32], vec![9; 5000]).await;
     refused(&global, "malformed").await;
     // Valid old head, announced as a newer one.
-    tell(&hostile, 3, first_digest, first).await;
+    tell(&hostile, STEP + 1, first_digest, first).await;
     refused(&global, "older").await;
     // Valid head with another signature.
     let (genuine, _) = head_of(&fabric);
     let mut forged = Envelope::decode(&genuine).unwrap();
     forged.signature = vec![1; 64];
     let forged_digest = [8; 32];
-    tell(&hostile, 4, forged_digest, forged.encode().unwrap()).await;
+    tell(&hostile, STEP + 2, forged_digest, forged.encode().unwrap()).await;
     refused(&global, "signature").await;
     assert_eq!(global.metric("glocal_bundle_alarms_total", &[]).await, 0);
     // Two valid heads with the same version. The first is kept, and an alarm is raised.
     let (other, other_digest) = head_of(&twin);
-    tell(&hostile, 2, other_digest, other).await;
+    tell(&hostile, STEP, other_digest, other).await;
     refused(&global, "equivocation").await;
     assert_eq!(global.metric("glocal_bundle_alarms_total", &[]).await, 1);
-    assert_eq!(bundle(), (1, 2));
+    assert_eq!(bundle(), (1, STEP));
     assert!(global.edge(EDGE).edge().is_up(), "a rumour is no fault");
     assert!(global.0.context().shared.tenants().by_id("more").is_none());
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use glocal_client::{Client, Publish, Scheme, SubscribeError};
+use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
 use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
@@ -146,7 +147,7 @@ async fn wider_and_narrower_edges_reach_every_broker_from_one_without_losses() {
     for (node, edge) in [(&global, EDGE_B), (&b, EDGE_B)] {
         carries_on(node, edge, "tenantB", false).await;
     }
-    eventually("region a to hear of it", async || (a.0.context().shared.bundle() == (1, 3)).then_some(())).await;
+    eventually("region a to hear of it", async || (a.0.context().shared.bundle() == (1, 2 * STEP)).then_some(())).await;
     bob.publish("orders", "too late").await.unwrap();
     bob.flush().await.unwrap();
     steady.end().await;
@@ -155,7 +156,7 @@ async fn wider_and_narrower_edges_reach_every_broker_from_one_without_losses() {
     assert_eq!(ups(), before, "no bridge was dropped");
     for node in [&global, &a, &b] {
         assert_eq!(node.metric("glocal_bundle_refused_total", &[]).await, 0, "{}", node.at().node);
-        assert_eq!(node.metric("glocal_bundle_version", &[]).await, 3);
+        assert_eq!(node.metric("glocal_bundle_version", &[]).await, 2 * STEP);
         let (_, metrics) = http(node.at().ops.unwrap(), "/metrics").unwrap();
         let is_drop = |line: &&str| line.starts_with("glocal_dropped_total") && !line.ends_with(" 0");
         for line in metrics.lines().filter(is_drop).filter(|line| line.contains("tenant=\"tenantA\"")) {
@@ -187,7 +188,7 @@ async fn a_newer_bundle_without_a_tenants_section_disconnects_no_tenant() {
     hand_over(&fabric, REGION_B);
     let weight = |node: &Local| node.0.context().shared.tenant("solo").map(|tenant| tenant.section().weight);
     for node in [&global, &a] {
-        eventually("the newer head", async || (node.0.context().shared.bundle() == (1, 2)).then_some(())).await;
+        eventually("the newer head", async || (node.0.context().shared.bundle() == (1, STEP)).then_some(())).await;
         assert_eq!(weight(node), Some(1), "by the old section");
     }
     assert_eq!(weight(&b), None);
@@ -281,11 +282,12 @@ async fn older_and_invalid_bundles_are_refused_and_counted_and_change_nothing() 
     let put = |bytes: &[u8]| std::fs::write(dir.join("copy.glocal"), bytes).unwrap();
     put(&second);
     let report = context.reloader.reload(context).await;
-    assert_eq!(report.bundle, (1, 2), "{report:?}");
-    // An older file is ignored without an error.
+    assert_eq!(report.bundle, (1, STEP), "{report:?}");
+    // An older file with other contents.
     put(&first);
     let report = context.reloader.reload(context).await;
-    assert_eq!(report.bundle, (1, 2));
+    assert!(report.refused.iter().any(|line| line.contains("older")), "{report:?}");
+    assert_eq!(report.bundle, (1, STEP));
     // One changed bit, a truncated file, and a file that is not a bundle.
     let mut changed = second.clone();
     let middle = changed.len() / 2;
@@ -293,7 +295,7 @@ async fn older_and_invalid_bundles_are_refused_and_counted_and_change_nothing() 
     for (bytes, code) in [(&changed[..], ""), (&second[..second.len() - 1], "malformed"), (b"nothing", "malformed")] {
         put(bytes);
         let report = context.reloader.reload(context).await;
-        assert_eq!(report.bundle, (1, 2));
+        assert_eq!(report.bundle, (1, STEP));
         assert!(report.refused.iter().any(|line| line.contains(code)), "{report:?}");
     }
     // Two signed bundles with one version. The first is kept, and an alarm is raised.
@@ -303,7 +305,7 @@ async fn older_and_invalid_bundles_are_refused_and_counted_and_change_nothing() 
     assert_eq!(global.metric("glocal_bundle_alarms_total", &[]).await, 1);
     assert!(!carries(&global, EDGE_B).contains(&"tenantB".to_owned()), "the first is kept");
     // Peers do not accept the second one either.
-    eventually("region a to follow", async || (a.0.context().shared.bundle() == (1, 2)).then_some(())).await;
+    eventually("region a to follow", async || (a.0.context().shared.bundle() == (1, STEP)).then_some(())).await;
     // Fifty reloads without changes have no effect.
     put(&second);
     let ups = global.edge(EDGE_A).ups.value();
@@ -320,10 +322,10 @@ async fn a_restart_uses_the_received_bundle_and_not_the_older_file() {
     let (global, a, _b) = start(&fabric).await;
     fabric.reshape(&Shape { edge_tenants: NARROW, ..Shape::default() });
     hand_over(&fabric, GLOBAL);
-    eventually("region a to hear", async || (a.0.context().shared.bundle() == (1, 2)).then_some(())).await;
+    eventually("region a to hear", async || (a.0.context().shared.bundle() == (1, STEP)).then_some(())).await;
     a.0.leave().await;
     let a = Local::start(&fabric, REGION_A).await;
-    assert_eq!(a.0.context().shared.bundle(), (1, 2));
+    assert_eq!(a.0.context().shared.bundle(), (1, STEP));
     a.up(EDGE_A).await;
     drop(global);
 }

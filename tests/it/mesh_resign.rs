@@ -114,11 +114,12 @@ async fn a_version_set_aside_before_a_crash_is_never_signed_and_a_lost_file_sign
     failed(&a, "state").await;
     assert_eq!(version(&a), version_on_file(&fabric));
     // State after a crash between reserving the version and storing the bundle.
-    std::fs::write(&set_aside, "1 7\n").unwrap();
-    eventually("the next version", async || (version(&a) == 8).then_some(())).await;
-    assert_eq!(std::fs::read_to_string(&set_aside).unwrap(), "1 8\n");
+    let next = version(&a) + 6;
+    std::fs::write(&set_aside, format!("1 {}\n", next - 1)).unwrap();
+    eventually("the next version", async || (version(&a) == next).then_some(())).await;
+    assert_eq!(std::fs::read_to_string(&set_aside).unwrap(), format!("1 {next}\n"));
     let stored = std::fs::read(fabric.node_dir(REGION_A).join("state").join("bundle.glocal")).unwrap();
-    assert_eq!(decode_head(&Envelope::decode(&stored).unwrap().head).unwrap().version, 8, "stored, and so in force");
+    assert_eq!(decode_head(&Envelope::decode(&stored).unwrap().head).unwrap().version, next, "stored, and so in force");
 }
 
 #[tokio::test(flavor = "multi_thread")]

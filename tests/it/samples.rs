@@ -1,5 +1,6 @@
 //! Opens the files in `tests/samples`, which released binaries wrote, and compares their contents.
 
+mod applies;
 mod bundles;
 mod directories;
 mod frames;

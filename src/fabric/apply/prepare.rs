@@ -3,58 +3,63 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use glocal_core::identity::leaf_name;
+use glocal_core::bundle::Bundle;
 use glocal_core::limits::{CONFIG_BYTES_MAX, PEM_BYTES_MAX};
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_pki::Roots;
 use glocal_wire::bundle::Envelope;
 use rcgen::KeyPair;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::CertificateDer;
 
-use super::{Above, Action, Applied, ApplyError, Item, Write};
+use self::leaves::{Leaves, is_ageing};
+use self::signing::Known;
+use super::{Action, Applied, ApplyError, Item, Options, Write};
 use crate::bundle::{self, EPOCH, RegionKeys};
 use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::inspect::{date, inspect};
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
-use crate::{issue, node_config};
+use crate::{former_defaults, issue, node_config};
 
+mod defaults;
+mod leaves;
+mod revoked;
 mod signing;
+
+/// Remedy for an old certificate that the root has signed.
+const RENEWAL_BY_ROOT: &str = "move it away and apply, which needs root/root.key";
 
 pub(super) struct Prepared {
     pub(super) items: Vec<Item>,
-    version: u64,
-    expires: UnixTime,
-    notes: Vec<String>,
+    pub(super) applied: Applied,
 }
 
-impl Prepared {
-    pub(super) fn applied(&self) -> Applied {
-        let count = |action| self.items.iter().filter(|i| i.action() == action).count();
-        Applied {
-            made: count(Action::Made),
-            kept: count(Action::Kept),
-            updated: count(Action::Updated),
-            bundle_epoch: EPOCH,
-            bundle_version: self.version,
-            bundle_expires: self.expires,
-            notes: self.notes.clone(),
-        }
-    }
-}
-
-/// Returns the files of the plan, or all conflicts.
-///
-/// Without a directory, there are no existing files. The bundle's version is greater than that of `above`.
-pub(super) fn prepare(plan: &Plan, out: Option<&Path>, above: &Above, now: UnixTime) -> Result<Prepared, ApplyError> {
-    let (out, found) = (out.unwrap_or(Path::new("")), out.is_some());
-    let (items, conflicts, notes) = (Vec::new(), Vec::new(), Vec::new());
-    let mut work = Work { plan, out, found, above, now, items, conflicts, notes };
-    let done = work.all()?;
-    match done {
-        Some((version, expires)) if work.conflicts.is_empty() => {
-            Ok(Prepared { items: work.items, version, expires, notes: work.notes })
-        }
+/// Returns the files of the plan, or all conflicts. Without a directory, there are no existing files.
+pub(super) fn prepare(
+    plan: &Plan,
+    out: Option<&Path>,
+    options: &Options,
+    now: UnixTime,
+) -> Result<Prepared, ApplyError> {
+    let mut work = Work {
+        plan,
+        out: out.unwrap_or(Path::new("")),
+        found: out.is_some(),
+        options,
+        now,
+        items: Vec::new(),
+        conflicts: Vec::new(),
+        notes: Vec::new(),
+        warnings: Vec::new(),
+        leaves: Leaves::default(),
+    };
+    let Some(authorities) = work.authorities()? else { return Err(ApplyError::Conflicts(work.conflicts)) };
+    let Some(known) = work.known(&authorities.root)? else { return Err(ApplyError::Conflicts(work.conflicts)) };
+    let settled = work.settled_plan(&known)?;
+    let mut work = Work { plan: &settled, ..work };
+    match work.files(&authorities, &known)? {
+        Some(applied) if work.conflicts.is_empty() => Ok(Prepared { items: work.items, applied }),
         _ => Err(ApplyError::Conflicts(work.conflicts)),
     }
 }
@@ -64,12 +69,25 @@ struct Work<'a> {
     out: &'a Path,
     /// True if existing files in `out` are used.
     found: bool,
-    /// Bundle that the new one must replace.
-    above: &'a Above,
+    options: &'a Options,
     now: UnixTime,
     items: Vec<Item>,
     conflicts: Vec<FileError>,
     notes: Vec<String>,
+    warnings: Vec<String>,
+    leaves: Leaves,
+}
+
+/// The root, and the CA of each region.
+struct Authorities {
+    root: Authority,
+    regions: Vec<(Label, Authority)>,
+}
+
+/// The bundle of the plan, encoded and decoded.
+struct Current {
+    envelope: Envelope,
+    bundle: Bundle,
 }
 
 /// A CA. Its private key may be stored elsewhere; then it cannot sign.
@@ -93,7 +111,8 @@ impl Authority {
 }
 
 impl Work<'_> {
-    fn all(&mut self) -> Result<Option<(u64, UnixTime)>, ApplyError> {
+    /// Reads or makes all CAs. Returns `None` after a conflict.
+    fn authorities(&mut self) -> Result<Option<Authorities>, ApplyError> {
         let plan = self.plan;
         let Some(root) = self.authority(&plan.fabric, None)? else { return Ok(None) };
         let mut regions = Vec::new();
@@ -102,22 +121,52 @@ impl Work<'_> {
                 regions.push((region.clone(), authority));
             }
         }
-        if !self.conflicts.is_empty() {
-            return Ok(None);
-        }
+        Ok(self.conflicts.is_empty().then_some(Authorities { root, regions }))
+    }
+
+    /// Reads or makes the bundle, and the files of brokers and agents. Returns `None` after a conflict about the bundle.
+    fn files(&mut self, authorities: &Authorities, known: &Known) -> Result<Option<Applied>, ApplyError> {
+        let plan = self.plan;
+        let Authorities { root, regions } = authorities;
         let keys = regions.iter().map(|(region, authority)| Ok((region.clone(), pki::key_id(&authority.der)?)));
         let keys = keys.collect::<Result<RegionKeys, PkiError>>()?;
-        let Some(envelope) = self.bundle(&root, &keys)? else { return Ok(None) };
-        let head = bundle::verify(&envelope, &root.roots()?, self.now)
-            .map(|checked| checked.head().clone())
-            .map_err(FileError::at(&self.out.join("bundle/bundle.glocal")))?;
+        let Some(envelope) = self.bundle(root, &keys, known)? else { return Ok(None) };
+        let bundle = bundle::verify(&envelope, &root.roots()?, self.now);
+        let bundle = bundle.map_err(FileError::at(&self.out.join("bundle/bundle.glocal")))?;
+        let current = Current { envelope, bundle };
         for node in &plan.nodes {
             if let Some((_, authority)) = regions.iter().find(|(region, _)| region == node.id.region()) {
-                self.node(node, authority, &root, &envelope)?;
+                self.node(node, authority, root, &current)?;
             }
         }
-        self.agents(&regions, &root)?;
-        Ok(Some((head.version, head.expires)))
+        self.agents(regions, root, &current.bundle)?;
+        self.other_leaves(regions, &current.bundle)?;
+        let revocations = self.new_revocations(known.last(), &keys);
+        self.warn_of_leaves();
+        let count = |action| self.items.iter().filter(|item| item.action() == action).count();
+        let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
+        Ok(Some(Applied {
+            made: count(Action::Made),
+            kept: count(Action::Kept),
+            updated: count(Action::Updated),
+            bundle_epoch: EPOCH,
+            bundle_version: current.bundle.head().version,
+            bundle_expires: current.bundle.head().expires,
+            notes: std::mem::take(&mut self.notes),
+            warnings: std::mem::take(&mut self.warnings),
+            revocations,
+            resigner: plan.resigner.clone(),
+            homes: homes.collect(),
+        }))
+    }
+
+    /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.
+    fn warn_of_age(&mut self, path: &Path, der: &CertificateDer<'_>, remedy: &str) -> Result<(), ApplyError> {
+        let certificate = inspect(der)?;
+        if is_ageing(certificate.not_before, certificate.not_after, self.now) {
+            self.warnings.push(format!("{}: expires at {}; {remedy}", path.display(), date(certificate.not_after)));
+        }
+        Ok(())
     }
 
     /// Reads or makes the root, or the CA of a region below it.
@@ -136,6 +185,8 @@ impl Work<'_> {
             |root, key| Ok(vec![pki::make_ca(label, root, key, now)?]),
         )?;
         let Some((der, key)) = pair else { return Ok(None) };
+        let remedy = if root.is_some() { RENEWAL_BY_ROOT } else { "set up a new fabric before then" };
+        self.warn_of_age(Path::new(&format!("{stem}.pem")), &der, remedy)?;
         let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
         Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path) }))
     }
@@ -186,13 +237,7 @@ impl Work<'_> {
         Ok(chain.into_iter().next().map(|der| (der, Some(key))))
     }
 
-    fn node(
-        &mut self,
-        node: &NodePlan,
-        ca: &Authority,
-        root: &Authority,
-        envelope: &Envelope,
-    ) -> Result<(), ApplyError> {
+    fn node(&mut self, node: &NodePlan, ca: &Authority, root: &Authority, current: &Current) -> Result<(), ApplyError> {
         let directory = PathBuf::from("nodes").join(node.directory());
         let request = LeafRequest {
             tenant: self.plan.operator.clone(),
@@ -202,24 +247,31 @@ impl Work<'_> {
             days: self.plan.leaf_days,
         };
         let what = format!("node {}", node.id);
-        self.leaf(["node.pem", "node.key"].map(|name| directory.join(name)), &what, &request, ca)?;
+        self.leaf(["node.pem", "node.key"].map(|name| directory.join(name)), &what, &request, ca, &current.bundle)?;
         self.root_certificate(&directory, root)?;
-        self.narrowed(directory.join("bundle.glocal"), &node.id, envelope, root)?;
+        self.narrowed(directory.join("bundle.glocal"), &node.id, &current.envelope, root)?;
         if self.plan.resigner.as_ref() == Some(&node.id) {
             let files = [node_config::SIGNING_CERTIFICATE, node_config::SIGNING_KEY].map(|name| directory.join(name));
             self.bundle_key(root, files, &format!("key of {node} for the renewal of bundles", node = node.id))?;
         }
-        let text = node_config::render(self.plan, node);
-        self.configuration(directory.join("node.toml"), format!("configuration of {what}"), text)
+        self.configuration(directory.join("node.toml"), format!("configuration of {what}"), node)
     }
 
     /// Replaces a configuration unless a user has edited it.
-    fn configuration(&mut self, path: PathBuf, what: String, text: String) -> Result<(), ApplyError> {
+    fn configuration(&mut self, path: PathBuf, what: String, node: &NodePlan) -> Result<(), ApplyError> {
+        let text = node_config::render(self.plan, node);
         let existing = self.read(&path, CONFIG_BYTES_MAX)?;
+        if let Some(Err(newer)) = existing.as_ref().map(|old| node_config::check_format(&String::from_utf8_lossy(old)))
+        {
+            return self.refuse::<()>(&path, files::too_new(newer)).map(drop);
+        }
         let is_ours = |bytes: &Vec<u8>| {
             bytes == text.as_bytes() || std::str::from_utf8(bytes).is_ok_and(node_config::is_as_written)
         };
         if existing.as_ref().is_none_or(is_ours) {
+            if let Some(old) = existing.as_ref().filter(|old| *old != text.as_bytes()) {
+                self.warnings.extend(former_defaults::changes(self.plan, node, &String::from_utf8_lossy(old)));
+            }
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
             let note = node_config::kept_out(&String::from_utf8_lossy(&existing.unwrap_or_default()), &text);
@@ -229,7 +281,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn agents(&mut self, regions: &[(Label, Authority)], root: &Authority) -> Result<(), ApplyError> {
+    fn agents(&mut self, regions: &[(Label, Authority)], root: &Authority, bundle: &Bundle) -> Result<(), ApplyError> {
         let plan = self.plan;
         let mut tenants = std::collections::BTreeSet::new();
         for agent in &plan.agents {
@@ -247,28 +299,14 @@ impl Work<'_> {
                 days: plan.leaf_days,
             };
             let what = format!("agent {stem} of tenant '{}'", agent.tenant);
-            self.leaf(["pem", "key"].map(|kind| directory.join(format!("{stem}.{kind}"))), &what, &request, ca)?;
+            self.leaf(
+                ["pem", "key"].map(|kind| directory.join(format!("{stem}.{kind}"))),
+                &what,
+                &request,
+                ca,
+                bundle,
+            )?;
         }
-        Ok(())
-    }
-
-    /// Reads or issues a leaf. Its file contains the leaf and the region CA, in the order for a TLS handshake.
-    fn leaf(
-        &mut self,
-        files: [PathBuf; 2],
-        what: &str,
-        request: &LeafRequest,
-        ca: &Authority,
-    ) -> Result<(), ApplyError> {
-        let now = self.now;
-        self.pair(
-            files,
-            [format!("certificate of {what}"), format!("private key of {what}")],
-            |der| check_leaf(der, request, &ca.der, now),
-            ca.signer("issued"),
-            pki::new_key,
-            |signer, key| Ok(vec![pki::issue(signer, request, key, now)?, ca.der.clone()]),
-        )?;
         Ok(())
     }
 
@@ -347,47 +385,6 @@ fn check_authority(
     }
     if certificate.validity().not_after.timestamp() < now.0 {
         return Err("has expired".to_owned());
-    }
-    Ok(())
-}
-
-fn check_leaf(
-    der: &CertificateDer<'_>,
-    request: &LeafRequest,
-    ca: &CertificateDer<'_>,
-    now: UnixTime,
-) -> Result<(), String> {
-    const AGAIN: &str = "move it away, and it will be issued again";
-    let name = leaf_name(der).map_err(|deny| deny.text(""))?;
-    let node = match &request.kind {
-        LeafKind::Agent => None,
-        LeafKind::Node { .. } => Some(NodeId::new(request.region.clone(), request.agent.clone())),
-    };
-    if name.tenant != request.tenant
-        || name.region.as_ref() != Some(&request.region)
-        || name.agent.as_ref() != Some(&request.agent)
-        || name.node != node
-    {
-        let kind = if node.is_some() { "node" } else { "agent" };
-        let LeafRequest { tenant, region, agent, .. } = request;
-        return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {AGAIN}"));
-    }
-    if !pki::is_signed_by(der, ca) {
-        return Err(format!("is not issued by the present CA of region '{}'; {AGAIN}", request.region));
-    }
-    if name.not_after < now {
-        return Err(format!("has expired; {AGAIN}"));
-    }
-    let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
-    let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));
-    if let Some(host) = hosts.iter().find(|host| !is_named(host)) {
-        return Err(format!("does not name host '{host}'; {AGAIN}"));
-    }
-    let names = pki::parse(der).map_err(|error| error.to_string())?;
-    let names = names.subject_alternative_name().ok().flatten().map_or(0, |ext| ext.value.general_names.len());
-    // One of the names is the node's own URI.
-    if names != hosts.len() + 1 {
-        return Err(format!("has other host names than {}; {AGAIN}", hosts.join(", ")));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use glocal_core::bundle::{Bundle, Connection};
 use glocal_core::deny::Deny;
 use glocal_core::identity::Role;
+use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
 use glocal_pki::{HeadError, Roots, Usage, VerifiedChain, verify};
 use glocal_wire::bundle::Envelope;
 use rustls_pki_types::CertificateDer;
@@ -15,8 +16,10 @@ use crate::testing::{Forge, Forged, Oddity};
 use crate::{bundle, inspect, pki};
 
 mod administrators;
+mod certificates;
 mod defaults;
 mod homes;
+mod versions;
 
 const PLAN: &str = include_str!("tests/two-region.toml");
 
@@ -128,7 +131,7 @@ fn a_new_agent_adds_only_itself_and_a_new_tenant_a_bundle() {
 
     let more = format!("{more}\n[[tenant]]\nid = \"guest\"\nregions = [\"region-b\"]\n");
     let (applied, events) = fabric.apply(&Plan::parse(&more, "p").unwrap()).unwrap();
-    assert_eq!((applied.bundle_version, applied.made), (2, 0));
+    assert_eq!((applied.bundle_version, applied.made), (STEP, 0));
     let updated: Vec<String> =
         events.iter().filter(|e| e.action == Action::Updated).map(|e| e.path.display().to_string()).collect();
     let expected = [
@@ -378,14 +381,11 @@ fn an_interrupted_apply_is_continued() {
 }
 
 #[test]
-fn an_ageing_bundle_is_signed_afresh_and_expired_leaves_are_named() {
+fn an_ageing_bundle_is_signed_afresh() {
     let fabric = Fabric::new();
     let later = UnixTime(now().0 + 16 * 86_400);
     let applied = apply_at(&fabric.plan, &fabric.out(), 0, later, &mut |_| ()).unwrap();
-    assert_eq!((applied.bundle_version, applied.made, applied.updated), (2, 0, 4));
-    let much_later = UnixTime(now().0 + 91 * 86_400);
-    let error = apply_at(&fabric.plan, &fabric.out(), 0, much_later, &mut |_| ()).unwrap_err().to_string();
-    assert!(error.contains("alice@region-a.pem: has expired; move it away, and it will be issued again"), "{error}");
+    assert_eq!((applied.bundle_version, applied.made, applied.updated), (STEP, 0, 4));
 }
 
 #[test]
@@ -494,7 +494,7 @@ fn a_named_re_signer_gets_a_key_of_its_own_and_the_head_names_it() {
     let fabric = Fabric::new();
     let named = Plan::parse(&format!("resigner = \"region-a/broker-a\"\n{PLAN}"), "p").unwrap();
     let (applied, _) = fabric.apply(&named).unwrap();
-    assert_eq!((applied.made, applied.bundle_version), (2, 2), "key and certificate");
+    assert_eq!((applied.made, applied.bundle_version), (2, STEP), "key and certificate");
     let head = fabric.bundle("bundle/bundle.glocal").head().clone();
     assert_eq!(head.resigner.map(|node| node.to_string()).as_deref(), Some("region-a/broker-a"));
     let key = fabric.out().join("nodes/region-a-broker-a/bundle-signing.key");
@@ -516,18 +516,6 @@ fn a_named_re_signer_gets_a_key_of_its_own_and_the_head_names_it() {
     std::fs::remove_file(other.out().join("root/root.key")).unwrap();
     let conflicts = other.conflicts(&named);
     assert!(conflicts[0].contains("bundle-signing.pem: cannot be made: the private key of the root"), "{conflicts:?}");
-}
-
-#[test]
-fn a_version_above_the_one_in_force_is_signed_where_it_is_given() {
-    let fabric = Fabric::new();
-    let above = |version| apply_at(&fabric.plan, &fabric.out(), version, now(), &mut |_| {}).unwrap().bundle_version;
-    assert_eq!(above(0), 1);
-    assert_eq!(above(7), 8, "though nothing else has changed");
-    assert_eq!(above(7), 8, "it is above already");
-    let signed = crate::sign::resign(&fabric.out(), None, 11, now()).unwrap();
-    assert_eq!(signed.version, 12);
-    assert_eq!(fabric.bundle("nodes/region-a-broker-a/bundle.glocal").head().version, 12);
 }
 
 #[test]

@@ -18,13 +18,19 @@ use glocal_core::rate::RateLimits;
 use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
 
+use super::names::{label_name, namespace_name, node_name, tenant_name};
+use super::omitted::{Omitted, QUOTA_WITHOUT_HOME, Quotas};
+use super::reach::warn_of_loopback;
 use super::read::{At, Problems, Reader};
-use super::topology::{known_node, node_name, read_edges, read_nodes};
+use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::tenants_of;
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
 const MAX_PAYLOAD_BYTES_MIN: u32 = 1024;
+
+/// Value of `resigner` and `home` that names no broker.
+const OFF: &str = "off";
 
 /// Declared tenants by id.
 type Tenants<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
@@ -44,31 +50,32 @@ pub(super) fn parse_with<T>(
         return Err(ConfigErrors::one(Problem::new(Place::line(file, 1), "", message)));
     }
     let Parsed { entries, problems } = glocal_settings::parse(text, file)?;
-    let problems = Problems { file, list: RefCell::new(problems) };
+    let problems = Problems { file, list: RefCell::new(problems), remarks: RefCell::default() };
     let root = Reader::root(&entries, &problems);
     let value = read(&root);
     root.finish();
-    let problems = problems.list.take();
+    let references = problems.remarks.take().take_references();
+    let problems = [problems.list.take(), references].concat();
     value.filter(|_| problems.is_empty()).ok_or_else(|| ConfigErrors::sorted(problems))
 }
 
 /// Reads the whole plan. May return a plan even if problems were reported.
 fn read_root(root: &Reader<'_>) -> Option<Plan> {
     let (fabric, operator) = (label(root, "fabric", true), tenant(root, "operator"));
-    let names = each(root, "region", NODES_MAX, |table| label(table, "name", true));
+    let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
     let (tenants, homes): (Vec<_>, Vec<_>) =
         read_tenants(root, &regions, &nodes, operator.as_ref().map(|o| &o.value)).into_iter().unzip();
     let known: Tenants<'_> = tenants.iter().map(|t| (&t.id, t)).collect();
-    let superusers = parsed(root.strings("superusers"), |t| TenantId::parse(t));
+    let superusers = parsed(root.strings("superusers"), |text| text.name(tenant_name));
     for id in &superusers {
         known_tenant(id, &known);
     }
     let resigner = match root.string("resigner") {
         None => nodes.iter().min_by_key(|node| node.role),
-        Some(text) if text.value == "off" => None,
-        Some(text) => text.parse(|t| node_name(t)).and_then(|at| known_node(&at, &nodes)),
+        Some(text) if text.value == OFF => None,
+        Some(text) => text.name(node_name).and_then(|at| known_node(&at, &nodes)),
     };
     let max_payload = u64::from(MAX_PAYLOAD_BYTES_MIN)..=u64::from(MAX_PAYLOAD_BYTES_CEILING);
     let days = |key, default| root.duration(key, DAY, 1..=VALIDITY_DAYS_MAX).unwrap_or(default);
@@ -94,6 +101,8 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         regions,
         nodes,
         tenants,
+        omitted: Omitted::default(),
+        warnings: Vec::new(),
     };
     let served = plan.resigner.as_ref().map(|resigner| tenants_of(&plan, resigner));
     let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
@@ -102,9 +111,13 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
             "has neither agents nor edges of tenant '{}', which has administrators; name a node that has",
             tenant.id
         );
-        root.at.report_key("resigner", text);
+        root.at_key("resigner").report_reference(text);
     }
     check_homes(&mut plan, &homes);
+    plan.omitted = Omitted::of(root, &plan);
+    warn_of_loopback(root, &plan);
+    plan.warnings = std::mem::take(&mut root.at.remarks().warnings);
+    plan.warnings.sort();
     Some(plan)
 }
 
@@ -119,7 +132,7 @@ fn check_homes(plan: &mut Plan, named: &[Option<At<'_, NodeId>>]) {
         };
         match streams.take_if(is_stray).and(named.as_ref()) {
             Some(at) if id.is_shared() => at.report("shared names have no streams; remove the key"),
-            Some(at) => at.report(format!(
+            Some(at) => at.report_reference(format!(
                 "node '{}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another node",
                 at.value
             )),
@@ -152,11 +165,11 @@ fn text<'a>(table: &Reader<'a>, key: &'static str, required: bool) -> Option<At<
 }
 
 pub(super) fn label<'a>(table: &Reader<'a>, key: &'static str, required: bool) -> Option<At<'a, Label>> {
-    text(table, key, required)?.parse(|t| Label::parse(t))
+    text(table, key, required)?.name(label_name)
 }
 
 pub(super) fn tenant<'a>(table: &Reader<'a>, key: &'static str) -> Option<At<'a, TenantId>> {
-    table.required(key)?.parse(|t| TenantId::parse(t))
+    table.required(key)?.name(tenant_name)
 }
 
 /// Reads a required key that has one of some words. Returns the word's value.
@@ -174,11 +187,8 @@ fn filter(table: &Reader<'_>) -> Option<RawFilter> {
 }
 
 /// Parses the texts of a list, if there is one. Reports failures.
-fn parsed<'a, T, E: Display>(
-    list: Option<Vec<At<'a, String>>>,
-    parse: impl Fn(&String) -> Result<T, E>,
-) -> Vec<At<'a, T>> {
-    list.into_iter().flatten().filter_map(|text| text.parse(&parse)).collect()
+fn parsed<'a, T>(list: Option<Vec<At<'a, String>>>, parse: impl Fn(At<'a, String>) -> Option<T>) -> Vec<T> {
+    list.into_iter().flatten().filter_map(parse).collect()
 }
 
 /// Returns the values in order. Reports duplicates.
@@ -205,7 +215,7 @@ fn known_region(at: &At<'_, Label>, regions: &[Label]) -> Option<Label> {
     if regions.contains(&at.value) {
         return Some(at.value.clone());
     }
-    at.report(format!("unknown region '{}'; {}", at.value, listed(regions.iter())));
+    at.report_reference(format!("unknown region '{}'; {}", at.value, listed(regions.iter())));
     None
 }
 
@@ -213,7 +223,7 @@ fn known_region(at: &At<'_, Label>, regions: &[Label]) -> Option<Label> {
 fn region_of(at: &At<'_, Label>, regions: &[Label], owner: Option<&TenantPlan>) -> Option<Label> {
     let region = known_region(at, regions)?;
     if let Some(owner) = owner.filter(|owner| !owner.regions.contains(&region)) {
-        at.report(format!("region '{region}' is not among the regions of tenant '{}'", owner.id));
+        at.report_reference(format!("region '{region}' is not among the regions of tenant '{}'", owner.id));
     }
     Some(region)
 }
@@ -221,7 +231,7 @@ fn region_of(at: &At<'_, Label>, regions: &[Label], owner: Option<&TenantPlan>) 
 fn known_tenant<'a>(at: &At<'_, TenantId>, known: &Tenants<'a>) -> Option<&'a TenantPlan> {
     let found = known.get(&at.value).copied();
     if found.is_none() {
-        at.report(format!("unknown tenant '{}'; {}", at.value, listed(known.keys())));
+        at.report_reference(format!("unknown tenant '{}'; {}", at.value, listed(known.keys())));
     }
     found
 }
@@ -235,7 +245,7 @@ fn read_tenants<'a>(
 ) -> Vec<(TenantPlan, Option<At<'a, NodeId>>)> {
     let mut seen = BTreeSet::new();
     each(root, "tenant", TENANTS_MAX, |table| {
-        let id = table.required("id").and_then(|id| id.parse(|text| TenantId::parse_namespace(text)));
+        let id = table.required("id").and_then(|id| id.declaration(namespace_name));
         let is_shared = id.as_ref().is_some_and(|id| id.value.is_shared());
         let named = table.strings("regions");
         match &named {
@@ -249,16 +259,16 @@ fn read_tenants<'a>(
             }
             _ => {}
         }
-        let named = parsed(named, |t| Label::parse(t));
+        let named = parsed(named, |text| text.declaration(label_name));
         for region in &named {
             known_region(region, regions);
         }
-        let administrators = parsed(table.strings("administrators"), |t| node_name(t));
+        let administrators = parsed(table.strings("administrators"), |text| text.name(node_name));
         for at in administrators.iter().filter(|at| !named.iter().any(|region| region.value == *at.value.region())) {
-            at.report(format!("region '{}' is not among the regions of this tenant", at.value.region()));
+            at.report_reference(format!("region '{}' is not among the regions of this tenant", at.value.region()));
         }
         if let Some(first) = administrators.first() {
-            if root.value("resigner").is_some_and(|at| at.value.text() == Some("off")) {
+            if root.value("resigner").is_some_and(|at| at.value.text() == Some(OFF)) {
                 first.report("needs a resigner, the broker that signs their changes");
             }
             // Its section also revokes brokers.
@@ -266,7 +276,7 @@ fn read_tenants<'a>(
                 first.report("the operator's own tenant has no administrators; change the plan instead");
             }
         }
-        let home = table.string("home").and_then(|t| t.parse(|t| node_name(t)));
+        let home = table.string("home").filter(|text| text.value != OFF).and_then(|text| text.name(node_name));
         let plan = TenantPlan {
             streams: read_streams(table, home.as_ref(), nodes),
             administrators: distinct(&administrators, "administrator"),
@@ -283,27 +293,19 @@ fn read_tenants<'a>(
     })
 }
 
+/// Returns the terms of a tenant's streams. Without the key `home`, an apply may still find a home in its directory.
 fn read_streams(table: &Reader<'_>, home: Option<&At<'_, NodeId>>, nodes: &[NodePlan]) -> Option<StreamTerms> {
-    // Clients read the quotas as signed numbers.
-    let bytes = table.size("stream_bytes", 1..=i64::MAX.unsigned_abs());
-    let [streams, consumers] =
-        ["streams_max", "consumers_max"].map(|key| table.number(key, 1..=i32::MAX.unsigned_abs()));
+    let quotas = Quotas::read(table);
     let home = match (table.value("home"), nodes) {
-        (Some(_), _) => known_node(home?, nodes)?,
-        (None, [only]) => only,
-        (None, _) => {
-            let quota = ["stream_bytes", "streams_max", "consumers_max"].into_iter().find_map(|key| table.value(key));
-            quota?.report("has no effect without a home; set home to the node that stores this tenant's streams");
+        (Some(at), _) if at.value.text() == Some(OFF) => {
+            Quotas::first(table)?.report(QUOTA_WITHOUT_HOME);
             return None;
         }
+        (Some(_), _) => known_node(home?, nodes)?,
+        (None, [only]) => only,
+        (None, _) => return None,
     };
-    let default = StreamTerms::new(home.id.clone());
-    Some(StreamTerms {
-        stream_bytes: bytes.unwrap_or(default.stream_bytes),
-        streams_max: streams.unwrap_or(default.streams_max),
-        consumers_max: consumers.unwrap_or(default.consumers_max),
-        ..default
-    })
+    Some(quotas.at(home.id.clone()))
 }
 
 fn read_terms(table: &Reader<'_>) -> EdgeTerms {

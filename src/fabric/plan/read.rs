@@ -1,6 +1,6 @@
 //! Reader of a plan's tables, key by key. It reports all mistakes at once, each with its line and key.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -11,11 +11,14 @@ use glocal_core::time::UnixTime;
 use glocal_settings::units::{UnitError, parse_duration_in, parse_size, parse_size_per_second, parse_time};
 use glocal_settings::{Entry, Place, Problem, Raw, RawValue, join, shown, suggest};
 
+use super::names::Remarks;
+
 /// Mistakes found so far.
 #[derive(Debug)]
 pub(super) struct Problems<'f> {
     pub(super) file: &'f Path,
     pub(super) list: RefCell<Vec<Problem>>,
+    pub(super) remarks: RefCell<Remarks>,
 }
 
 /// A value with its position in the plan. Mistakes are reported at this position.
@@ -35,8 +38,17 @@ impl<'a, T> At<'a, T> {
 
     /// Reports a mistake.
     pub(super) fn report(&self, text: impl Into<String>) {
-        let place = Place::line(self.problems.file, self.line);
-        self.problems.list.borrow_mut().push(Problem::new(place, self.key.clone(), text));
+        self.problems.list.borrow_mut().push(self.problem(text));
+    }
+
+    /// Returns a message with this position.
+    pub(super) fn problem(&self, text: impl Into<String>) -> Problem {
+        Problem::new(Place::line(self.problems.file, self.line), self.key.clone(), text)
+    }
+
+    /// Returns the findings about the whole plan that are not errors by themselves.
+    pub(super) fn remarks(&self) -> RefMut<'a, Remarks> {
+        self.problems.remarks.borrow_mut()
     }
 
     /// Reports a mistake about a key of the table at this position.
@@ -114,6 +126,11 @@ impl<'a> Reader<'a> {
         self.known.borrow_mut().insert(key);
         let Raw { line, value } = &self.entries.iter().find(|entry| entry.key == key)?.raw;
         Some(At { line: *line, key: join(&self.at.key, key), ..self.at.with(value) })
+    }
+
+    /// Returns the position of a key. That of a missing key is in the first line of the table.
+    pub(super) fn at_key(&self, key: &'static str) -> At<'a> {
+        self.value(key).map_or_else(|| At { key: join(&self.at.key, key), ..self.at.clone() }, |value| value.with(()))
     }
 
     /// Returns a string, or `None` if the key is missing.

@@ -4,6 +4,7 @@ use glocal_core::identity::KeyId;
 use super::*;
 use crate::fixtures;
 
+mod advice;
 mod forms;
 mod reference;
 
@@ -176,10 +177,22 @@ fn error_of(from: &str, to: &str) -> String {
 /// Replaced text of the valid plan, its replacement, and the exact error from its line number on.
 const MISTAKES: &[(&str, &str, &str)] = &[
     ("fabric = \"demo\"\n", "", "1: fabric: missing"),
-    ("\"demo\"", "\"de mo\"", "1: fabric: label is not of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}"),
+    (
+        "\"demo\"",
+        "\"de mo\"",
+        "1: fabric: 'de mo' is not a valid name: it contains ' '; use only the letters a to z and A to Z, digits, '_' and '-'",
+    ),
     ("\"fabric-ops\"", "7", "2: operator: expected a string, found the integer 7"),
-    ("\"fabric-ops\"", "\"a,b\"", "2: operator: tenant id is not of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}"),
-    ("[\"cresco-system\"]", "[\"tn-x\"]", "3: superusers[0]: tenant id begins with the reserved prefix 'tn-'"),
+    (
+        "\"fabric-ops\"",
+        "\"a,b\"",
+        "2: operator: 'a,b' is not a valid name: it contains ','; use only the letters a to z and A to Z, digits, '_' and '-'",
+    ),
+    (
+        "[\"cresco-system\"]",
+        "[\"tn-x\"]",
+        "3: superusers[0]: 'tn-x' is not a valid name: ids that begin with 'tn-' are reserved",
+    ),
     (
         "[\"cresco-system\"]",
         "[\"nobody\"]",
@@ -264,9 +277,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "\"global/broker-g\"\nrole",
         "\"broker-g\"\nrole",
-        "8: node[0].name: 'broker-g' is not <region>/<agent>, each of the form \
-             [A-Za-z0-9][A-Za-z0-9_-]{0,62}\n\
-             40: edge[0].accept: unknown node 'global/broker-g'; declared: region-a/broker-a",
+        "8: node[0].name: 'broker-g' lacks its region; write <region>/<name>",
     ),
     ("role = \"global\"", "role = \"boss\"", "9: node[0].role: 'boss' is none of global, region, agent"),
     (
@@ -371,7 +382,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "weight = 3",
         "administrators = [\"alice\"]",
-        "20: tenant[0].administrators[0]: 'alice' is not <region>/<agent>, each of the form [A-Za-z0-9][A-Za-z0-9_-]{0,62}",
+        "20: tenant[0].administrators[0]: 'alice' lacks its region; write <region>/<name>",
     ),
     (
         "\"2026-05-01T00:00:00Z\"",

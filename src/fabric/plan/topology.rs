@@ -7,7 +7,8 @@ use glocal_core::limits::{EDGES_MAX, NODES_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use rustls_pki_types::ServerName;
 
-use super::parse::{distinct, each, is_new, label, listed, word};
+use super::names::{label_name, node_name};
+use super::parse::{distinct, each, is_new, listed, word};
 use super::read::{At, Reader};
 use super::{
     BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, QUIC_PORT_DEFAULT,
@@ -18,20 +19,9 @@ pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Opti
     let found = nodes.iter().find(|n| n.id == at.value);
     if found.is_none() {
         let list = listed(nodes.iter().map(|n| &n.id));
-        at.report(format!("unknown node '{}'; {list}", at.value));
+        at.report_reference(format!("unknown node '{}'; {list}", at.value));
     }
     found
-}
-
-fn node_id<'a>(table: &Reader<'a>, key: &'static str) -> Option<At<'a, NodeId>> {
-    table.required(key)?.parse(|t| node_name(t))
-}
-
-/// Parses `<region>/<agent>`.
-pub(super) fn node_name(text: &str) -> Result<NodeId, String> {
-    NodeId::parse(text).map_err(|_| {
-        format!("'{}' is not <region>/<agent>, each of the form [A-Za-z0-9][A-Za-z0-9_-]{{0,62}}", text.escape_debug())
-    })
 }
 
 pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> {
@@ -47,7 +37,7 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
             let text = format!("its directory 'nodes/{}' is also that of node '{other}'; rename one", node.directory());
             table.at.report_key("name", text);
         }
-        ports.check(&node, &table.at);
+        ports.check(&node, table);
         Some(node)
     });
     choose_ops_ports(&mut nodes);
@@ -98,7 +88,7 @@ fn default_listen(hosts: &[At<'_, String>]) -> IpAddr {
 }
 
 fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId>, NodePlan)> {
-    let id = node_id(table, "name");
+    let id = table.required("name").and_then(|text| text.declaration(node_name));
     let roles = [NodeRole::Global, NodeRole::Region, NodeRole::Agent].map(|role| (role.as_str(), role));
     let role = word(table, "role", &roles);
     let hosts = table.strings("hosts");
@@ -130,7 +120,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         id: id.as_ref()?.value.clone(),
     };
     if !regions.contains(node.id.region()) {
-        id.as_ref()?.report(format!("unknown region '{}'; {}", node.id.region(), listed(regions.iter())));
+        id.as_ref()?.report_reference(format!("unknown region '{}'; {}", node.id.region(), listed(regions.iter())));
     }
     node.hosts = match &hosts {
         Some(list) => {
@@ -151,11 +141,18 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
 /// Ports in use, per broker and per machine. Brokers with the same loopback address or host are on one machine.
 #[derive(Default)]
 struct Ports {
-    taken: BTreeMap<(bool, String, u16), (NodeId, &'static str)>,
+    taken: BTreeMap<(bool, String, u16), PortOwner>,
+}
+
+struct PortOwner {
+    node: NodeId,
+    key: &'static str,
+    has_listen: bool,
 }
 
 impl Ports {
-    fn check(&mut self, node: &NodePlan, table: &At<'_>) {
+    fn check(&mut self, node: &NodePlan, table: &Reader<'_>) {
+        let has_listen = table.value("listen").is_some();
         let mut own = BTreeMap::new();
         for (name, udp, port) in [
             ("broker_port", false, node.broker_port),
@@ -169,7 +166,7 @@ impl Ports {
             }
             if let Some(other) = own.insert((udp, port), name) {
                 let transport = if udp { "UDP" } else { "TCP" };
-                table.report_key(name, format!("{transport} port {port} is also this node's {other}"));
+                table.at.report_key(name, format!("{transport} port {port} is also this node's {other}"));
                 continue;
             }
             let machine = match node.host() {
@@ -180,11 +177,16 @@ impl Ports {
                 }
                 _ => continue,
             };
-            if let Some((other, theirs)) = self.taken.get(&(udp, machine.clone(), port)) {
-                let text = format!("port {port} on {machine} is also {theirs} of node '{other}'");
-                table.report_key(name, text);
+            let Some(owner) = self.taken.get(&(udp, machine.clone(), port)) else {
+                self.taken.insert((udp, machine, port), PortOwner { node: node.id.clone(), key: name, has_listen });
+                continue;
+            };
+            let text = format!("port {port} on {machine} is also {} of node '{}'", owner.key, owner.node);
+            // One name can lead to several machines. Plans that set `listen` have always been allowed to use this.
+            if node.listen.is_unspecified() && (has_listen || owner.has_listen) {
+                table.at_key(name).warn(format!("{text}; the two brokers cannot run on one machine"));
             } else {
-                self.taken.insert((udp, machine, port), (node.id.clone(), name));
+                table.at.report_key(name, text);
             }
         }
     }
@@ -193,11 +195,11 @@ impl Ports {
 pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[TenantPlan]) -> Vec<EdgePlan> {
     let mut seen = BTreeSet::new();
     each(root, "edge", EDGES_MAX, |table| {
-        let name = label(table, "name", true);
+        let name = table.required("name").and_then(|text| text.declaration(label_name));
         if let Some(name) = &name {
             is_new(name, &mut seen, "edge");
         }
-        let [dial, accept] = ["dial", "accept"].map(|key| node_id(table, key).and_then(|id| known_node(&id, nodes)));
+        let [dial, accept] = ["dial", "accept"].map(|key| known_node(&table.required(key)?.name(node_name)?, nodes));
         let address = table
             .string("address")
             .map(|t| t.parse(|t| HostPort::parse(t).map_err(|_| "is not <host>:<port> with a port from 1 to 65535")));
@@ -264,7 +266,7 @@ fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId
                 }
                 _ => format!("no tenant matches '{}'; {list}", text.escape_debug()),
             };
-            pattern.report(text);
+            pattern.report_reference(text);
         }
         chosen.extend(matched);
     }

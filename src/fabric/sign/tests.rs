@@ -1,3 +1,5 @@
+use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
+
 use super::*;
 use crate::plan::Plan;
 
@@ -25,17 +27,17 @@ fn the_same_contents_are_signed_afresh_for_all_brokers() {
     let before = files.map(|file| head_of(dir.path(), file));
     let later = UnixTime(NOW.0 + 86_400);
     let signed = resign(dir.path(), None, 0, later).unwrap();
-    assert_eq!((signed.epoch, signed.version, signed.files.len()), (1, 2, 4));
+    assert_eq!((signed.epoch, signed.version, signed.files.len()), (1, STEP, 4));
     for (file, (envelope, old)) in files.iter().zip(before) {
         let (fresh, new) = head_of(dir.path(), file);
         assert_eq!(fresh.sections, envelope.sections, "not a byte of them changes");
-        assert_eq!(new.head().version, 2);
+        assert_eq!(new.head().version, STEP);
         assert_eq!(new.head().issued, later);
         assert_eq!(new.head().expires.0 - old.head().expires.0, 86_400, "as long as before");
         assert!(crate::diff::diff(&old, &new).is_empty());
     }
     let signed = resign(dir.path(), Some(3), 0, later).unwrap();
-    assert_eq!((signed.version, signed.expires), (3, UnixTime(later.0 + 3 * 86_400)));
+    assert_eq!((signed.version, signed.expires), (2 * STEP, UnixTime(later.0 + 3 * 86_400)));
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! The bundle of a plan and its signing keys.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::{Bundle, BundleState};
+use glocal_core::bundle::{Bundle, BundleState, is_operator_version};
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_pki::BundleKey;
@@ -11,32 +12,98 @@ use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
 
 use super::super::{Above, ApplyError};
-use super::{Authority, Work};
-use crate::bundle::{self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, administered, lacks_changes};
+use super::{Authority, RENEWAL_BY_ROOT, Work};
+use crate::bundle::{self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, administered, may_lack_changes};
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::homes::Homes;
-use crate::pki;
+use crate::inspect::date;
+use crate::pki::{self, BACKDATE_SECONDS};
 
 /// Length of the salt for section nonces, in bytes.
 const SALT_BYTES: usize = 32;
-/// Note for an apply after half of the bundle's validity.
-const RENEWED: &str = "the re-signer has probably renewed the bundle, and brokers would then refuse this version; \
-                       apply again with --above and the version that 'glocal status' shows";
+const SALT: &str = "bundle/salt";
+const BUNDLE: &str = "bundle/bundle.glocal";
+const HOMES: &str = "bundle/homes";
+
+/// Earlier bundles of the fabric, from the directory and from `--above`.
+pub(super) struct Known {
+    /// Bundle in the directory.
+    held: Option<Held>,
+    /// Bundle in the file of `--above`.
+    given: Option<Bundle>,
+    /// Version that the next bundle must exceed, besides that of `held`.
+    above: u64,
+    pub(super) homes: Homes,
+    homes_file: Option<Vec<u8>>,
+}
+
+struct Held {
+    file: Vec<u8>,
+    envelope: Envelope,
+    bundle: Bundle,
+}
+
+impl Known {
+    /// Returns the bundle that the plan follows.
+    pub(super) fn last(&self) -> Option<&Bundle> {
+        self.held().or(self.given.as_ref())
+    }
+
+    fn held(&self) -> Option<&Bundle> {
+        self.held.as_ref().map(|held| &held.bundle)
+    }
+
+    fn bundles(&self) -> impl Iterator<Item = &Bundle> {
+        self.held().into_iter().chain(&self.given)
+    }
+}
 
 impl Work<'_> {
-    /// Keeps or signs the bundle, and records its homes.
-    pub(super) fn bundle(&mut self, root: &Authority, keys: &RegionKeys) -> Result<Option<Envelope>, ApplyError> {
-        let path = PathBuf::from("bundle/homes");
-        let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
-        let mut homes = match Homes::parse(existing.as_deref().unwrap_or_default()) {
+    /// Reads the earlier bundles and homes. Returns `None` after a conflict.
+    pub(super) fn known(&mut self, root: &Authority) -> Result<Option<Known>, ApplyError> {
+        let homes_file = self.read(Path::new(HOMES), BUNDLE_BYTES_MAX)?;
+        let mut homes = match Homes::parse(homes_file.as_deref().unwrap_or_default()) {
             Ok(homes) => homes,
-            Err(text) => return self.refuse(&path, text),
+            Err(text) => return self.refuse(Path::new(HOMES), text),
         };
-        let envelope = self.signed(root, keys, &mut homes)?;
+        let mut held = None;
+        if let Some(file) = self.read(Path::new(BUNDLE), BUNDLE_BYTES_MAX)? {
+            let Some((envelope, bundle)) = self.envelope(Path::new(BUNDLE), &file, root)? else { return Ok(None) };
+            homes.add(&bundle);
+            held = Some(Held { file, envelope, bundle });
+        }
+        let mut given = None;
+        let mut above = match &self.options.above {
+            Above::Version(version) => *version,
+            Above::Bundle(file) => {
+                let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
+                let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
+                homes.add(&in_force);
+                given.insert(in_force).head().version
+            }
+        };
+        // The salt is written just before the first bundle, so version 1 has probably been signed and lost.
+        if held.is_none() && self.found && self.out.join(SALT).exists() {
+            above = above.max(1);
+        }
+        Ok(Some(Known { held, given, above, homes, homes_file }))
+    }
+
+    /// Keeps or signs the bundle, and records its homes.
+    pub(super) fn bundle(
+        &mut self,
+        root: &Authority,
+        keys: &RegionKeys,
+        known: &Known,
+    ) -> Result<Option<Envelope>, ApplyError> {
+        let mut homes = known.homes.clone();
+        self.notes.extend(homes.follow(self.plan, known.held()));
+        let envelope = self.signed(root, keys, known, &homes)?;
         // The bundle is written first, so that a move counts only if it was signed.
         let text = homes.render();
         if !text.is_empty() {
-            self.put(path, "last home of each tenant's streams".to_owned(), existing, text.into_bytes(), SECRET);
+            let what = "last home of each tenant's streams".to_owned();
+            self.put(HOMES.into(), what, known.homes_file.clone(), text.into_bytes(), SECRET);
         }
         Ok(envelope)
     }
@@ -46,83 +113,92 @@ impl Work<'_> {
         &mut self,
         root: &Authority,
         keys: &RegionKeys,
-        homes: &mut Homes,
+        known: &Known,
+        homes: &Homes,
     ) -> Result<Option<Envelope>, ApplyError> {
         let files = ["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from);
         let Some((certificate, key)) = self.bundle_key(root, files, "private key that signs bundles")? else {
             return Ok(None);
         };
         let Some(salt) = self.salt()? else { return Ok(None) };
-        let path = PathBuf::from("bundle/bundle.glocal");
-        let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
-        let held = match &existing {
-            Some(bytes) => match self.envelope(&path, bytes, root)? {
-                Some(held) => Some(held),
-                None => return Ok(None),
-            },
-            None => None,
-        };
         let mut changed = Changed::default();
-        if let Some((_, bundle)) = &held {
+        for bundle in known.bundles() {
             changed.add(bundle);
-            homes.add(bundle);
         }
-        let mut version = match self.above {
-            Above::Version(version) => *version,
-            Above::Bundle(file) => {
-                let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
-                let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
-                changed.add(&in_force);
-                homes.add(&in_force);
-                in_force.head().version
-            }
-        };
-        self.notes.extend(homes.follow(self.plan, held.as_ref().map(|(_, bundle)| bundle)));
         let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, homes)?;
         self.notes.extend(contents.keep_parts(&changed)?.iter().map(|tenant| {
             format!("tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect")
         }));
-        if let Some((envelope, bundle)) = held {
+        let path = PathBuf::from(BUNDLE);
+        if let Some(Held { envelope, bundle, .. }) = &known.held {
+            self.warn_of_clock(bundle);
             let head = bundle.head();
-            if head.version > version && contents.equals(head) && bundle.state(self.now) == BundleState::Fresh {
+            // The re-signer may have used this version, too. Brokers have then refused the bundle.
+            let is_contested = head.resigner.is_some() && !is_operator_version(head.version);
+            let is_current =
+                head.version > known.above && !is_contested && bundle.state(self.now) == BundleState::Fresh;
+            if is_current && contents.equals(head) {
                 self.keep(path, format!("signed bundle, version {}", head.version));
-                return Ok(Some(envelope));
+                return Ok(Some(envelope.clone()));
             }
-            if let Some(text) = self.objection(&bundle, version) {
+            let at_risk = if known.given.is_some() { Vec::new() } else { self.still_administered(bundle) };
+            if let Some(text) = self.objection(bundle, at_risk.first().copied()) {
                 return self.refuse(&path, text);
             }
-            if version == 0 && head.resigner.is_some() && bundle.state(self.now) != BundleState::Fresh {
-                self.notes.push(RENEWED.to_owned());
-            }
-            version = version.max(head.version);
+            self.warnings.extend(may_lack_changes(at_risk.into_iter()));
+            self.warnings.extend(bundle::needs_upgrade(bundle));
         }
-        let version = version.saturating_add(1);
+        let version = match bundle::next_version(known.last(), known.above, self.now) {
+            Ok(version) => version,
+            Err(text) => return self.refuse(&path, text),
+        };
         let Some(key) = key else {
             return self.refuse(&path, "a new version is needed, but its key, bundle/bundle.key, is missing");
         };
         let envelope = contents.sign(version, self.plan.bundle_days, &certificate, &key, self.now)?;
         let bytes = envelope.encode().map_err(BundleFileError::from)?;
+        let existing = known.held.as_ref().map(|held| held.file.clone());
         self.put(path, format!("signed bundle, version {version}"), existing, bytes, SECRET);
         Ok(Some(envelope))
     }
 
-    /// Returns the reason why the plan must not replace the directory's bundle while `version` is in force.
-    fn objection(&self, bundle: &Bundle, version: u64) -> Option<String> {
-        let head = bundle.head();
-        // A bundle key cannot be taken back, so no further broker gets one by default.
-        if let (Some(old), Some(new)) = (&head.resigner, &self.plan.resigner)
-            && old != new
-            && self.plan.resigner_is_default
-        {
-            let text =
-                format!("the re-signer would change to {new}; set resigner = \"{old}\" in the plan, or name another");
-            return Some(text);
+    fn warn_of_clock(&mut self, held: &Bundle) {
+        let issued = held.head().issued;
+        if issued.0 > self.now.0.saturating_add(BACKDATE_SECONDS) {
+            self.warnings.push(format!(
+                "the clock shows {}, but the last bundle was signed at {}. Correct the clock if it is wrong, and then run \
+                 'glocal fabric sign'",
+                date(self.now),
+                date(issued)
+            ));
         }
-        let is_kept = |id: &&TenantId| {
-            self.plan.tenants.iter().any(|tenant| tenant.id == **id && !tenant.administrators.is_empty())
-        };
-        let is_behind = matches!(self.above, Above::Version(_)) && version > head.version;
-        administered(bundle).find(is_kept).filter(|_| is_behind).map(lacks_changes)
+    }
+
+    /// Returns the tenants that have administrators in the bundle and in the plan.
+    fn still_administered<'b>(&self, held: &'b Bundle) -> Vec<&'b TenantId> {
+        let planned = self.plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty());
+        let planned: BTreeSet<_> = planned.map(|tenant| &tenant.id).collect();
+        administered(held).filter(|id| planned.contains(id)).collect()
+    }
+
+    /// Returns the reason why the plan must not replace the directory's bundle. Only brokers know the changes of the tenant
+    /// `at_risk`.
+    fn objection(&self, held: &Bundle, at_risk: Option<&TenantId>) -> Option<String> {
+        let old = held.head().resigner.as_ref()?;
+        let new = self.plan.resigner.as_ref().filter(|new| *new != old)?;
+        // A bundle key cannot be taken back, so no further broker gets one by default.
+        if self.plan.resigner_is_default {
+            return Some(format!(
+                "the re-signer would change to {new}; set resigner = \"{old}\" in the plan, or name another"
+            ));
+        }
+        // The new re-signer must restart before it can sign, and then no longer knows the changes.
+        at_risk.map(|tenant| {
+            format!(
+                "a new re-signer would lose the changes by administrators of '{tenant}'; apply with '--above FILE', where \
+                 FILE is 'state/bundle.glocal' of {old}, or of another broker of this tenant"
+            )
+        })
     }
 
     /// Reads or makes a bundle key and its certificate in these two files.
@@ -133,7 +209,8 @@ impl Work<'_> {
         what: &str,
     ) -> Result<Option<(CertificateDer<'static>, Option<KeyPair>)>, ApplyError> {
         let (fabric, now, roots) = (&self.plan.fabric, self.now, root.roots()?);
-        self.pair(
+        let [path, _] = files.clone();
+        let pair = self.pair(
             files,
             [format!("certificate of the bundle key, epoch {EPOCH}"), what.to_owned()],
             |der| match BundleKey::verify(der, &roots, now) {
@@ -143,12 +220,19 @@ impl Work<'_> {
             root.signer("made"),
             pki::new_bundle_key,
             |ca, key| Ok(vec![pki::make_bundle_certificate(ca, fabric, EPOCH, key, now)?]),
-        )
+        )?;
+        if let Some((der, _)) = &pair {
+            self.warn_of_age(&path, der, RENEWAL_BY_ROOT)?;
+        }
+        Ok(pair)
     }
 
     fn salt(&mut self) -> Result<Option<Vec<u8>>, ApplyError> {
-        let path = PathBuf::from("bundle/salt");
-        let existing = self.read(&path, SALT_BYTES)?;
+        let path = PathBuf::from(SALT);
+        let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
+        if let Some(Err(text)) = existing.as_deref().map(files::state_lines) {
+            return self.refuse(&path, text);
+        }
         let salt = match &existing {
             Some(salt) if salt.len() != SALT_BYTES => {
                 return self.refuse(&path, format!("has {} bytes instead of {SALT_BYTES}", salt.len()));
@@ -195,8 +279,11 @@ impl Work<'_> {
         if let Some(bytes) = existing.as_ref().filter(|bytes| **bytes != narrowed) {
             let Some((_, bundle)) = self.envelope(&path, bytes, root)? else { return Ok(()) };
             let (held, ours) = (bundle.head(), decode_head(&envelope.head).map_err(BundleFileError::from)?);
-            if (held.epoch, held.version) > (ours.epoch, ours.version) {
-                let text = format!("is version {}, newer than bundle/bundle.glocal", held.version);
+            if (held.epoch, held.version) >= (ours.epoch, ours.version) && *held != ours {
+                let text = format!(
+                    "is version {0}, which bundle/bundle.glocal does not replace; apply with --above {0}",
+                    held.version
+                );
                 return self.refuse::<()>(&path, text).map(drop);
             }
         }

@@ -58,29 +58,29 @@ fn an_apply_keeps_what_administrators_have_changed() {
     let administered = "administrators = [\"region-a/alice\"]";
     fabric.plan = plan(administered, 1);
     let in_force = |fabric: &Fabric| fabric.bundle("bundle/bundle.glocal").section("tenantA").unwrap().clone();
-    let apply = |fabric: &Fabric, above: Above| apply_at(&fabric.plan, &fabric.out(), above, now(), &mut |_| {});
+    let apply = |fabric: &Fabric, above: Options| apply_at(&fabric.plan, &fabric.out(), above, now(), &mut |_| {});
     assert_eq!(apply(&fabric, 0.into()).unwrap().notes, [""; 0], "at first the plan's rules are in force");
     assert_eq!(in_force(&fabric).part(), rules(&["planned"]));
-    // A version alone would undo the changes.
-    let text = "bundle.glocal: administrators of 'tenantA' may have changed its rules since; apply with '--above FILE'";
-    let refused = apply(&fabric, 7.into()).unwrap_err().to_string();
-    assert!(refused.contains(text), "{refused}");
-    let refused = crate::sign::resign(&fabric.out(), None, 7, now()).unwrap_err().to_string();
-    assert!(refused.contains(text), "{refused}");
+    // Without the re-signer's file, the operator is told that the re-signer must add the changes.
+    let text = "that administrators of tenantA may have changed";
+    assert!(apply(&fabric, (STEP + 7).into()).unwrap().warnings[0].contains(text));
+    assert!(crate::sign::resign(&fabric.out(), None, 0, now()).unwrap().warnings[0].contains(text));
+    let moved = Plan { resigner: Some(node("global/broker-g")), ..fabric.plan.clone() };
+    assert!(fabric.conflicts(&moved)[0].contains("a new re-signer would lose the changes"));
     // The operator changes a limit, and the administrator has changed the rules.
     fabric.plan = plan(administered, 2);
-    let file = changed(&fabric, 7, 1, &rules(&["a", "b"]));
-    let applied = apply(&fabric, Above::Bundle(file.clone())).unwrap();
-    assert_eq!((applied.bundle_version, applied.notes.len()), (8, 1));
+    let file = changed(&fabric, 3 * STEP + 7, 1, &rules(&["a", "b"]));
+    let applied = apply(&fabric, Above::Bundle(file.clone()).into()).unwrap();
+    assert_eq!((applied.bundle_version, applied.notes.len(), applied.warnings.len()), (4 * STEP, 1, 0));
     assert!(applied.notes[0].starts_with("tenant 'tenantA': its administrators have changed"));
     let section = in_force(&fabric);
     assert_eq!((section.part(), section.administrators.revision, section.sessions_max), (rules(&["a", "b"]), 1, 2));
-    for above in [Above::Bundle(file), 0.into()] {
+    for above in [Above::Bundle(file).into(), 0.into()] {
         assert!(apply(&fabric, above).unwrap().is_unchanged());
     }
     // An older file does not bring back older changes.
-    let old = changed(&fabric, 8, 0, &rules(&["old"]));
-    apply(&fabric, Above::Bundle(old)).unwrap();
+    let old = changed(&fabric, 4 * STEP, 0, &rules(&["old"]));
+    apply(&fabric, Above::Bundle(old).into()).unwrap();
     assert_eq!(in_force(&fabric).part(), rules(&["a", "b"]));
     // Without administrators, the plan decides again.
     fabric.plan = plan("", 2);

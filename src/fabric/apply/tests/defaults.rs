@@ -88,9 +88,31 @@ fn an_old_copy_of_a_bundle_admits_new_leaves_only_if_it_has_a_re_signer() {
 }
 
 #[test]
-fn a_late_apply_asks_for_the_version_of_the_re_signer() {
-    for (above, notes) in [(0, 1), (2, 0)] {
-        let (fabric, later) = (Fabric::new(), UnixTime(now().0 + 20 * pki::DAY_SECONDS));
-        assert_eq!(apply_at(&fabric.plan, &fabric.out(), above, later, &mut |_| {}).unwrap().notes.len(), notes);
-    }
+fn a_fabric_without_a_re_signer_gets_none_by_default() {
+    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: Plan::parse(PLAN, "p").unwrap() };
+    fabric.apply(&Plan::parse(&format!("resigner = 'off'\n{PLAN}"), "p").unwrap()).unwrap();
+    let (applied, _) = fabric.apply(&fabric.plan).unwrap();
+    assert!(applied.is_unchanged() && applied.resigner.is_none());
+    assert!(applied.notes[0].contains("set resigner = \"global/broker-g\""), "{:?}", applied.notes);
+    let administered = PLAN.replace("id = \"tenantA\"\n", "id = \"tenantA\"\nadministrators = ['region-b/amy']\n");
+    assert!(fabric.conflicts(&Plan::parse(&administered, "p").unwrap())[0].contains("has no re-signer"));
+}
+
+#[test]
+fn an_apply_names_the_former_defaults_that_it_replaces() {
+    let edge = "[[edge]]\nname = 'e'\ndial = 'r/n1'\naccept = 'r/n0'\ntenants = []";
+    let plan = |keys: &str| {
+        let second = format!("hosts = ['b.example']\nbroker_port = 1\nbridge_port = 2\n{keys}\n{edge}");
+        brokers(&[&format!("hosts = ['a.example']\n{keys}"), &second]).unwrap()
+    };
+    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: plan("") };
+    fabric.apply(&plan("listen = '127.0.0.1'\nops_listen = '127.0.0.1:0'")).unwrap();
+    let warnings = fabric.apply(&fabric.plan).unwrap().0.warnings;
+    assert_eq!(warnings.len(), 5, "{warnings:#?}");
+    assert!(warnings[0].starts_with("node 'r/n0': the default of listen changes from 127.0.0.1 to ::, which opens"));
+    assert!(warnings[1].ends_with("set ops_listen = \"127.0.0.1:0\" in the plan"));
+    assert!(
+        warnings[4].starts_with("edge 'e': the default of address changes from 127.0.0.1:32010 to a.example:32010")
+    );
+    assert_eq!(fabric.apply(&fabric.plan).unwrap().0.warnings, [""; 0]);
 }

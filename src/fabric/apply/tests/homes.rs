@@ -48,7 +48,7 @@ fn a_home_is_a_broker_that_carries_the_tenant() {
     for (keys, text) in [
         ("home = \"region-a/x\"", "tenant[4].home: unknown node 'region-a/x'"),
         ("home = \"global/broker-g\"", "tenant[4].home: node 'global/broker-g' does not carry tenant 't'"),
-        ("streams_max = 1", "tenant[4].streams_max: has no effect without a home"),
+        ("home = 'off'\nstreams_max = 1", "tenant[4].streams_max: has no effect without a home"),
         ("[[tenant]]\nid = \"$shared\"\nhome = \"global/broker-g\"", "shared names have no streams"),
     ] {
         let error = with(&keys.replace("$shared", TenantId::SHARED)).unwrap_err();
@@ -59,4 +59,34 @@ fn a_home_is_a_broker_that_carries_the_tenant() {
                   tenant = [{ id = 'here', regions = ['r'] }, { id = 'elsewhere', regions = ['s'] }]";
     let homes: Vec<_> = Plan::parse(single, "p").unwrap().tenants.into_iter().map(|tenant| tenant.streams).collect();
     assert_eq!(homes, [Some(StreamTerms::new(node("r/n"))), None]);
+}
+
+#[test]
+fn a_default_home_stays_when_brokers_are_added() {
+    let plan = |brokers: u16, tenants: &str| {
+        let node = |n| format!("{{ name = 'r/n{n}', role = 'region', hosts = ['n{n}.example'] }},");
+        let nodes: String = (0..brokers).rev().map(node).collect();
+        let head = "fabric = 'f'\noperator = 'o'\nresigner = 'off'\nregion = [{ name = 'r' }]";
+        Plan::parse(&format!("{head}\nnode = [{nodes}]\ntenant = [{tenants}]"), "p").unwrap()
+    };
+    let old = "{ id = 'plain', regions = ['r'] }, { id = 'quota', regions = ['r'], streams_max = 3 }";
+    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: plan(1, old) };
+    let streams = |id: &str| fabric.bundle("bundle/bundle.glocal").section(id).unwrap().streams.clone();
+    fabric.apply(&fabric.plan).unwrap();
+    let first = [streams("plain"), streams("quota")];
+    assert_eq!(first[1].as_ref().map(|terms| terms.streams_max), Some(3));
+    let notes = fabric.apply(&plan(2, old)).unwrap().0.notes;
+    assert_eq!(notes, ["home: the streams of these tenants stay on r/n0: plain, quota"]);
+    let later = format!("{old}, {{ id = 'later', regions = ['r'] }}");
+    assert_eq!(fabric.apply(&plan(3, &later)).unwrap().0.notes, [""; 0]);
+    assert!(fabric.apply(&plan(3, &later)).unwrap().0.is_unchanged());
+    assert_eq!(([streams("plain"), streams("quota")], streams("later")), (first, None));
+
+    let idle = plan(3, &later.replace("'later',", "'later', stream_bytes = 5,"));
+    assert!(fabric.conflicts(&idle)[0].starts_with("p:6: tenant[2].stream_bytes: has no effect without a home"));
+    fabric.apply(&plan(3, &later.replace("'plain',", "'plain', home = 'off',"))).unwrap();
+    fabric.apply(&plan(3, &later)).unwrap();
+    assert!(streams("plain").is_none() && streams("quota").is_some());
+    let notes = fabric.apply(&plan(1, &later)).unwrap().0.notes.concat();
+    assert!(notes.contains("stores streams on its disk for these tenants: plain, later"), "{notes}");
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::Plan;
+use super::{Omitted, Plan};
 
 /// Name, value, default and meaning of a key. A default in backticks is TOML.
 type Key = [&'static str; 4];
@@ -23,7 +23,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and agents."],
         ["bundle_days", NUMBER, "`30`", "Validity of the bundle."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
-         "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule."],
+         "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule. \
+          A fabric that was made without one gets none by default."],
     ]),
     ("region", "A site or group of sites with a CA of its own.", &[
         ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
@@ -34,7 +35,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["hosts", "list of host names and IP addresses", "`[\"localhost\", \"127.0.0.1\"]`",
          "Names in the certificate. Clients can dial only these. Required if `listen` is not a loopback address."],
         ["listen", "IP address", "loopback if all `hosts` are loopback, otherwise `\"::\"`",
-         "Address of all ports except `ops_listen`. `::` means all addresses of IPv4 and IPv6."],
+         "Address of all ports except `ops_listen`. `::` means all addresses of IPv4 and IPv6. \
+          Loopback in a plan for several machines causes a warning."],
         ["broker_port", NUMBER, "`32010`", "TCP port of native clients."],
         ["quic_port", NUMBER, "`32011`", "UDP port of native clients."],
         ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
@@ -50,8 +52,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["administrators", "list of `<region>/<agent>`", "`[]`",
          "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
-        ["home", BROKER, "the only broker; with several brokers, no streams",
-         "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant."],
+        ["home", "name of a `[[node]]`, or `\"off\"`", "the only broker; with several brokers, no streams",
+         "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant. \
+          A default home stays when brokers are added."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
         ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],
@@ -98,7 +101,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["access", "`read` or `write`", REQUIRED, "Subscribing or publishing."],
         ["filter", "filter", REQUIRED, "Names, such as `orders.*`."],
     ]),
-    ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`.", &[
+    ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`. An apply lists the certificates that a new\nrevocation hits.", &[
         ["tenant", "tenant", REQUIRED, "Tenant of the agents, or the `operator` for brokers."],
         ["region", "region", REQUIRED, "Region of the issuing CA."],
         ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it."],
@@ -117,7 +120,7 @@ The plan is a TOML file that describes a whole fabric. `glocal fabric apply` mak
 each broker's [configuration](CONFIG.md) from it. `glocal fabric plan FILE` only checks it, and prints all errors at once.
 Unknown and duplicate keys are errors. [INSTALL.md](INSTALL.md#make-a-fabric) has a small plan to start from.
 
-A *name* has up to 63 letters, digits, `_` and `-`, and begins with a letter or digit. Sizes, durations and times may have
+A *name* has up to 63 ASCII letters, digits, `_` and `-`, and begins with a letter or digit. Sizes, durations and times may have
 [units and several forms](CONFIG.md#sizes-durations-and-times), such as `\"1.5 GiB\"`, `\"2 weeks\"` or `2026-05-01`.
 ";
 
@@ -169,7 +172,7 @@ fn the_table_has_the_keys_of_the_parser() {
 fn the_table_has_the_defaults_of_the_parser() {
     let plan = "#.\nfabric = 'f'\noperator = 'o'\n[[region]]\nname = 'r'\n\
                 [[node]]\n#node.\nname = 'r/n'\nrole = 'region'\n[[tenant]]\n#tenant.\nid = 't'\nregions = ['r']";
-    let parsed = |text: &str| format!("{:?}", Plan::parse(text, "p").unwrap());
+    let parsed = |text: &str| format!("{:?}", Plan { omitted: Omitted::default(), ..Plan::parse(text, "p").unwrap() });
     for (table, _, keys) in TABLES {
         for [key, _, default, _] in keys.iter().filter(|key| key[2].starts_with('`')) {
             let explicit = plan.replace(&format!("#{table}."), &format!("{key} = {}", default.trim_matches('`')));

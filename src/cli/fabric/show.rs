@@ -1,0 +1,228 @@
+//! `glocal fabric show`: the contents of a bundle, as text and as JSON.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use glocal_core::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Section};
+use glocal_core::name::{Class, Label};
+use glocal_core::rate::RateLimits;
+use glocal_fabric::apply::now;
+use glocal_fabric::diff::{join, short};
+use glocal_fabric::inspect::date;
+use glocal_fabric::{bundle, issue};
+use serde_json::{Value, json};
+
+use super::bundle_file;
+use crate::cli::WithHint;
+use crate::cli::output::{self, Out};
+
+pub(super) fn show(path: &Path, root: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
+    let file = bundle_file(path);
+    let envelope = bundle::read(&file)?;
+    let root = root.map(Path::to_path_buf).or_else(|| crate::cli::pki::beside(&file, "root.pem", "root/root.pem"));
+    let now = now();
+    let (contents, signature) = match &root {
+        Some(root) => {
+            let roots = issue::read_roots(root)?;
+            let contents = bundle::verify(&envelope, &roots, now)
+                .with_context(|| file.display().to_string())
+                .hint(format!("it was verified against {}", root.display()))?;
+            (contents, format!("verified against {}", root.display()))
+        }
+        None => {
+            let contents = bundle::unverified(&envelope).with_context(|| file.display().to_string())?;
+            (contents, "not verified: there is no root certificate beside it; pass one with --root".to_owned())
+        }
+    };
+    let state = state_text(contents.state(now));
+    let value = bundle_document(&contents, root.is_some(), state);
+    output::print(json, &value, |out| print_bundle(out, &contents, &signature, state))
+}
+
+const fn state_text(state: BundleState) -> &'static str {
+    match state {
+        BundleState::Fresh => "fresh",
+        BundleState::Ageing => "half of its validity has passed: renew it with 'glocal fabric sign'",
+        BundleState::Grace => "expired: no new sessions",
+        BundleState::Dead => "expired for more than a day: no sessions",
+    }
+}
+
+fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) -> anyhow::Result<()> {
+    let head = bundle.head();
+    let held = bundle.sections().len();
+    let rows = [
+        ("fabric", head.fabric.to_string()),
+        ("bundle", format!("epoch {}, version {}", head.epoch, head.version)),
+        ("issued", date(head.issued)),
+        ("expires", format!("{} ({state})", date(head.expires))),
+        ("signature", signature.to_owned()),
+        ("max payload", format!("{} bytes", head.max_payload_bytes)),
+        ("superusers", join(head.superusers.iter())),
+        ("roots", join(head.roots.iter())),
+        ("re-signer", head.resigner.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string)),
+        ("sections", format!("{held} of {} are in this file", head.sections.len())),
+    ];
+    out.lines(rows.map(|(name, value)| format!("{name:<12} {value}")))?;
+    out.line("\nnodes")?;
+    out.lines(head.nodes.iter().map(|node| {
+        let issuers = join(node.issuers.iter().map(short));
+        format!("  {}  of {}, issued by {issuers}{}", node.node, node.tenant, node.clients)
+    }))?;
+    out.line("\nedges")?;
+    out.lines(head.edges.iter().map(|edge| {
+        let tenants = join(carried(bundle, &edge.name));
+        format!("  {}  {} <-> {}: {tenants}", edge.name, edge.a, edge.b)
+    }))?;
+    out.line("\ntenants")?;
+    out.lines(bundle.sections().flat_map(|s| tenant_lines(s, bundle.is_superuser(s.tenant.as_str()))))
+}
+
+fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
+    let superuser = if is_superuser { ", superuser" } else { "" };
+    let replies = if section.owner_only_replies { ", owner-only replies" } else { "" };
+    let sessions = match section.sessions_max {
+        0 => String::new(),
+        most => format!(", at most {most} sessions per node"),
+    };
+    let edges = join(section.edges.iter());
+    let mut lines = vec![
+        format!("  {}  weight {}{superuser}{replies}{sessions}", section.tenant, section.weight),
+        format!("    edges   {}", if edges.is_empty() { "none" } else { &edges }),
+    ];
+    if section.limits != RateLimits::NONE {
+        lines.push(format!("    limits  {} per node", section.limits));
+    }
+    if section.terms != EdgeTerms::DEFAULT {
+        lines.push(format!("    terms   {} on every edge", section.terms));
+    }
+    if let Some(bytes) = section.memory_bytes {
+        lines.push(format!("    memory  at most {bytes} bytes per node"));
+    }
+    lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
+    for issuer in &section.issuers {
+        lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
+    }
+    if !section.administrators.agents.is_empty() {
+        lines.push(format!("    changed by {}", join(section.administrators.agents.iter())));
+    }
+    lines.extend(section.grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
+    lines.extend(section.rules.iter().map(|rule| format!("    rule    {rule}")));
+    if !section.revocations.is_empty() {
+        lines.push(format!("    revoked {} entries", section.revocations.len()));
+    }
+    lines
+}
+
+/// Returns the tenants that the edge may carry, as far as this file has their sections.
+fn carried<'a>(bundle: &'a Bundle, edge: &'a Label) -> impl Iterator<Item = &'a glocal_core::name::TenantId> {
+    bundle.sections().filter(move |s| s.edges.contains(edge)).map(|s| &s.tenant)
+}
+
+pub(super) fn texts<T: std::fmt::Display>(items: &[T]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}
+
+fn bundle_document(bundle: &Bundle, verified: bool, state: &str) -> Value {
+    let head = bundle.head();
+    let nodes: Vec<Value> = head
+        .nodes
+        .iter()
+        .map(|n| {
+            let (nats, nats_ws) = (n.clients.nats.as_ref(), n.clients.nats_ws.as_ref());
+            json!({
+                "node": n.node.to_string(), "tenant": n.tenant.as_str(), "issuers": texts(&n.issuers),
+                "nats": nats.map(ToString::to_string), "nats_ws": nats_ws.map(ToString::to_string),
+            })
+        })
+        .collect();
+    let edges: Vec<Value> = head
+        .edges
+        .iter()
+        .map(|e| {
+            let tenants: Vec<&str> = carried(bundle, &e.name).map(|t| t.as_str()).collect();
+            json!({"name": e.name.as_str(), "a": e.a.to_string(), "b": e.b.to_string(), "tenants": tenants})
+        })
+        .collect();
+    let tenants: Vec<Value> = bundle.sections().map(|section| section_document(section)).collect();
+    json!({
+        "fabric": head.fabric.as_str(),
+        "epoch": head.epoch,
+        "version": head.version,
+        "issued": date(head.issued),
+        "expires": date(head.expires),
+        "state": state,
+        "verified": verified,
+        "max_payload_bytes": head.max_payload_bytes,
+        "superusers": texts(&head.superusers),
+        "roots": texts(&head.roots),
+        "resigner": head.resigner.as_ref().map(ToString::to_string),
+        "sections_listed": head.sections.len(),
+        "nodes": nodes,
+        "edges": edges,
+        "tenants": tenants,
+    })
+}
+
+/// Returns an object with a value for each class.
+fn by_class<T: Into<Value>>(values: [T; 4]) -> Value {
+    Class::ALL.iter().zip(values).map(|(class, value)| (class.as_str().to_owned(), value.into())).collect()
+}
+
+/// Returns the grants as JSON.
+pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {
+    let grant = |g: &Grant| {
+        json!({
+            "name": g.name.as_str(), "to": g.tenant.as_str(), "access": g.access(), "filter": g.filter.as_str(),
+            "expires": g.expires.map(date),
+        })
+    };
+    grants.iter().map(grant).collect()
+}
+
+/// Returns the rules as JSON.
+pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
+    let rule = |r: &AgentRule| {
+        json!({
+            "agent": r.agent.as_ref().map(Label::as_str), "region": r.region.as_ref().map(Label::as_str),
+            "effect": r.effect(), "access": r.access(), "filter": r.filter.as_str(),
+        })
+    };
+    rules.iter().map(rule).collect()
+}
+
+fn section_document(section: &Section) -> Value {
+    let issuers: Vec<Value> =
+        section.issuers.iter().map(|i| json!({"key": i.key.to_string(), "regions": texts(&i.regions)})).collect();
+    let limits = &section.limits;
+    json!({
+        "tenant": section.tenant.as_str(),
+        "weight": section.weight,
+        "edges": texts(&section.edges),
+        "issuers": issuers,
+        "grants": grants_document(&section.grants),
+        "rules": rules_document(&section.rules),
+        "administrators": texts(&section.administrators.agents),
+        "owner_only_replies": section.owner_only_replies,
+        "sessions_max": section.sessions_max,
+        "limits": {
+            "messages_per_s": limits.messages_per_s,
+            "bytes_per_s": limits.bytes_per_s,
+            "burst_ms": limits.burst_ms,
+            "live_percent": limits.live_percent,
+            "ctrl_percent": limits.ctrl_percent,
+            "session_messages_per_s": limits.session_messages_per_s,
+            "session_bytes_per_s": limits.session_bytes_per_s,
+        },
+        "class_weights": by_class(section.terms.class_weights),
+        "memory_bytes": section.memory_bytes,
+        "streams": section.streams.as_ref().map(|terms| json!({
+            "home": terms.home.to_string(), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
+            "streams_max": terms.streams_max, "consumers_max": terms.consumers_max,
+        })),
+        "edge_bytes_per_s": section.terms.bytes_per_s,
+        "edge_class_bytes_per_s": by_class(section.terms.class_bytes_per_s),
+        "revocations": section.revocations.len(),
+    })
+}

@@ -1,0 +1,121 @@
+//! Defaults that depend on the directory. A default never takes a tenant's streams away, and never gives a running fabric a
+//! re-signer.
+//!
+//! The file `bundle/default-homes` lists the tenants, one per line, that got their home when the plan had only one broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use glocal_core::bundle::Bundle;
+use glocal_core::limits::{BUNDLE_BYTES_MAX, PEM_BYTES_MAX};
+use glocal_core::name::{NodeId, TenantId};
+
+use super::Work;
+use super::signing::Known;
+use crate::apply::ApplyError;
+use crate::bundle::tenants_of;
+use crate::diff::some;
+use crate::files::{FileError, SECRET, state_lines};
+use crate::node_config::SIGNING_CERTIFICATE;
+use crate::plan::Plan;
+
+const DEFAULT_HOMES: &str = "bundle/default-homes";
+
+impl Work<'_> {
+    /// Returns the plan with the defaults of this directory.
+    pub(super) fn settled_plan(&mut self, known: &Known) -> Result<Plan, ApplyError> {
+        let mut plan = self.plan.clone();
+        if let Some(last) = known.last() {
+            self.withhold_resigner(&mut plan, last)?;
+            self.tell_of_new_streams(last);
+        }
+        self.keep_homes(&mut plan, known)?;
+        Ok(plan)
+    }
+
+    /// Removes the default re-signer if the fabric has none. Its key would need the root key, and cannot be taken back.
+    fn withhold_resigner(&mut self, plan: &mut Plan, last: &Bundle) -> Result<(), ApplyError> {
+        let default = self.plan.nodes.iter().find(|node| Some(&node.id) == self.plan.resigner.as_ref());
+        let Some(default) = default.filter(|_| self.plan.resigner_is_default) else { return Ok(()) };
+        if last.head().resigner.is_some() || last.head().nodes.is_empty() {
+            return Ok(());
+        }
+        let certificate = Path::new("nodes").join(default.directory()).join(SIGNING_CERTIFICATE);
+        if self.read(&certificate, PEM_BYTES_MAX)?.is_some() {
+            return Ok(());
+        }
+        plan.resigner = None;
+        let naming = format!("set resigner = \"{}\" in the plan, which needs root/root.key once", default.id);
+        if let Some(tenant) = plan.tenants.iter().find(|tenant| !tenant.administrators.is_empty()) {
+            let text = format!("has no re-signer, but the administrators of '{}' need one; {naming}", tenant.id);
+            self.refuse::<()>(Path::new("bundle/bundle.glocal"), text)?;
+        }
+        self.notes.push(format!(
+            "resigner: by default {} would renew the bundle, but this fabric has no re-signer and stays without one. To get \
+             one, {naming}. To go on with 'glocal fabric sign', set resigner = \"off\"",
+            default.id
+        ));
+        Ok(())
+    }
+
+    fn tell_of_new_streams(&mut self, last: &Bundle) {
+        let had_none = |id: &TenantId| last.section(id.as_str()).is_some_and(|section| section.streams.is_none());
+        let by_default = self.plan.tenants.iter().filter(|tenant| self.plan.omitted.home.contains_key(&tenant.id));
+        let gaining: Vec<_> = by_default.filter(|tenant| tenant.streams.is_some() && had_none(&tenant.id)).collect();
+        if let Some(terms) = gaining.first().and_then(|tenant| tenant.streams.as_ref()) {
+            self.notes.push(format!(
+                "home: by default the only broker, {}, stores streams on its disk for these tenants: {}. To prevent \
+                 it, set home = \"off\"",
+                terms.home,
+                some(gaining.iter().map(|tenant| &tenant.id))
+            ));
+        }
+    }
+
+    /// Lets tenants keep the home that they got by default, also when the plan has several brokers.
+    fn keep_homes(&mut self, plan: &mut Plan, known: &Known) -> Result<(), ApplyError> {
+        let path = PathBuf::from(DEFAULT_HOMES);
+        let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
+        let mut entitled = match parse(existing.as_deref().unwrap_or_default()) {
+            Ok(listed) => listed,
+            Err(text) => return self.refuse::<()>(&path, text).map(drop),
+        };
+        let single = known.last().filter(|last| last.head().nodes.len() == 1);
+        let with_streams = single.into_iter().flat_map(Bundle::sections).filter(|section| section.streams.is_some());
+        entitled.extend(with_streams.map(|section| section.tenant.clone()));
+        let mut carried: BTreeMap<&NodeId, BTreeSet<TenantId>> = BTreeMap::new();
+        let mut kept = BTreeSet::new();
+        for tenant in plan.tenants.iter_mut().filter(|_| self.plan.nodes.len() != 1) {
+            let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
+            let home = known.homes.last(&tenant.id).filter(|home| {
+                entitled.contains(&tenant.id)
+                    && self.plan.nodes.iter().any(|node| node.id == **home)
+                    && carried
+                        .entry(home)
+                        .or_insert_with(|| tenants_of(self.plan, home).into_iter().collect())
+                        .contains(&tenant.id)
+            });
+            if let Some(home) = home {
+                tenant.streams = Some(homeless.quotas.at(home.clone()));
+                kept.insert(tenant.id.clone());
+            } else if let Some(problem) = &homeless.idle_quota {
+                let text = format!("{}: {}", problem.path, problem.message);
+                self.conflicts.push(FileError { path: problem.place.to_string().into(), text });
+            }
+        }
+        if let Some(home) = single.and(kept.first()).and_then(|tenant| known.homes.last(tenant)) {
+            self.notes.push(format!("home: the streams of these tenants stay on {home}: {}", some(kept.iter())));
+        }
+        // This file is written before the bundle, which then no longer shows that the homes were defaults.
+        if existing.is_some() || !kept.is_empty() {
+            let text: String = kept.iter().map(|tenant| format!("{tenant}\n")).collect();
+            self.put(path, "tenants that keep their default home".to_owned(), existing, text.into_bytes(), SECRET);
+        }
+        Ok(())
+    }
+}
+
+fn parse(file: &[u8]) -> Result<BTreeSet<TenantId>, String> {
+    let wrong = |number| format!("line {number} is not the id of a tenant; restore the file");
+    state_lines(file)?.into_iter().map(|(number, line)| TenantId::parse(&line).map_err(|_| wrong(number))).collect()
+}

@@ -1,0 +1,288 @@
+//! Certificates of brokers and agents: their issue, their age and their renewal.
+//!
+//! A renewal certifies the key of the old certificate again, so it needs only the key of the CA. A revoked certificate is never
+//! renewed, because its key may be stolen.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use glocal_core::bundle::{Bundle, Connection};
+use glocal_core::identity::{KeyId, LeafName, leaf_name};
+use glocal_core::name::{Label, NodeId};
+use glocal_core::time::UnixTime;
+use rustls_pki_types::{CertificateDer, ServerName};
+
+use super::{Authority, Work};
+use crate::apply::{Action, ApplyError, Item, Renew, Write};
+use crate::diff::some;
+use crate::files::{FileError, PUBLIC};
+use crate::inspect::date;
+use crate::issue::{read_certificates, start_of_validity};
+use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest};
+
+/// Directories that are searched for certificates which the plan does not name.
+const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];
+/// Number of directories between a searched one and its certificates, as in `nodes/<broker>/<tenant>/`.
+const SEARCH_DEPTH: usize = 2;
+
+/// A certificate in the directory.
+pub(super) struct Leaf {
+    pub(super) path: PathBuf,
+    pub(super) name: LeafName,
+    pub(super) issuer: KeyId,
+    /// True if this apply issues it for a missing file.
+    pub(super) is_new: bool,
+}
+
+/// All known certificates, and those that need the operator.
+#[derive(Default)]
+pub(super) struct Leaves {
+    pub(super) all: Vec<Leaf>,
+    /// Certificates of the plan that are revoked.
+    revoked: Vec<PathBuf>,
+    /// Ends of the certificates that need a renewal, with their files.
+    due: BTreeSet<(UnixTime, PathBuf)>,
+    /// Number of these that the plan does not name.
+    due_unplanned: usize,
+}
+
+impl Work<'_> {
+    /// Reads, issues or renews a leaf. Its file contains the leaf and the region CA, in the order for a TLS handshake.
+    pub(super) fn leaf(
+        &mut self,
+        files: [PathBuf; 2],
+        what: &str,
+        request: &LeafRequest,
+        ca: &Authority,
+        bundle: &Bundle,
+    ) -> Result<(), ApplyError> {
+        let now = self.now;
+        let [path, key_path] = files.clone();
+        let start = start_of_validity(Some(bundle), request, now);
+        let pair = self.pair(
+            files,
+            [format!("certificate of {what}"), format!("private key of {what}")],
+            |der| check_leaf(der, request, &ca.der),
+            ca.signer("issued"),
+            pki::new_key,
+            |signer, key| Ok(vec![pki::issue_from(signer, request, key, start, now)?, ca.der.clone()]),
+        )?;
+        let Some((der, _)) = pair else { return Ok(()) };
+        let name = leaf_name(&der).map_err(|deny| FileError::at(&path)(deny.text("")))?;
+        let is_kept = |path: &Path| {
+            self.items.iter().rev().take(2).any(|item| item.path == path && item.action() == Action::Kept)
+        };
+        let leaf = Leaf { is_new: !is_kept(&path), path, name, issuer: pki::key_id(&ca.der)? };
+        let is_node = leaf.name.node.is_some();
+        if bundle.revokes(&leaf.name, leaf.issuer) {
+            self.leaves.revoked.push(leaf.path.clone());
+        } else if leaf.is_new {
+            let was_revoked =
+                bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_node).is_some();
+            if was_revoked && is_kept(&key_path) {
+                self.warnings.push(format!(
+                    "{}: certifies the existing key, although earlier certificates of {what} are revoked. If this key \
+                     was stolen, delete both files and apply again",
+                    leaf.path.display()
+                ));
+            }
+        } else if self.is_due(&leaf.name, bundle) {
+            if self.options.renew == Renew::Nothing {
+                self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
+            } else if let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
+                && let Some(item) = self.items.last_mut()
+            {
+                item.write = Some(write);
+            }
+        }
+        self.leaves.all.push(leaf);
+        Ok(())
+    }
+
+    /// Finds the certificates that the plan does not name, such as those of `glocal pki issue`.
+    pub(super) fn other_leaves(&mut self, regions: &[(Label, Authority)], bundle: &Bundle) -> Result<(), ApplyError> {
+        let mut paths = BTreeSet::new();
+        for directory in SEARCHED.iter().filter(|_| self.found) {
+            find_certificates(self.out, Path::new(directory), SEARCH_DEPTH, &mut paths);
+        }
+        for item in &self.items {
+            paths.remove(&item.path);
+        }
+        for path in paths {
+            // These files are not the apply's own, so anything but a leaf of this fabric is left alone.
+            let chain = read_certificates(&self.out.join(&path)).unwrap_or_default();
+            let Some((der, Ok(name))) = chain.first().map(|der| (der, leaf_name(der))) else { continue };
+            let ca = regions
+                .iter()
+                .find(|(region, ca)| name.region.as_ref() == Some(region) && pki::is_signed_by(der, &ca.der));
+            let Some((_, ca)) = ca else { continue };
+            let leaf = Leaf { path, name, issuer: pki::key_id(&ca.der)?, is_new: false };
+            if let Some(request) = self.request_of(&leaf, bundle).filter(|_| self.is_due(&leaf.name, bundle)) {
+                if self.options.renew != Renew::All {
+                    self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
+                    self.leaves.due_unplanned += 1;
+                } else if let Some(write) = self.renewal(&leaf.name, der, &request, ca, bundle)? {
+                    let what = format!("certificate of {}, not in the plan", leaf.owner());
+                    self.items.push(Item { path: leaf.path.clone(), what, write: Some(write) });
+                }
+            }
+            self.leaves.all.push(leaf);
+        }
+        Ok(())
+    }
+
+    /// Returns the request for the renewal of a certificate outside the plan. Returns `None` if the file has another name than
+    /// `glocal pki issue` gave it, or if brokers would refuse it for another reason than its age.
+    fn request_of(&self, leaf: &Leaf, bundle: &Bundle) -> Option<LeafRequest> {
+        let Leaf { path, name, issuer, .. } = leaf;
+        let region = name.region.clone()?;
+        let agent = name.agent.clone()?;
+        if path.starts_with("revoked") || !path.ends_with(format!("{agent}@{region}.pem")) {
+            return None;
+        }
+        let while_valid = self.now.min(name.not_after);
+        let kind = if name.node.is_none() {
+            bundle.admit_client(name, *issuer, Connection::New, while_valid).ok()?;
+            LeafKind::Agent
+        } else if name.tenant == self.plan.operator {
+            // The plan has the hosts of brokers.
+            return None;
+        } else {
+            bundle.admit_tenant_leaf(name, *issuer, Connection::New, while_valid).ok()?;
+            LeafKind::Node { hosts: Vec::new() }
+        };
+        // A certificate that was issued for a short time does not get a longer one.
+        let days = u32::try_from((name.not_after.0 - name.not_before.0) / DAY_SECONDS).unwrap_or(1);
+        let days = days.clamp(1, self.plan.leaf_days);
+        Some(LeafRequest { tenant: name.tenant.clone(), region, agent, kind, days })
+    }
+
+    /// Returns true if two thirds of a leaf's lifetime have passed.
+    fn is_due(&self, name: &LeafName, bundle: &Bundle) -> bool {
+        let mut start = name.not_before;
+        if has_administrators(name, bundle) {
+            start = start.max(UnixTime(name.not_after.0 - i64::from(self.plan.leaf_days) * DAY_SECONDS));
+        }
+        is_ageing(start, name.not_after, self.now)
+    }
+
+    /// Returns the file with a new certificate for the key of `old`, or `None` after a conflict.
+    fn renewal(
+        &mut self,
+        name: &LeafName,
+        old: &CertificateDer<'_>,
+        request: &LeafRequest,
+        ca: &Authority,
+        bundle: &Bundle,
+    ) -> Result<Option<Write>, ApplyError> {
+        let Some(signer) = &ca.ca else {
+            let conflict =
+                FileError::at(&ca.key_path)(format!("is missing, but the {} must renew certificates", ca.name));
+            if !self.conflicts.contains(&conflict) {
+                self.conflicts.push(conflict);
+            }
+            return Ok(None);
+        };
+        // Administrators may have revoked the certificate without the directory knowing. With the same start of validity, their
+        // revocation covers the renewal, too.
+        let start = if has_administrators(name, bundle) {
+            name.not_before
+        } else {
+            start_of_validity(Some(bundle), request, self.now)
+        };
+        let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now)?;
+        let bytes = (pki::to_pem(&renewed) + &pki::to_pem(&ca.der)).into_bytes();
+        Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))
+    }
+
+    /// Adds one warning for all revoked certificates of the plan, and one for all that need a renewal.
+    pub(super) fn warn_of_leaves(&mut self) {
+        let Leaves { revoked, due, due_unplanned, .. } = &self.leaves;
+        if !revoked.is_empty() {
+            self.warnings.push(format!(
+                "revoked, but still in the plan, and never renewed: {}. Remove the name from the plan; or move \
+                 certificate and key away and apply, to get new ones",
+                some(revoked.iter().map(|path| path.display()))
+            ));
+        }
+        let Some((first_end, _)) = due.first() else { return };
+        let expired = due.iter().filter(|(end, _)| *end < self.now).count();
+        let state = match (expired, due.len() - expired) {
+            (0, ageing) => {
+                format!("{ageing} past two thirds of their lifetime, the first expires at {}", date(*first_end))
+            }
+            (_, 0) => format!("{expired} expired, the first at {}", date(*first_end)),
+            (_, ageing) => format!("{expired} expired, the first at {}, and {ageing} expire soon", date(*first_end)),
+        };
+        let flag = match due_unplanned {
+            0 => "--renew".to_owned(),
+            count => format!("--renew-all, as the plan does not name {count} of them"),
+        };
+        let files = some(due.iter().map(|(_, path)| path.display()));
+        self.warnings.push(format!("certificates need a renewal: {state} ({files}); apply again with {flag}"));
+    }
+}
+
+impl Leaf {
+    /// Returns the agent or broker of the certificate, in words.
+    pub(super) fn owner(&self) -> String {
+        let LeafName { tenant, region, agent, node, .. } = &self.name;
+        let kind = if node.is_some() { "node" } else { "agent" };
+        let [region, agent] = [region, agent].map(|part| part.as_ref().map_or("-", Label::as_str));
+        format!("{kind} {region}/{agent} of '{tenant}'")
+    }
+}
+
+/// Returns true if two thirds of the time from `start` to `end` have passed.
+pub(super) const fn is_ageing(start: UnixTime, end: UnixTime, now: UnixTime) -> bool {
+    now.0 >= end.0 - (end.0 - start.0) / 3
+}
+
+fn has_administrators(name: &LeafName, bundle: &Bundle) -> bool {
+    bundle.section(name.tenant.as_str()).is_some_and(|section| !section.administrators.agents.is_empty())
+}
+
+/// Adds the paths of the PEM files in a directory below `out`. Directories that cannot be read have none.
+fn find_certificates(out: &Path, directory: &Path, depth: usize, paths: &mut BTreeSet<PathBuf>) {
+    for entry in std::fs::read_dir(out.join(directory)).into_iter().flatten().flatten() {
+        let path = directory.join(entry.file_name());
+        if path.extension().is_some_and(|extension| extension == "pem") && entry.path().is_file() {
+            paths.insert(path);
+        } else if depth > 0 && entry.path().is_dir() {
+            find_certificates(out, &path, depth - 1, paths);
+        }
+    }
+}
+
+fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, ca: &CertificateDer<'_>) -> Result<(), String> {
+    const AGAIN: &str = "move it away, and it will be issued again";
+    let name = leaf_name(der).map_err(|deny| deny.text(""))?;
+    let node = match &request.kind {
+        LeafKind::Agent => None,
+        LeafKind::Node { .. } => Some(NodeId::new(request.region.clone(), request.agent.clone())),
+    };
+    if name.tenant != request.tenant
+        || name.region.as_ref() != Some(&request.region)
+        || name.agent.as_ref() != Some(&request.agent)
+        || name.node != node
+    {
+        let kind = if node.is_some() { "node" } else { "agent" };
+        let LeafRequest { tenant, region, agent, .. } = request;
+        return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {AGAIN}"));
+    }
+    if !pki::is_signed_by(der, ca) {
+        return Err(format!("is not issued by the present CA of region '{}'; {AGAIN}", request.region));
+    }
+    let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
+    let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));
+    if let Some(host) = hosts.iter().find(|host| !is_named(host)) {
+        return Err(format!("does not name host '{host}'; {AGAIN}"));
+    }
+    let names = pki::parse(der).map_err(|error| error.to_string())?;
+    let names = names.subject_alternative_name().ok().flatten().map_or(0, |ext| ext.value.general_names.len());
+    // One of the names is the node's own URI.
+    if names != hosts.len() + 1 {
+        return Err(format!("has other host names than {}; {AGAIN}", hosts.join(", ")));
+    }
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Certificates that the new revocations of a plan hit.
+//!
+//! A revocation with a misspelt name is valid, and revokes nothing. Certificates can be issued elsewhere, so a revocation without
+//! a hit is only a warning.
+
+use std::collections::BTreeMap;
+
+use glocal_core::bundle::{Bundle, Revocation};
+use glocal_core::identity::LeafName;
+use glocal_core::name::{Label, TenantId};
+use glocal_settings::suggest;
+
+use super::Work;
+use super::leaves::Leaf;
+use crate::apply::{Hit, NewRevocation};
+use crate::bundle::{RegionKeys, revocation};
+use crate::inspect::{date, hex};
+use crate::plan::{RevocationPlan, Revoked};
+
+impl Work<'_> {
+    /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was meant.
+    pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &RegionKeys) -> Vec<NewRevocation> {
+        let mut found = Vec::new();
+        for (index, planned) in self.plan.revocations.iter().enumerate() {
+            let Some(signed) = revocation(planned, keys) else { continue };
+            let is_of_nodes = planned.tenant == self.plan.operator;
+            if last.is_some_and(|last| contains(last, &planned.tenant, is_of_nodes, &signed)) {
+                continue;
+            }
+            let is_meant =
+                |leaf: &&Leaf| leaf.name.tenant == planned.tenant || (is_of_nodes && leaf.name.node.is_some());
+            let hits = self.leaves.all.iter().filter(is_meant).filter(|leaf| signed.covers(&leaf.name, leaf.issuer));
+            let hits: Vec<_> = hits.map(hit).collect();
+            let what = describe(planned);
+            let doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
+            self.warnings.extend(doubts.iter().map(|doubt| format!("revocation[{index}] ({what}) {doubt}")));
+            found.push(NewRevocation { index, what, hits });
+        }
+        found
+    }
+}
+
+fn contains(bundle: &Bundle, tenant: &TenantId, is_of_nodes: bool, revocation: &Revocation) -> bool {
+    if is_of_nodes {
+        return bundle.head().revocations.contains(revocation);
+    }
+    bundle.section(tenant.as_str()).is_some_and(|section| section.revocations.contains(revocation))
+}
+
+fn hit(leaf: &Leaf) -> Hit {
+    Hit { path: leaf.path.clone(), owner: leaf.owner(), serial: hex(&leaf.name.serial) }
+}
+
+fn describe(RevocationPlan { tenant, region, what }: &RevocationPlan) -> String {
+    match what {
+        Revoked::Serial(serial) => format!("serial {} of '{tenant}' in {region}", hex(serial)),
+        Revoked::IssuedBefore { agent, before } => {
+            let agent = agent.as_ref().map_or("*", Label::as_str);
+            format!("{region}/{agent} of '{tenant}', issued before {}", date(*before))
+        }
+    }
+}
+
+/// Returns the reasons to doubt that a revocation does what was meant.
+fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: glocal_core::time::UnixTime) -> Vec<String> {
+    let mut doubts = Vec::new();
+    let mut spared = None;
+    if let Revoked::IssuedBefore { agent, before } = &planned.what {
+        if *before > now {
+            doubts.push(format!(
+                "ends in the future, so it also revokes certificates that are issued until {}",
+                date(*before)
+            ));
+        }
+        // A revocation of a whole region may well spare its newer certificates.
+        let is_named = |name: &LeafName| if agent.is_some() { name.agent == *agent } else { hits_none };
+        spared = leaves.iter().find(|Leaf { name, is_new, .. }| {
+            !is_new && name.not_before >= *before && is_named(name) && other_keys(planned, name).is_empty()
+        });
+    }
+    if let Some(leaf) = spared {
+        let start = if hits_none { "hits no known certificate:" } else { "does not hit all certificates of the name:" };
+        let (path, valid) = (leaf.path.display(), date(leaf.name.not_before));
+        doubts.push(format!("{start} {path} is valid from {valid}; to revoke it, set a later time in before"));
+    } else if hits_none {
+        let hint = nearest(planned, leaves).map_or_else(
+            || "check the names, unless the certificate is not in the fabric directory".to_owned(),
+            |keys| format!("did you mean {keys}?"),
+        );
+        doubts.push(format!("hits no known certificate; {hint}"));
+    }
+    doubts
+}
+
+/// Returns the keys with which the revocation would name the most similar certificate.
+fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
+    let (key, wanted) = match &planned.what {
+        Revoked::Serial(serial) => ("serial", hex(serial)),
+        Revoked::IssuedBefore { agent, .. } => ("agent", agent.as_ref()?.to_string()),
+    };
+    let value_of = |name: &LeafName| match &planned.what {
+        Revoked::Serial(_) => Some(hex(&name.serial)),
+        Revoked::IssuedBefore { .. } => name.agent.as_ref().map(Label::to_string),
+    };
+    let mut by_value: BTreeMap<String, Vec<Vec<String>>> = BTreeMap::new();
+    for Leaf { name, .. } in leaves {
+        let Some(value) = value_of(name) else { continue };
+        let mut keys = other_keys(planned, name);
+        if value != wanted {
+            keys.push(format!("{key} = \"{value}\""));
+        }
+        by_value.entry(value.to_lowercase()).or_default().push(keys);
+    }
+    let similar = suggest(&wanted, by_value.keys().map(String::as_str))?;
+    let fewest = by_value.get(similar)?.iter().min_by_key(|keys| keys.len())?;
+    (!fewest.is_empty()).then(|| fewest.join(", "))
+}
+
+/// Returns the keys `tenant` and `region` of a certificate, as far as they differ from those of the revocation.
+fn other_keys(planned: &RevocationPlan, name: &LeafName) -> Vec<String> {
+    let tenant = (name.tenant != planned.tenant).then(|| format!("tenant = \"{}\"", name.tenant));
+    let region = name.region.as_ref().filter(|region| **region != planned.region);
+    tenant.into_iter().chain(region.map(|region| format!("region = \"{region}\""))).collect()
+}

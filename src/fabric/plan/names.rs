@@ -1,0 +1,118 @@
+//! Names in a plan. An invalid name is reported once and in words, however often the plan uses it.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::LABEL_BYTES_MAX;
+use glocal_core::name::{Label, NameError, NodeId, TenantId};
+use glocal_settings::Problem;
+
+use super::read::At;
+
+/// Reason why a text is not a name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct BadName {
+    /// The wrong text; of `<region>/<name>` only the wrong part.
+    text: String,
+    message: String,
+}
+
+impl BadName {
+    fn new(text: &str, error: NameError) -> Self {
+        let is_allowed = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '-');
+        let cause = match text.chars().find(|letter| !is_allowed(letter)) {
+            _ if error == NameError::ReservedTenant => "ids that begin with 'tn-' are reserved".to_owned(),
+            Some(letter) => format!(
+                "it contains '{}'; use only the letters a to z and A to Z, digits, '_' and '-'",
+                letter.escape_debug()
+            ),
+            None if text.is_empty() => "it is empty".to_owned(),
+            None if text.len() > LABEL_BYTES_MAX => format!("it is longer than {LABEL_BYTES_MAX} characters"),
+            None => "it must begin with a letter or a digit".to_owned(),
+        };
+        Self { text: text.to_owned(), message: format!("'{}' is not a valid name: {cause}", shown(text)) }
+    }
+}
+
+/// Returns the beginning of a text, with escaped control characters.
+fn shown(text: &str) -> String {
+    let beginning: String = text.chars().take(2 * LABEL_BYTES_MAX).collect();
+    let rest = if beginning.len() < text.len() { "…" } else { "" };
+    format!("{}{rest}", beginning.escape_debug())
+}
+
+/// Parses the name of a fabric, region, broker, agent, edge or grant.
+///
+/// # Errors
+/// [`BadName`] with the cause.
+pub fn label_name(text: &str) -> Result<Label, BadName> {
+    Label::parse(text).map_err(|error| BadName::new(text, error))
+}
+
+/// Parses the id of a tenant.
+///
+/// # Errors
+/// [`BadName`] with the cause.
+pub fn tenant_name(text: &str) -> Result<TenantId, BadName> {
+    TenantId::parse(text).map_err(|error| BadName::new(text, error))
+}
+
+/// Parses the id of a tenant, or that of the shared names.
+pub(super) fn namespace_name(text: &str) -> Result<TenantId, BadName> {
+    TenantId::parse_namespace(text).map_err(|error| BadName::new(text, error))
+}
+
+/// Parses `<region>/<name>`.
+pub(super) fn node_name(text: &str) -> Result<NodeId, BadName> {
+    let Some((region, agent)) = text.split_once('/') else {
+        let message = format!("'{}' lacks its region; write <region>/<name>", shown(text));
+        return Err(BadName { text: text.to_owned(), message });
+    };
+    Ok(NodeId::new(label_name(region)?, label_name(agent)?))
+}
+
+/// Findings about a plan that are not errors by themselves.
+#[derive(Debug, Default)]
+pub(super) struct Remarks {
+    /// Invalid names that are reported already.
+    invalid: BTreeSet<String>,
+    /// True if a region, broker, tenant or edge is missing because of its invalid name.
+    lacks_declaration: bool,
+    /// Mistakes in references between tables.
+    references: Vec<Problem>,
+    pub(super) warnings: Vec<Problem>,
+}
+
+impl Remarks {
+    /// Returns the mistakes in references, unless they may only follow from an invalid name.
+    pub(super) fn take_references(&mut self) -> Vec<Problem> {
+        if self.lacks_declaration { Vec::new() } else { std::mem::take(&mut self.references) }
+    }
+}
+
+impl<'a> At<'a, String> {
+    /// Parses a name. Reports an invalid one, unless it was reported at another key.
+    pub(super) fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
+        let parsed = parse(&self.value);
+        let is_known = parsed.as_ref().is_err_and(|bad| !self.remarks().invalid.insert(bad.text.clone()));
+        if is_known { None } else { self.parse(|_| parsed) }
+    }
+
+    /// Parses a name on which other tables depend.
+    pub(super) fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
+        self.remarks().lacks_declaration |= parse(&self.value).is_err();
+        self.name(parse)
+    }
+}
+
+impl<T> At<'_, T> {
+    /// Reports a value that does not fit the declarations of other tables.
+    pub(super) fn report_reference(&self, text: impl Into<String>) {
+        self.remarks().references.push(self.problem(text));
+    }
+
+    /// Adds a warning. The plan stays valid.
+    pub(super) fn warn(&self, text: impl Into<String>) {
+        self.remarks().warnings.push(self.problem(text));
+    }
+}

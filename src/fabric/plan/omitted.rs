@@ -1,0 +1,100 @@
+//! Keys that a plan leaves out. Their defaults can depend on the directory to which the plan is applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::bundle::StreamTerms;
+use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_settings::Problem;
+
+use super::Plan;
+use super::read::{At, Reader};
+
+/// Message for a quota of a tenant without streams.
+pub(super) const QUOTA_WITHOUT_HOME: &str =
+    "has no effect without a home; set home to the node that stores this tenant's streams";
+
+/// Keys that a plan leaves out.
+#[derive(Clone, Debug, Default)]
+pub struct Omitted {
+    /// Brokers without `listen`.
+    pub(crate) listen: BTreeSet<NodeId>,
+    /// Brokers without `ops_listen`.
+    pub(crate) ops_listen: BTreeSet<NodeId>,
+    /// Edges without `address`.
+    pub(crate) address: BTreeSet<Label>,
+    /// Tenants without `home`.
+    pub(crate) home: BTreeMap<TenantId, Homeless>,
+}
+
+/// A tenant without the key `home`.
+#[derive(Clone, Debug)]
+pub(crate) struct Homeless {
+    pub(crate) quotas: Quotas,
+    /// Error if the tenant has a quota and gets no home.
+    pub(crate) idle_quota: Option<Box<Problem>>,
+}
+
+/// Quotas of a tenant's streams, as far as the plan sets them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quotas {
+    stream_bytes: Option<u64>,
+    streams_max: Option<u32>,
+    consumers_max: Option<u32>,
+}
+
+impl Quotas {
+    pub(super) fn read(table: &Reader<'_>) -> Self {
+        // Clients read the quotas as signed numbers.
+        let count = |key| table.number(key, 1..=i32::MAX.unsigned_abs());
+        Self {
+            stream_bytes: table.size("stream_bytes", 1..=i64::MAX.unsigned_abs()),
+            streams_max: count("streams_max"),
+            consumers_max: count("consumers_max"),
+        }
+    }
+
+    /// Returns the position of the first quota in a tenant's table.
+    pub(super) fn first<'a>(table: &Reader<'a>) -> Option<At<'a>> {
+        let key =
+            ["stream_bytes", "streams_max", "consumers_max"].into_iter().find(|key| table.value(key).is_some())?;
+        Some(table.at_key(key))
+    }
+
+    /// Returns the terms of streams at this home.
+    pub(crate) fn at(self, home: NodeId) -> StreamTerms {
+        let default = StreamTerms::new(home);
+        StreamTerms {
+            stream_bytes: self.stream_bytes.unwrap_or(default.stream_bytes),
+            streams_max: self.streams_max.unwrap_or(default.streams_max),
+            consumers_max: self.consumers_max.unwrap_or(default.consumers_max),
+            ..default
+        }
+    }
+}
+
+impl Omitted {
+    /// Finds the omitted keys. In a valid plan, tables and their values have the same order.
+    pub(super) fn of(root: &Reader<'_>, plan: &Plan) -> Self {
+        let mut omitted = Self::default();
+        for (table, node) in root.tables("node").iter().zip(&plan.nodes) {
+            if table.value("listen").is_none() {
+                omitted.listen.insert(node.id.clone());
+            }
+            if table.value("ops_listen").is_none() {
+                omitted.ops_listen.insert(node.id.clone());
+            }
+        }
+        for (table, edge) in root.tables("edge").iter().zip(&plan.edges) {
+            if table.value("address").is_none() {
+                omitted.address.insert(edge.name.clone());
+            }
+        }
+        for (table, tenant) in root.tables("tenant").iter().zip(&plan.tenants) {
+            if table.value("home").is_none() {
+                let idle_quota = Quotas::first(table).map(|at| Box::new(at.problem(QUOTA_WITHOUT_HOME)));
+                omitted.home.insert(tenant.id.clone(), Homeless { quotas: Quotas::read(table), idle_quota });
+            }
+        }
+        omitted
+    }
+}

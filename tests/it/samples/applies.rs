@@ -1,0 +1,42 @@
+//! `glocal fabric apply` continues the directories of all releases.
+
+use glocal_core::bundle::Bundle;
+use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
+
+use super::{FIRST, Sample};
+
+impl Sample {
+    /// Applies a plan without the root key. Checks that no key or certificate is written.
+    fn apply(&self, plan: &str) -> Applied {
+        let _ = std::fs::remove_file(self.path("root/root.key"));
+        let plan = Plan::parse(plan, "fabric.toml").unwrap();
+        let applied = apply_at(&plan, self.dir(), 0, self.now, &mut |event| {
+            let is_credential = event.path.extension().is_some_and(|kind| kind == "key" || kind == "pem");
+            assert!(!is_credential || event.action == Action::Kept, "{event}");
+        });
+        applied.unwrap_or_else(|error| panic!("{}: {error}", self.release))
+    }
+
+    fn contents(&self, file: &str) -> Bundle {
+        bundle::unverified(&bundle::read(&self.path(file)).unwrap()).unwrap()
+    }
+}
+
+#[test]
+fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
+    for sample in Sample::all() {
+        let plan = std::fs::read_to_string(sample.path("fabric.toml")).unwrap();
+        let before = sample.contents("bundle/bundle.glocal");
+        let applied = sample.apply(&plan);
+        let renewed = sample.contents("nodes/global-hub/state/bundle.glocal").head().version;
+        assert!(before.head().version < renewed && renewed < applied.bundle_version, "{}", sample.release);
+        let mut differences = glocal_fabric::diff::diff(&before, &sample.contents("bundle/bundle.glocal"));
+        if sample.release == FIRST {
+            assert!(applied.warnings.concat().contains("upgrade the brokers"), "{:?}", applied.warnings);
+            // Its bundles lack the addresses for NATS clients.
+            differences.retain(|line| !line.starts_with("~ node "));
+        }
+        assert_eq!(differences, [""; 0], "{}", sample.release);
+        assert!(sample.apply(&plan).is_unchanged());
+    }
+}
