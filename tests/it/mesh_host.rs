@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, http, metric};
-use crate::support::{PATIENCE, eventually, soon};
+use crate::support::{PATIENCE, eventually, reserved_address, soon};
 
 const GLOCAL: &str = env!("CARGO_BIN_EXE_glocal");
 
@@ -67,12 +67,13 @@ fn check_fails_for_each_file_that_the_broker_cannot_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_client_over_quic_is_reset_by_the_restarted_broker_and_returns() {
     let fabric = Fabric::new();
-    let mut node = Process::start(&fabric, REGION_A);
+    let port = reserved_address().port().to_string();
+    let start = || Process::start_with(&fabric, REGION_A, &[("quic_port", &port)], &[]);
+    let mut node = start();
     let client = fabric.try_client(&node.at, Scheme::Quic, Some(&fabric.agent("alice"))).await.unwrap();
     let mut events = client.events();
     node.kill();
-    let port = node.at.native_quic.port().to_string();
-    let _node = Process::start_with(&fabric, REGION_A, &[("quic_port", &port)], &[]);
+    let _node = start();
     let restarted = Instant::now();
     let lost = soon("the loss of the connection", events.recv()).await.unwrap();
     assert!(matches!(&lost, Event::Disconnected { reason } if reason.contains("stateless reset")), "{lost:?}");
