@@ -1,0 +1,240 @@
+"""Names that programs rely on: commands, flags, keys, `--json` fields, metrics and routes.
+
+usage: names.py list BINARY SOURCE RELEASE [--all]    prints the names of a binary, whose documents are in SOURCE
+       names.py check BINARY [--all]                  fails if a name of a release is missing from today's binary
+
+Fields and metrics come from a running fabric with the sample plan of RELEASE. `--all` adds those of `bench` and `demo`.
+"""
+
+import json
+import re
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from mesh import EAST, HUB, REPOSITORY, SAMPLES, Mesh, plan_with_free_ports, releases, wait_for
+
+ALICE = "--context alice"
+ALICE_PEM = "agents/acme/alice@east.pem"
+HUB_STATE = f"--state-dir nodes/{HUB}/state"
+
+# Each command runs with `--json`, in this order.
+COMMANDS = [
+    f"check nodes/{HUB}/node.toml",
+    "check fabric.toml",
+    "fabric plan fabric.toml",
+    "fabric apply fabric.toml --out .",
+    "fabric apply fabric.toml --out other",
+    "fabric sign other",
+    "fabric show .",
+    "fabric diff bundle/bundle.glocal other/bundle/bundle.glocal",
+    "pki issue --region-ca regions/east --tenant acme --agent carol --out carol",
+    f"pki show {ALICE_PEM}",
+    f"pki verify {ALICE_PEM}",
+    f"pki verify other/{ALICE_PEM} --root root/root.pem --bundle bundle/bundle.glocal",
+    "context list",
+    "context show alice",
+    f"whoami {ALICE}",
+    f"pub orders.new coffee {ALICE}",
+    f"pub orders.new coffee --class ctrl --ack {ALICE}",
+    f"request echo ping --timeout 30 {ALICE}",
+    f"request echo ping --timeout 30 --repeat 2 {ALICE}",
+    f"status {HUB_STATE}",
+    f"edges {HUB_STATE}",
+    f"routes {HUB_STATE}",
+    f"reload {HUB_STATE}",
+]
+
+# These commands take long, or need a machine that is not overloaded.
+SLOW_COMMANDS = [
+    f"bench pub --rate 50/s --duration 1 {ALICE}",
+    f"bench pair --messages 100 --rounds 1 {ALICE}",
+    f"bench request --rate 50/s --duration 1 {ALICE}",
+    f"bench connect -n 2 {ALICE}",
+    f"bench idle --sessions 2 --hold 1 {ALICE}",
+    "demo",
+]
+
+COMMANDS_SINCE_STREAMS = [
+    f"stream create jobs --queue {ALICE}",
+    f"stream put jobs.new one --id 1 {ALICE}",
+    f"stream put jobs.new two {ALICE}",
+    f"stream put jobs.new later --in 1h {ALICE}",
+    f"stream get jobs {ALICE}",
+    f"stream pull jobs --wait 30s --term broken {ALICE}",
+    f"stream dead jobs {ALICE}",
+    f"stream list {ALICE}",
+    f"stream info jobs {ALICE}",
+    f"stream usage {ALICE}",
+    f"stream metrics {ALICE}",
+    f"stream redrive jobs {ALICE}",
+    f"stream pause jobs {ALICE}",
+    f"stream create log --consumer reader {ALICE}",
+    f"stream seek log 1 {ALICE}",
+    f"stream purge jobs --yes {ALICE}",
+    f"stream delete log --yes {ALICE}",
+    f"stream export acme acme.streams {HUB_STATE}",
+    f"stream import acme acme.streams --replace {HUB_STATE}",
+    f"stream rotate acme {HUB_STATE}",
+    f"stream erase beta --yes {HUB_STATE}",
+    "tenant show --context lena",
+]
+
+JSON_TYPES = {bool: "boolean", int: "number", float: "number", str: "text", list: "list", dict: "object"}
+
+
+def commands_and_flags(mesh, binary, command=()):
+    """Yields the names in the help of a command and of its subcommands."""
+    title = " ".join(("glocal", *command))
+    heading = ""
+    for line in mesh.run(binary, *command, "-h").stdout.splitlines():
+        if line and not line.startswith(" "):
+            heading = line
+        elif heading == "Commands:" and (found := re.match(r"  ([a-z-]+) ", line)) and found[1] != "help":
+            for name in [found[1], *re.findall(r"\[alias(?:es)?: (\w+)\]", line)]:
+                yield f"command {title} {name}"
+            yield from commands_and_flags(mesh, binary, (*command, found[1]))
+        elif found := re.match(r" {2,6}(-\w\b)?(?:, )?(--[\w-]+)?", line):
+            yield from (f"flag {title} {flag}" for flag in found.groups() if flag)
+
+
+def documented_keys(source):
+    """Yields the keys of the reference pages, which the tests of each release compare with its parsers."""
+    configuration = (source / "docs/CONFIG.md").read_text()
+    yield from (f"key configuration {key}" for key in re.findall(r"^#{3,4} ([a-z_.]+)$", configuration, re.MULTILINE))
+    yield from (f"variable {name}" for name in re.findall(r"^- `(GLOCAL_\w+)`", configuration, re.MULTILINE))
+    plan = source / "docs/PLAN.md"
+    table = ""
+    for line in plan.read_text().splitlines() if plan.exists() else []:
+        if found := re.match(r"## `\[\[(\w+)\]\]`", line):
+            table = f"{found[1]}."
+        elif found := re.match(r"\| `([a-z_]+)` \|", line):
+            yield f"key plan {table}{found[1]}"
+
+
+def keys_of_plan(plan):
+    """Yields the keys of a plan. The first release has no reference page for them."""
+    for key, value in tomllib.loads(plan).items():
+        if isinstance(value, list) and isinstance(value[0], dict):
+            yield from (f"key plan {key}.{inner}" for table in value for inner in table)
+        else:
+            yield f"key plan {key}"
+
+
+def fields(value, path):
+    """Yields the path and type of every value in a document."""
+    yield f"{path}: {JSON_TYPES.get(type(value), 'null')}"
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from fields(inner, f"{path}.{name}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from fields(inner, f"{path}[]")
+
+
+def fields_of_output(title, output):
+    rest = output.strip()
+    assert rest, f"'{title} --json' printed nothing"
+    while rest:
+        document, end = json.JSONDecoder().raw_decode(rest)
+        yield from fields(document, f"json {title} $")
+        rest = rest[end:].lstrip()
+
+
+def fields_of_command(mesh, binary, command):
+    words = command.split()
+    has_subcommands = words[0] in ("fabric", "pki", "context", "stream", "tenant", "bench")
+    title = " ".join(words[: 2 if has_subcommands else 1])
+    # Refusals have fields, too.
+    done = mesh.run(binary, *words, "--json", check=False)
+    assert done.stdout, f"{command}: {done.stderr}"
+    return fields_of_output(title, done.stdout)
+
+
+def metrics(page):
+    """Yields the families of a page of metrics, and the labels of their series."""
+    for line in page.splitlines():
+        if line.startswith("# TYPE "):
+            yield "metric {}: {}".format(*line.split()[2:])
+        elif found := re.match(r"(\w+)\{(.*)\}", line):
+            yield from (f"label {found[1]} {label}" for label in re.findall(r'(\w+)="', found[2]))
+
+
+def names_of_fabric(mesh, binary):
+    """Yields the fields, metrics and routes of a fabric that is in use."""
+    mesh.apply(binary)
+    mesh.add_contexts(binary)
+    mesh.start_all(binary)
+    yield from fields_of_output("ready_file", (mesh.directory / f"{HUB}.ready.json").read_text())
+    mesh.listen(binary, "reply", "echo", "--echo", "--context", "alice", log="reply.log")
+    mesh.listen(binary, "sub", "orders.>", "--json", "--context", "anna", log="sub.log")
+
+    def received():
+        message = ["orders.new", "tea", "--header", "A=b", "--reply", "answers"]
+        mesh.run(binary, "pub", *message, "--context", "alice")
+        return [line for line in (mesh.directory / "sub.log").read_text().splitlines() if line.endswith("}")]
+
+    yield from fields_of_output("sub", wait_for("a message crosses the mesh", received)[0])
+    mesh.run(binary, "pub", "T.beta.ctrl.denied", "x", "--ack", "--context", "alice", check=False)
+    for command in COMMANDS:
+        yield from fields_of_command(mesh, binary, command)
+    if mesh.has_streams(binary):
+        wait_for("the re-signer answers", lambda: re_signer_answers(mesh, binary))
+        for command in COMMANDS_SINCE_STREAMS:
+            yield from fields_of_command(mesh, binary, command)
+    for broker in [HUB, EAST]:
+        yield from metrics(mesh.http_get(broker, "/metrics"))
+    for route in ["/metrics", "/healthz", "/readyz"]:
+        mesh.http_get(EAST, route)
+        yield f"route {route}"
+
+
+def re_signer_answers(mesh, binary):
+    return mesh.run(binary, "tenant", "show", "--context", "lena", check=False).returncode == 0
+
+
+def collect(binary, source, release, with_slow):
+    plan = plan_with_free_ports(release)
+    with tempfile.TemporaryDirectory(prefix="glocal-names.") as directory, Mesh(directory) as mesh:
+        (mesh.directory / "fabric.toml").write_text(plan)
+        names = {*commands_and_flags(mesh, binary), *documented_keys(source), *keys_of_plan(plan)}
+        names.update(names_of_fabric(mesh, binary))
+        for command in SLOW_COMMANDS if with_slow else []:
+            names.update(fields_of_command(mesh, binary, command))
+        return names
+
+
+def is_kept(name, today):
+    """Returns true if today's binary has the name. A field that was null may have any type."""
+    if name.endswith(": null"):
+        return any(known.startswith(name.removesuffix("null")) for known in today)
+    return name in today
+
+
+def check(binary, with_slow):
+    today = collect(binary, REPOSITORY, releases()[-1], with_slow)
+    missing = []
+    for release in releases():
+        saved = (SAMPLES / release / "names.txt").read_text().splitlines()
+        expected = [name for name in saved if with_slow or not name.startswith(("json bench", "json demo"))]
+        lost = [name for name in expected if not is_kept(name, today)]
+        print(f"{release}: {len(expected) - len(lost)} of {len(expected)} names are kept")
+        missing += [f"missing from {release}: {name}" for name in lost]
+    if missing:
+        sys.exit("\n".join(missing))
+
+
+def main(arguments):
+    with_slow = "--all" in arguments
+    match [argument for argument in arguments if argument != "--all"]:
+        case ["list", binary, source, release]:
+            print("\n".join(sorted(collect(str(Path(binary).resolve()), Path(source), release, with_slow))))
+        case ["check", binary]:
+            check(str(Path(binary).resolve()), with_slow)
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

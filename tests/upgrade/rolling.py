@@ -1,0 +1,153 @@
+"""Upgrades a fabric of a released commit, one broker after the other, under traffic from old and new clients.
+
+usage: rolling.py RELEASE OLD_BINARY NEW_BINARY
+"""
+
+import json
+import shutil
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from make_samples import QUESTIONS, fill_streams
+from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, wait_for
+from traffic import Jobs, Messages
+
+# The first step makes a new broker dial an old one, and the second step an old broker dial a new one.
+ORDER = [EAST, HUB, WEST]
+# Edge between a new and an old broker after each step, seen from the new one.
+MIXED_EDGE = {EAST: "hub-east", HUB: "hub-west"}
+# Fields of answers that depend on the time of the question.
+VOLATILE = {"ts", "pause_remaining"}
+# Long enough for the schedule to outlive the restart of the home, and short enough to wait for.
+SCHEDULE_S = 60
+
+
+def keeps(old, new):
+    """Returns true if the new answer has every field of the old one."""
+    if isinstance(old, dict):
+        return isinstance(new, dict) and all(keeps(old[name], new.get(name)) for name in old.keys() - VOLATILE)
+    if isinstance(old, list):
+        return isinstance(new, list) and len(old) == len(new) and all(map(keeps, old, new))
+    return old == new
+
+
+class Stored:
+    """Messages, leases, schedules and dead letters that the old release stores before the upgrade."""
+
+    def __init__(self, mesh, old):
+        self.mesh = mesh
+        self.lease = fill_streams(mesh, old)
+        self.answers = [(request, body, mesh.jetstream(old, request, body)) for request, body in QUESTIONS]
+        mesh.run(old, "stream", "create", "alarms", "--queue", "--context", "alice")
+
+    def schedule(self, old):
+        self.mesh.run(old, "stream", "put", "alarms.wake", "ring", "--in", f"{SCHEDULE_S}s", "--context", "alice")
+
+    def verify(self, new):
+        # The traffic adds streams to the list.
+        for request, body, answer in [exchange for exchange in self.answers if exchange[0] != "STREAM.LIST"]:
+            today = self.mesh.jetstream(new, request, body)
+            assert keeps(answer, today), f"{request} {body}:\n{answer}\n{today}"
+        self.mesh.run(new, "request", self.lease, "+ACK", "--timeout", "30", "--context", "alice")
+        assert "error" in self.mesh.jetstream(new, "STREAM.MSG.GET.orders", '{"seq":3}'), "the leased job is left"
+        pulled = self.mesh.run(new, "stream", "pull", "alarms", "--wait", f"{SCHEDULE_S + 10}s", "--context", "anna")
+        assert pulled.stdout.endswith("alarms.wake ring\n"), pulled.stdout
+        return f"{len(self.answers) - 1} answers about stored streams are equal, the lease holds, the schedule fires"
+
+
+def await_state_version(mesh, new, broker):
+    """The edge to the first release shows `version`, and its bridge does not come and go."""
+    edge = MIXED_EDGE[broker]
+    wait_for(f"{edge} shows 'version'", lambda: mesh.edge_states(new, broker)[edge] == "version")
+    until = time.monotonic() + 5
+    while time.monotonic() < until:
+        (shown,) = [found for found in mesh.status(new, broker)["edges"] if found["name"] == edge]
+        assert shown["state"] == "version" and "upgrade" in shown["detail"], shown
+
+
+def revoke(mesh, new, agent):
+    """Revokes an agent of `acme` with the new tool, and gives the bundle to the hub alone."""
+    mesh.run(new, "pki", "issue", "--region-ca", "regions/west", "--tenant", "acme", "--agent", agent, "--out", agent)
+    pem = next((mesh.directory / agent).glob(f"{agent}*.pem"))
+    server = f"127.0.0.1:{mesh.configuration(WEST)['broker_port']}"
+    whoami = ["whoami", "--server", server, "--root", "root/root.pem", "--cert", pem, "--key", pem.with_suffix(".key")]
+    mesh.run(new, *whoami)
+    serial = json.loads(mesh.run(new, "pki", "show", pem, "--json").stdout.splitlines()[0])["serial"]
+    with open(mesh.directory / "fabric.toml", "a") as plan:
+        plan.write(f'\n[[revocation]]\ntenant = "acme"\nregion = "west"\nserial = "{serial}"\n')
+    # Brokers watch their files, so the tool works on a copy.
+    with tempfile.TemporaryDirectory() as copy:
+        shutil.copytree(mesh.directory, copy, ignore=shutil.ignore_patterns("state", "root.key"), dirs_exist_ok=True)
+        mesh.run(new, "fabric", "apply", "fabric.toml", "--out", copy)
+        for file in ["bundle/bundle.glocal", f"nodes/{HUB}/bundle.glocal"]:
+            shutil.copy(Path(copy) / file, mesh.directory / file)
+    mesh.run(new, "reload", "--state-dir", mesh.state_dir(HUB))
+    wait_for(f"{agent} is refused", lambda: "revoked" in mesh.run(new, *whoami, check=False).stderr)
+    print(f"a revocation from the new tool has reached the broker of {agent}")
+
+
+def upgrade(mesh, old, new):
+    mesh.apply(old)
+    mesh.add_contexts(old)
+    mesh.start_all(old)
+    # The first release has neither streams nor a bridge protocol in common with later ones.
+    is_first_release = not mesh.has_streams(old)
+    stored = None if is_first_release else Stored(mesh, old)
+    binaries = {"old": old, "new": new}
+    messages = Messages(mesh, binaries)
+    traffic = [messages] if is_first_release else [messages, Jobs(mesh, binaries)]
+    loops = [loop for kind in traffic for loop in kind.loops]
+
+    def await_traffic():
+        mesh.await_bridges(new)
+        for loop in loops:
+            loop.await_progress()
+
+    await_traffic()
+    for broker in ORDER:
+        if broker == HUB and stored:
+            stored.schedule(old)
+        if broker == WEST:
+            messages.before_restart_of_subscribers()
+        began = time.monotonic()
+        mesh.stop(broker)
+        mesh.start(new, broker)
+        if is_first_release and broker != WEST:
+            await_state_version(mesh, new, broker)
+            print(f"{broker} is upgraded; its edge to the old release shows 'version'")
+            continue
+        mesh.await_bridges(old)
+        print(f"{broker} is upgraded; all bridges are up {time.monotonic() - began:.1f} s after its stop")
+        if broker == WEST:
+            messages.after_restart_of_subscribers()
+        if broker == EAST:
+            revoke(mesh, new, "first")
+        await_traffic()
+    revoke(mesh, new, "second")
+    await_traffic()
+
+    for loop in loops:
+        loop.stop()
+    for kind in traffic:
+        print(kind.verify())
+    if stored:
+        print(stored.verify(new))
+    for broker in BROKERS:
+        log = (mesh.directory / f"{broker}.log").read_text()
+        faults = [line for line in log.splitlines() if "bridge down" in line and "fault" in line]
+        assert not faults, faults
+
+
+def main(release, old, new):
+    directory = tempfile.mkdtemp(prefix="glocal-upgrade.")
+    print(f"upgrading from {release}; after a failure, the logs stay in {directory}")
+    with Mesh(directory) as mesh:
+        (mesh.directory / "fabric.toml").write_text(plan_with_free_ports(release))
+        upgrade(mesh, str(Path(old).resolve()), str(Path(new).resolve()))
+    shutil.rmtree(directory)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# Checks both promises of docs/FORMATS.md against the binaries of the released commits. 'run/long.sh upgrade' calls it.
+# Builds and tools stay in target/upgrade, so only the first run is slow.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+# shellcheck source=run/lib.sh
+source run/lib.sh
+
+CACHE=$TARGET_DIR/upgrade
+SEMVER_CHECKS_VERSION=0.51.0
+mapfile -t RELEASES <tests/samples/releases.txt
+export PATH=$CACHE/tools/bin:$PATH CARGO_PROFILE_DEV_DEBUG=0
+
+# extract: fills $CACHE/source from an archive. Files get the present time, or cargo would reuse the build of another commit.
+extract() {
+    rm -rf "$CACHE/source"
+    mkdir "$CACHE/source"
+    tar -xm -C "$CACHE/source"
+}
+
+unpack_today() { git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | extract; }
+
+# unpack COMMIT
+unpack() {
+    git cat-file -e "$1^{commit}" 2>/dev/null || die "the commit $1 is not in this clone" 'git fetch --unshallow'
+    git archive "$1" | extract
+}
+
+# build_release COMMIT
+build_release() {
+    [ ! -x "$CACHE/glocal-$1" ] || return 0
+    say "building $1"
+    unpack "$1"
+    (cd "$CACHE/source" && cargo build --locked --quiet --bin glocal --target-dir "$CACHE/build")
+    cp "$CACHE/build/debug/glocal" "$CACHE/glocal-$1"
+}
+
+# describe_api NAME: writes the API of glocal-client in $CACHE/source as JSON. The lock file pins its dependencies.
+describe_api() {
+    (cd "$CACHE/source" && RUSTC_BOOTSTRAP=1 cargo rustdoc --locked --quiet -p glocal-client --lib --target-dir "$CACHE/api" -- \
+        -Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow)
+    cp "$CACHE/api/doc/glocal_client.json" "$CACHE/api-$1.json"
+}
+
+# keeps_api COMMIT
+keeps_api() {
+    cargo semver-checks --release-type minor --baseline-rustdoc "$CACHE/api-$1.json" --current-rustdoc "$CACHE/api-today.json"
+}
+
+# verify DESCRIPTION COMMAND…: like 'check', but shows the output, which has the figures.
+verify() {
+    say "-- $1"
+    if "${@:2}"; then pass "$1"; else fail "$1"; fi
+}
+
+python3 -c 'import tomllib' 2>/dev/null || die 'Python 3.11 or later is missing'
+mkdir -p "$CACHE"
+if ! command -v cargo-semver-checks >/dev/null; then
+    say 'building cargo-semver-checks'
+    cargo install --debug --locked --quiet --version "$SEMVER_CHECKS_VERSION" --root "$CACHE/tools" cargo-semver-checks
+fi
+for release in "${RELEASES[@]}"; do build_release "$release"; done
+say "building today's binary"
+cargo build --locked --quiet --bin glocal --target-dir "$CACHE/today"
+TODAY=$CACHE/today/debug/glocal
+
+for release in "${RELEASES[@]}"; do
+    verify "brokers of $release are upgraded under traffic" python3 -u tests/upgrade/rolling.py "$release" "$CACHE/glocal-$release" "$TODAY"
+    verify "the saved program of $release compiles" cargo build --locked --quiet --example "program-$release" --target-dir "$CACHE/today"
+done
+verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
+
+unpack_today
+describe_api today
+# The first release is left out. CHANGELOG.md lists the parts of its API that the second one changed.
+for release in "${RELEASES[@]:1}"; do
+    unpack "$release"
+    describe_api "$release"
+    verify "glocal-client has the API of $release" keeps_api "$release"
+done
+summary
