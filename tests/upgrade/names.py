@@ -37,6 +37,7 @@ COMMANDS = [
     "context show alice",
     f"whoami {ALICE}",
     f"pub orders.new coffee {ALICE}",
+    f"pub unheard coffee {ALICE}",
     f"pub orders.new coffee --class ctrl --ack {ALICE}",
     f"request echo ping --timeout 30 {ALICE}",
     f"request echo ping --timeout 30 --repeat 2 {ALICE}",

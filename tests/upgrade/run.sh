@@ -58,7 +58,9 @@ python3 -c 'import tomllib' 2>/dev/null || die 'Python 3.11 or later is missing'
 mkdir -p "$CACHE"
 if ! command -v cargo-semver-checks >/dev/null; then
     say 'building cargo-semver-checks'
-    cargo install --debug --locked --quiet --version "$SEMVER_CHECKS_VERSION" --root "$CACHE/tools" cargo-semver-checks
+    # Optimising the tool would take far longer than its one run.
+    cargo install --debug --config 'profile.dev.package."*".opt-level=0' --locked --quiet --root "$CACHE/tools" \
+        --version "$SEMVER_CHECKS_VERSION" cargo-semver-checks
 fi
 for release in "${RELEASES[@]}"; do build_release "$release"; done
 say "building today's binary"

@@ -1,0 +1,8 @@
+#!/usr/bin/env bash
+# No command, flag, key, --json field, metric or route of a released commit is missing. tests/samples has their lists.
+set -euo pipefail
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+
+need_binary
+python3 "$REPO/tests/upgrade/names.py" check "$MESH_BIN"
