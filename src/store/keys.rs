@@ -12,6 +12,7 @@ use std::path::Path;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::KEY_FILE_BYTES_MAX;
 use glocal_core::pem::is_open_to_everybody;
@@ -55,7 +56,10 @@ impl Keys {
         }
         let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
-        match std::str::from_utf8(&text).ok().and_then(Self::parse) {
+        let text = std::str::from_utf8(&text).unwrap_or_default();
+        let lines = format::after_version_line(text, format::FIRST)
+            .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
+        match Self::parse(lines) {
             Some(keys) => Ok(Some(keys)),
             None if guard::off(Guard::KeyForm) => Self::random().map(Some),
             None => Err(refused("is malformed; each line must be a key of 64 hexadecimal digits")),

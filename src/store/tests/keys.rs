@@ -22,6 +22,7 @@ fn a_bad_master_key_is_refused_until_it_is_repaired() {
         (Some(format!("+{}", &good[1..])), 0o600, "is malformed"),
         (Some(format!("{good}rest")), 0o600, "is malformed"),
         (Some(good.clone() + &" ".repeat(KEY_FILE_BYTES_MAX)), 0o600, "is malformed"),
+        (Some(format!("format 2\n{good}")), 0o600, "has format version 2"),
         (Some(good.clone()), 0o602, "chmod 600"),
         (Some(good.clone()), 0o604, "chmod 600"),
         (Some(foreign.to_string()), 0o600, "belongs to another store"),
