@@ -261,20 +261,22 @@ impl Work<'_> {
     fn configuration(&mut self, path: PathBuf, what: String, node: &NodePlan) -> Result<(), ApplyError> {
         let text = node_config::render(self.plan, node);
         let existing = self.read(&path, CONFIG_BYTES_MAX)?;
-        if let Some(Err(newer)) = existing.as_ref().map(|old| node_config::check_format(&String::from_utf8_lossy(old)))
-        {
+        let Some(bytes) = &existing else {
+            self.put(path, what, None, text.into_bytes(), PUBLIC);
+            return Ok(());
+        };
+        // Another encoding or other line ends are no edit. A file that is no text counts as edited.
+        let old = glocal_core::text::decode(bytes).map(|decoded| decoded.text).unwrap_or_default();
+        if let Err(newer) = node_config::check_format(&old) {
             return self.refuse::<()>(&path, files::too_new(newer)).map(drop);
         }
-        let is_ours = |bytes: &Vec<u8>| {
-            bytes == text.as_bytes() || std::str::from_utf8(bytes).is_ok_and(node_config::is_as_written)
-        };
-        if existing.as_ref().is_none_or(is_ours) {
-            if let Some(old) = existing.as_ref().filter(|old| *old != text.as_bytes()) {
-                self.warnings.extend(former_defaults::changes(self.plan, node, &String::from_utf8_lossy(old)));
-            }
+        if old == text {
+            self.keep(path, what);
+        } else if node_config::is_as_written(&old) {
+            self.warnings.extend(former_defaults::changes(self.plan, node, &old));
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
-            let note = node_config::kept_out(&String::from_utf8_lossy(&existing.unwrap_or_default()), &text);
+            let note = node_config::kept_out(&old, &text);
             self.notes.extend(note.map(|note| format!("{}: {note}", self.out.join(&path).display())));
             self.keep(path, format!("{what}, changed by hand"));
         }

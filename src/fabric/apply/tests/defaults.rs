@@ -116,3 +116,17 @@ fn an_apply_names_the_former_defaults_that_it_replaces() {
     );
     assert_eq!(fabric.apply(&fabric.plan).unwrap().0.warnings, [""; 0]);
 }
+
+#[test]
+fn a_configuration_that_was_saved_on_windows_still_follows_the_plan() {
+    let fabric = Fabric::new();
+    let path = "nodes/region-a-broker-a/node.toml";
+    let saved = format!("\u{feff}{}", String::from_utf8(fabric.read(path)).unwrap().replace('\n', "\r\n"));
+    std::fs::write(fabric.out().join(path), saved).unwrap();
+    let mut plan = fabric.plan.clone();
+    for node in &mut plan.nodes {
+        node.quic_port = 4711;
+    }
+    fabric.apply(&plan).unwrap();
+    assert!(String::from_utf8(fabric.read(path)).unwrap().contains("quic_port = 4711\n"));
+}
