@@ -1,6 +1,6 @@
 //! `glocal status`: shows the status of a broker on this machine.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use glocal_core::time::UnixTime;
 use serde_json::Value;
 
+use super::failure::outcome_unknown;
 use super::output::{self, Out, escape};
 use super::{WithHint, usage};
 
@@ -49,7 +50,13 @@ impl Broker {
     /// Returns the broker's answer to a request on its operators' socket.
     pub(crate) fn answer(self, request: &str, deadline: Duration) -> anyhow::Result<Value> {
         let socket = self.socket()?;
-        let answer = exchange(&socket, request, deadline)
+        let exchanged = exchange(&socket, request, deadline);
+        if exchanged.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            let cause = format!("no answer within {} s", deadline.as_secs());
+            let hint = "the broker is busy or frozen, and may still carry out the request; try 'glocal status' later";
+            return Err(outcome_unknown(&socket.display().to_string(), cause, hint));
+        }
+        let answer = exchanged
             .map_err(|error| anyhow::anyhow!("{}: {error}", socket.display()))
             .hint("is the broker running, and is this its state_dir?")?;
         match answer.get("error").and_then(Value::as_str) {
