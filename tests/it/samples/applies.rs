@@ -40,3 +40,21 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
         assert!(sample.apply(&plan).is_unchanged());
     }
 }
+
+#[test]
+fn a_section_of_the_first_layout_stays_in_force_until_its_successor_arrives() {
+    let sample = Sample::of(FIRST);
+    let held = sample.holding("nodes/west-broker/state/bundle.glocal");
+    sample.apply(&std::fs::read_to_string(sample.path("fabric.toml")).unwrap());
+    let next = sample.bundle_file("nodes/west-broker/bundle.glocal");
+
+    let with_head = held.renewed(next.signed, Vec::new(), false, sample.now).unwrap();
+    assert_eq!(with_head.awaited().count(), 3);
+    assert_eq!(with_head.bundle().section("acme"), held.bundle().section("acme"));
+
+    let complete = with_head.with(next.pieces).unwrap();
+    assert_eq!(complete.awaited().count(), 0);
+    let mut successor = complete.bundle().section("acme").unwrap().clone();
+    successor.nonce[16..].fill(0);
+    assert_eq!(Some(&successor), held.bundle().section("acme"));
+}
