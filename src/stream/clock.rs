@@ -1,5 +1,6 @@
 //! Time of a tenant, for the age of its messages and for delays that survive a restart.
 
+use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, CLOCK_TRUSTED_NS_MIN};
 use glocal_core::time::Time;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -13,26 +14,46 @@ pub struct Now {
     pub unix_ns: u64,
 }
 
-/// Clock of one tenant. It never runs back. While it is ahead of the wall clock, it runs at normal speed.
+/// Clock of one tenant. It follows the wall clock. While it is slightly ahead, it runs at normal speed instead of going back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
     /// Nanoseconds since 1970 at `at`.
     pub(crate) ns: u64,
     at: Time,
+    /// Time of this clock at its start, or after its last jump back.
+    since_ns: u64,
 }
 
 impl Clock {
     /// Continues a stored clock.
     pub(crate) const fn restore(ns: u64, now: Now) -> Self {
-        Self { ns, at: now.time }
+        Self { ns, at: now.time, since_ns: ns }
     }
 
-    /// Moves the clock to the present. Returns true if it has jumped ahead by a second or more.
-    pub(crate) fn advance(&mut self, now: Now) -> bool {
+    /// Moves the clock forwards to the present. Returns the time that it would show without a jump of the wall clock.
+    pub(crate) fn advance(&mut self, now: Now) -> u64 {
         let passed_ns = now.time.micros_since(self.at).saturating_mul(1000);
         let expected_ns = self.ns.saturating_add(passed_ns);
-        (self.ns, self.at) = (now.unix_ns.max(expected_ns), now.time);
-        self.ns - expected_ns >= 1_000_000_000
+        self.ns = now.unix_ns.max(expected_ns);
+        self.at = now.time;
+        if self.since_ns == 0 {
+            self.since_ns = self.ns;
+        }
+        expected_ns
+    }
+
+    /// Sets the clock back to a plausible wall clock if it is far ahead. Returns true if it has jumped.
+    pub(crate) const fn go_back(&mut self, now: Now) -> bool {
+        let jumps = now.unix_ns >= CLOCK_TRUSTED_NS_MIN && self.ns.saturating_sub(now.unix_ns) > CLOCK_AHEAD_NS_MAX;
+        if jumps {
+            *self = Self::restore(now.unix_ns, now);
+        }
+        jumps
+    }
+
+    /// Returns the time from which the age of a message counts. A time in the future comes from before a jump back.
+    pub(crate) const fn past(&self, ns: u64) -> u64 {
+        if ns > self.ns { self.since_ns } else { ns }
     }
 
     /// Returns the time of this clock at a monotonic instant.
@@ -62,12 +83,26 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     Some(u64::try_from(time.unix_timestamp_nanos().max(0)).unwrap_or(u64::MAX))
 }
 
+/// Parses a duration as Go writes it, such as `1h30m` or `1.5s`.
+pub(crate) fn duration_ns(text: &str) -> Option<u64> {
+    const UNITS: [(&str, f64); 7] =
+        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    let mut text = text.strip_prefix('+').unwrap_or(text);
+    let mut seconds = 0.0;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
+        (seconds, text) = (seconds + number.parse::<f64>().ok()? * unit, rest);
+    }
+    std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_never_runs_back_and_keeps_its_speed_while_ahead() {
+    fn the_clock_advances_and_keeps_its_speed_while_ahead() {
         let now = |millis, unix_ns| Now { time: Time::from_millis(millis), unix_ns };
         let mut clock = Clock::restore(5_000_000_000, now(0, 0));
         for (at, unix_ns, ns) in [

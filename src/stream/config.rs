@@ -3,9 +3,11 @@
 //! A configuration is checked once, and its defaults are filled in. The result is returned to clients, who may send it back.
 
 mod consumer;
+mod ignored;
 mod stream;
 
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+pub(crate) use ignored::{name_ignored, unknown_settings};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};
 
@@ -26,12 +28,15 @@ pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError>
     if body.len() > STREAM_REQUEST_BYTES_MAX {
         return Err(ApiError::new(400, 10003, format!("the request is larger than {STREAM_REQUEST_BYTES_MAX} bytes")));
     }
-    let invalid = |error: serde_json::Error| ApiError::new(400, 10025, format!("invalid JSON: {error}"));
     let value = match body.trim_ascii() {
         b"" | b"null" | b"[]" => Value::Object(serde_json::Map::new()),
-        body => serde_json::from_slice(body).map_err(invalid)?,
+        body => serde_json::from_slice(body).map_err(|error| invalid_json(&error))?,
     };
-    T::deserialize(without_nulls(value)).map_err(invalid)
+    T::deserialize(without_nulls(value)).map_err(|error| invalid_json(&error))
+}
+
+fn invalid_json(error: &serde_json::Error) -> ApiError {
+    ApiError::new(400, 10025, format!("invalid JSON: {error}"))
 }
 
 fn without_nulls(value: Value) -> Value {

@@ -54,7 +54,7 @@ errors! {
     sealed = 400 / 10109, "invalid operation on sealed stream";
     cannot_purge = 500 / 10110, "stream purge not permitted";
     no_rollup = 500 / 10111, "rollup not permitted";
-    backoff_too_long = 400 / 10116, "max deliver is required to be > length of backoff values";
+    backoff_too_long = 400 / 10116, "'backoff' has more times than 'max_deliver' allows deliveries";
     filter_differs = 400 / 10131, "Consumer create request did not match filtered subject from create subject";
     names_differ = 400 / 10132, "consumer name and durable name have to be equal if both are provided";
     two_filters = 400 / 10136, "consumer cannot have both FilterSubject and FilterSubjects specified";
@@ -62,12 +62,17 @@ errors! {
     consumer_exists = 400 / 10148, "consumer already exists";
     consumer_missing = 400 / 10149, "consumer does not exist";
     no_ttl = 400 / 10166, "per-message TTL is disabled";
+    api_level = 412 / 10185, "JetStream minimum api level required";
     no_schedules = 400 / 10188, "message schedules is disabled";
     schedule_pattern = 400 / 10189, "message schedules pattern is invalid";
     schedule_target = 400 / 10190, "message schedules target is invalid";
     schedule_rollup = 400 / 10192, "message schedules invalid rollup";
+    scheduler = 400 / 10212, "message schedules invalid scheduler";
     wildcard_subject = 400 / 10003, "the subject of a stored message has no wildcards";
+    several_messages = 400 / 10003, "'batch' and 'multi_last' are not supported: use a consumer";
     too_many_subjects = 400 / 10003, "too many subjects match: use a narrower filter";
+    too_many_passed_jobs = 400 / 10012, "the new filter matches too many older jobs: repeat the update while no message \
+        is open, or delete the consumer and create it again";
     damaged = 500 / 10008, "a stored value is damaged: ask the operator to read the broker's log";
     bad_reset = 400 / 10204, "invalid reset sequence";
 }
@@ -91,6 +96,16 @@ impl ApiError {
     /// Feature that a publish asks for by a header, and that this version does not have.
     pub(crate) fn unsupported_header(name: &str) -> Self {
         Self::new(400, 10003, format!("the header '{name}' is not supported, and the message was not stored"))
+    }
+
+    /// Stream that could grow larger than all streams of its tenant together.
+    pub(crate) fn above_quota(quota_bytes: u64) -> Self {
+        let Self { code, err_code, description } = Self::no_storage();
+        Self::new(
+            code,
+            err_code,
+            format!("{description}: max_bytes is above the tenant's quota of {quota_bytes} bytes"),
+        )
     }
 
     pub(crate) fn sequence_not_found(seq: u64) -> Self {

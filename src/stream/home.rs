@@ -76,6 +76,8 @@ pub struct Home {
     running: BTreeMap<TenantKey, (Vec<Operation>, Vec<Answer>)>,
     /// Start of the last commit.
     commit_began: Time,
+    /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
+    polled_at: Time,
     is_full: bool,
     actions: Vec<Action>,
 }
@@ -114,6 +116,7 @@ impl Default for Home {
             next,
             running,
             commit_began,
+            polled_at: Time::default(),
             is_full: false,
             actions,
         }
@@ -154,8 +157,9 @@ impl Home {
 
     /// Adds an operation to the queue of its tenant.
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
+        let arrival = self.polled_at;
         if let Some(member) = self.member(tenant) {
-            member.push(operation);
+            member.push(arrival, operation);
         }
     }
 
@@ -226,6 +230,7 @@ impl Home {
 
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
+        self.polled_at = now.time;
         while let Some(tenant) = self.timers.pop(now.time) {
             self.woken.insert(tenant);
         }
@@ -326,7 +331,7 @@ impl Home {
             self.next.cost += member.keeper.take_cost();
             match step {
                 Step::Decided => self.next.operations += 1,
-                Step::Worked => {}
+                Step::Worked | Step::SetAside => {}
                 Step::Idle => break,
                 Step::Missing(range) => {
                     member.access = Access::Reading(term, range);
@@ -343,14 +348,18 @@ impl Home {
     fn visit(&mut self, tenant: TenantKey, now: Time) {
         let (is_running, is_slow) = (self.running.contains_key(&tenant), self.is_slow(now));
         let Some(member) = self.members.get_mut(&tenant) else { return };
-        if member.refusal.is_some() || member.stalls_at(now).is_some_and(|time| time <= now) {
+        if member.refusal.is_some() {
             send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
+        } else if member.stalls_at(now).is_some_and(|time| time <= now) {
+            send(&mut self.actions, tenant, member.refuse(|_| true));
         } else if is_slow {
-            send(&mut self.actions, tenant, member.shed(Operation::is_publish));
+            send(&mut self.actions, tenant, member.refuse(Operation::is_publish));
         }
+        self.actions.extend(member.report_lost(now).map(|line| Action::Report(Some(tenant), line)));
         member.account();
         let keeper = &mut member.keeper;
         send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
+        self.actions.extend(keeper.output.jump.take().map(|line| Action::Report(Some(tenant), line)));
         if std::mem::take(&mut keeper.output.filters_changed) {
             self.actions.push(Action::Subscribe(tenant, keeper.filters()));
         }
@@ -381,7 +390,8 @@ impl Home {
                 self.turns.wait(Some(tenant), tenant);
             }
         }
-        let next = next.into_iter().chain(member.stalls_at(now).filter(|time| *time > now)).min();
+        let next = next.into_iter().chain(member.stalls_at(now).filter(|time| *time > now));
+        let next = next.chain(member.reports_lost_at()).min();
         self.timers.set(tenant, next);
     }
 

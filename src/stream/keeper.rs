@@ -7,7 +7,7 @@
 //! rows only after that. If a row is not in memory, the step stops and is repeated later. So nothing is ever undone.
 //!
 //! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its position in a
-//! `Job`. The keeper does nothing else until the purge is complete, and the home serves other tenants between the steps.
+//! `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant continue, see `aside`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,20 +24,25 @@ use crate::error::ApiError;
 use crate::store::KeyRange;
 
 mod acknowledge;
+mod advisory;
 mod agenda;
 mod answers;
+mod aside;
 mod cache;
 mod catalog;
 mod consumer;
 mod consumers;
 mod dead;
 mod deliver;
+mod headers;
 mod ids;
+mod jumps;
 mod messages;
 mod persist;
 mod publish;
 mod pull;
 mod retention;
+mod room;
 mod schedule;
 mod search;
 mod streams;
@@ -47,9 +52,11 @@ mod tests;
 mod usage;
 
 use agenda::Agenda;
+use aside::{ASIDE, Aside};
 use cache::Cache;
 use catalog::{Catalog, Place};
 use ids::Ids;
+use jumps::Rescheduling;
 use search::Job;
 pub use usage::Totals;
 
@@ -133,6 +140,8 @@ impl fmt::Debug for Operation {
 pub(crate) enum Step {
     /// The operation is complete.
     Decided,
+    /// The keeper has taken over the operation. It appears in [`Output::completed`] later.
+    SetAside,
     /// Some work is done. The next step must get the same operation.
     Worked,
     /// There is no work before [`Keeper::wakes_at`].
@@ -177,10 +186,14 @@ pub struct Answer {
 pub(crate) struct Output {
     /// Messages to send after the commit, in order.
     pub(crate) answers: Vec<Answer>,
+    /// Long requests that were set aside, and are complete.
+    pub(crate) completed: Vec<Operation>,
     /// Messages that depend on no commit.
     pub(crate) heartbeats: Vec<Answer>,
     /// True if [`Keeper::filters`] has changed.
     pub(crate) filters_changed: bool,
+    /// Line for the log about the latest jump of the clock.
+    pub(crate) jump: Option<String>,
 }
 
 /// Limits of a tenant, from its section of the bundle.
@@ -220,17 +233,23 @@ pub(crate) struct Keeper {
     pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
     pub(crate) is_full: bool,
+    /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement may wait too.
+    pub(crate) undecided_since: Option<Time>,
+    /// Number of publishes and acknowledgements that were dropped without an answer, since the start.
+    pub(crate) lost: u64,
     pub(crate) output: Output,
     catalog: Catalog,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
     clock: Clock,
+    rescheduling: Rescheduling,
     /// Monotonic time of the current step.
     now: Time,
     opening: Option<Box<persist::Opening>>,
     /// Progress of the operation that has begun and is not complete.
     job: Option<Box<Job>>,
+    aside: Aside,
     /// Acknowledged deliveries by number, with their consumer and the time until which a repetition is answered.
     finished: BTreeMap<u64, (Place, Time)>,
     /// Brokers that cannot take deliveries now.
@@ -248,15 +267,19 @@ impl Keeper {
             quota,
             memory_bytes_max: u64::MAX,
             is_full: false,
+            undecided_since: None,
+            lost: 0,
             output: Output::default(),
             catalog: Catalog::new(secret),
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),
             clock: Clock::default(),
+            rescheduling: Rescheduling::default(),
             now: Time::default(),
             opening: Some(Box::default()),
             job: None,
+            aside: Aside::default(),
             finished: BTreeMap::new(),
             congested: BTreeSet::new(),
             gone: BTreeSet::new(),
@@ -267,9 +290,7 @@ impl Keeper {
     /// Makes one step: of the first waiting operation, or of work that is due.
     pub(crate) fn step(&mut self, operation: Option<&Operation>, now: Now) -> Step {
         self.now = now.time;
-        if self.clock.advance(now) {
-            self.agenda.wake_all(now.time);
-        }
+        self.follow_clock(now);
         if let Some(opening) = &self.opening {
             return Step::Missing(opening.rest);
         }
@@ -292,7 +313,11 @@ impl Keeper {
         if !self.cache.is_empty() {
             self.agenda.wake(TENANT, now.time.plus_millis(ROW_CACHE_MS));
         }
-        result.unwrap_or(Step::Worked)
+        match (result, operation) {
+            (Ok(step), _) => step,
+            (Err(_), Some(operation)) if self.set_aside(operation, self.cache.cost - cost) => Step::SetAside,
+            (Err(_), _) => Step::Worked,
+        }
     }
 
     /// Returns the time of the next work that needs no operation.
@@ -331,6 +356,7 @@ impl Keeper {
             Ok(()) => {}
             Err(Stop::Refused(error)) => {
                 self.requests.1 += is_request;
+                self.lost += u64::from(operation.is_publish() && operation.reply.is_none());
                 self.output.answers.extend(self.refusal(operation, &error));
             }
             Err(stop) => {
@@ -347,6 +373,7 @@ impl Keeper {
     fn maintain(&mut self, place: Place) -> Result<(), Stop> {
         let result = match place {
             TENANT => Ok(self.free_memory()),
+            ASIDE => self.continue_aside(),
             (stream, 0) => self.maintain_stream(stream),
             _ => self.maintain_consumer(place),
         };

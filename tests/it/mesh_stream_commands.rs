@@ -84,7 +84,7 @@ async fn errors_name_the_next_step() {
         ("create other --subject jobs.a", "overlap", "--subject"),
         ("create jobs --max-messages 3", "other settings: max_msgs", "--update"),
         ("create jobs --max-age 1s --update", "window", "--duplicate-window"),
-        ("create jobs --lease 1,2 --deliveries 2 --update", "backoff", "--deliveries"),
+        ("create jobs --lease 1,2,3 --deliveries 2 --update", "backoff", "--deliveries"),
         ("put jobs x --every 10ms", "pattern", "at least 1s"),
         ("create jobs -c second", "consumer second", "--filter"),
     ] {

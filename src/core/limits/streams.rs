@@ -14,6 +14,10 @@ pub const FILTERS_PER_STREAM: usize = 8;
 pub const CONSUMER_FILTERS_MAX: usize = 4096;
 /// Maximum memory for the list of a stream's subjects, in bytes. A request for more must use a narrower filter.
 pub const SUBJECT_LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of unknown settings that one answer names: the answer must fit into a message.
+pub const UNKNOWN_SETTINGS_MAX: usize = 32;
+/// Longest name of an unknown setting in an answer, in characters: the client chooses it.
+pub const UNKNOWN_SETTING_CHARS_MAX: usize = 32;
 /// Highest first sequence of a stream: sequences must not overflow, and JavaScript must read them exactly.
 pub const FIRST_SEQUENCE_MAX: u64 = 1 << 52;
 /// Shortest time between two heartbeats of a pull, in milliseconds: one request must not cause a flood.
@@ -22,6 +26,10 @@ pub const HEARTBEAT_MS_MIN: u64 = 100;
 pub const LEASE_MS_MIN: u64 = 10;
 /// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
 pub const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
+/// Longest time that a tenant's clock stays ahead of the wall clock, in nanoseconds. Small corrections keep times in order.
+pub const CLOCK_AHEAD_NS_MAX: u64 = 5_000_000_000;
+/// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start in 1970.
+pub const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
 /// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the quota.
 pub const DEAD_REASON_CHARS_MAX: usize = 256;
 /// Maximum number of dead messages that a consumer remembers. Older ones stay in the stream, and only a seek finds them again.
@@ -54,6 +62,12 @@ pub const COMMIT_BYTES_MAX: u64 = 128 * 1024;
 pub const COMMIT_OPERATIONS_MAX: usize = 512;
 /// Cost of the steps in one turn of a tenant at its home, in bytes: a small part of a commit.
 pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
+/// Maximum number of long requests of a tenant that have left its queue. A further one stays there, and the others wait for it.
+pub const LONG_REQUESTS_MAX: usize = 64;
+/// Number of these requests that run in turns: each may hold [`SUBJECT_LIST_BYTES_MAX`].
+pub const LONG_REQUESTS_RUNNING_MAX: usize = 4;
+/// Shortest time between two lines in the log about the lost messages of a tenant, in milliseconds.
+pub const LOST_LOG_MS: u64 = 60_000;
 /// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.
 pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
 /// Maximum number of tenants with little work that join a full commit: with one quantum each, they can double its size.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use glocal_core::limits::{ACK_PENDING_MAX, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use super::{Retention, StreamConfig, is_default, is_name, literal, parse_filters};
+use super::ignored::{first_used, is_from_server};
+use super::{Retention, StreamConfig, invalid_json, is_default, is_name, literal, parse_filters};
 use crate::clock;
 use crate::error::ApiError;
 
@@ -36,7 +38,7 @@ pub enum AckPolicy {
     /// None: a message is done when it is sent.
     #[default]
     None,
-    /// An acknowledgement is valid for all earlier deliveries, too.
+    /// An acknowledgement is valid for all lower sequences, too.
     All,
     /// Every message is acknowledged.
     Explicit,
@@ -133,8 +135,23 @@ pub struct ConsumerConfig {
 const DEAD_LETTER: &str = "glocal.dead_letter";
 /// Key of the metadata for clients without the setting `max_ack_pending_per_subject`.
 const PER_SUBJECT: &str = "glocal.max_ack_pending_per_subject";
+/// Key of the metadata with which only the latest delivery of a message can acknowledge it.
+const FENCED: &str = "glocal.fenced";
+/// Settings that decide which worker gets a message. Without them, all workers would get messages.
+const UNSUPPORTED: [&str; 3] = ["priority_policy", "priority_groups", "priority_timeout"];
 
 impl ConsumerConfig {
+    /// Reads the configuration in a request.
+    ///
+    /// # Errors
+    /// The first setting that is malformed or not supported.
+    pub(crate) fn read(settings: &Map<String, Value>) -> Result<Self, ApiError> {
+        if let Some(key) = first_used(settings, &UNSUPPORTED) {
+            return Err(ApiError::consumer_config(format!("the setting '{key}' is not supported")));
+        }
+        Self::deserialize(settings).map_err(|error| invalid_json(&error))
+    }
+
     /// Checks the configuration for a stream, and fills in the defaults.
     ///
     /// # Errors
@@ -154,7 +171,15 @@ impl ConsumerConfig {
         if !is_name(&self.name) {
             return Err(ApiError::consumer_config("a consumer's name is one word without '.', '*', '>' and slashes"));
         }
+        let limits = stream.consumer_limits();
+        if self.max_ack_pending == 0 {
+            self.max_ack_pending = limits.max_ack_pending.unwrap_or(0);
+        }
+        if self.inactive_threshold == 0 {
+            self.inactive_threshold = limits.inactive_threshold.unwrap_or(0);
+        }
         self.fill()?;
+        self.check_limits(stream)?;
         self.check(stream)?;
         Ok(self)
     }
@@ -192,12 +217,12 @@ impl ConsumerConfig {
         if self.durable_name.is_empty() && self.inactive_threshold == 0 {
             self.inactive_threshold = EPHEMERAL_NS;
         }
-        self.metadata.retain(|key, _| !key.starts_with("_nats."));
+        self.metadata.retain(|key, _| !is_from_server(key));
         Ok(())
     }
 
     fn check(&self, stream: &StreamConfig) -> Result<(), ApiError> {
-        if !self.backoff.is_empty() && self.max_deliver != -1 && self.max_deliver <= count(self.backoff.len()) {
+        if !self.backoff.is_empty() && self.max_deliver != -1 && self.max_deliver < count(self.backoff.len()) {
             return Err(ApiError::backoff_too_long());
         }
         let refuse = |reason: &str| Err(ApiError::consumer_config(reason));
@@ -228,6 +253,38 @@ impl ConsumerConfig {
             return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER}' is not a subject")));
         }
         Ok(())
+    }
+
+    /// Checks the configuration against the `consumer_limits` of its stream.
+    ///
+    /// # Errors
+    /// The first setting that is too high.
+    pub(crate) fn check_limits(&self, stream: &StreamConfig) -> Result<(), ApiError> {
+        let limits = stream.consumer_limits();
+        if let Some(max) = limits.max_ack_pending.filter(|max| self.max_ack_pending > *max) {
+            return Err(ApiError::new(400, 10121, format!("max_ack_pending is above the stream's limit of {max}")));
+        }
+        if let Some(max) = limits.inactive_threshold.filter(|max| self.inactive_threshold > *max) {
+            return Err(ApiError::new(
+                400,
+                10153,
+                format!("inactive_threshold is above the stream's limit of {max} ns"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the settings that are stored without effect.
+    pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
+        let settings = [
+            ("replay_policy", self.replay_policy == ReplayPolicy::Original),
+            ("rate_limit_bps", self.rate_limit_bps != 0),
+            ("sample_freq", !self.sample_freq.is_empty()),
+            ("deliver_group", !self.deliver_group.is_empty()),
+            ("num_replicas", self.num_replicas > 1),
+            ("mem_storage", self.mem_storage),
+        ];
+        settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }
 
     /// Returns the parsed filters. An empty list matches the whole stream.
@@ -286,6 +343,13 @@ impl ConsumerConfig {
             .filter(|max| *max > 0 && self.ack_policy != AckPolicy::None)
     }
 
+    /// Returns true if only the latest delivery of a message can acknowledge it. Order by subject needs that: a late
+    /// acknowledgement would release the next message while another worker still has this one.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.per_subject().is_some()
+            || self.metadata.get(FENCED).is_some_and(|value| !["false", "0"].contains(&value.as_str()))
+    }
+
     /// Returns true if the consumer is deleted when it is not used.
     pub(crate) const fn is_ephemeral(&self) -> bool {
         self.inactive_threshold > 0
@@ -332,7 +396,7 @@ mod tests {
             (r#""filter_subject":"a.b","filter_subjects":["a.c"]"#, LOG, 10136),
             (r#""filter_subjects":["a.b","a.*"]"#, LOG, 10138),
             (r#""durable_name":"D""#, LOG, 10132),
-            (r#""backoff":[1,2],"max_deliver":2"#, LOG, 10116),
+            (r#""backoff":[1,2,3],"max_deliver":2"#, LOG, 10116),
             (r#""deliver_subject":"x""#, LOG, 10012),
             (r#""deliver_policy":"by_start_sequence""#, LOG, 10094),
             (r#""opt_start_seq":2"#, LOG, 10094),

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use super::ignored::{first_used, is_from_server};
 use super::{is_default, is_name, parse_filters, read_json};
 use crate::error::ApiError;
 
@@ -133,7 +134,7 @@ pub struct StreamConfig {
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
-const UNSUPPORTED: [&str; 9] = [
+const UNSUPPORTED: [&str; 10] = [
     "mirror",
     "sources",
     "republish",
@@ -143,7 +144,15 @@ const UNSUPPORTED: [&str; 9] = [
     "allow_atomic",
     "allow_batched",
     "persist_mode",
+    "subject_delete_marker_ttl",
 ];
+
+/// Defaults and upper bounds that a stream sets for its consumers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConsumerLimits {
+    pub(super) max_ack_pending: Option<i64>,
+    pub(super) inactive_threshold: Option<u64>,
+}
 
 impl StreamConfig {
     /// Reads and checks the configuration in a request, and fills in the defaults.
@@ -151,12 +160,8 @@ impl StreamConfig {
     /// # Errors
     /// The first setting that cannot be used.
     pub(crate) fn read(body: &[u8]) -> Result<(Self, Vec<RawFilter>), ApiError> {
-        let settings: BTreeMap<String, Value> = read_json(body)?;
-        let is_used = |key: &&&str| {
-            let empty = [Value::Bool(false), Value::Array(Vec::new()), "".into(), "default".into()];
-            settings.get(**key).is_some_and(|value| !empty.contains(value))
-        };
-        if let Some(key) = UNSUPPORTED.iter().find(is_used) {
+        let settings: Map<String, Value> = read_json(body)?;
+        if let Some(key) = first_used(&settings, &UNSUPPORTED) {
             return Err(ApiError::stream_config(format!("the setting '{key}' is not supported")));
         }
         let mut config: Self = read_json(body)?;
@@ -188,7 +193,7 @@ impl StreamConfig {
             self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
         }
         let metadata = self.metadata.0.take().unwrap_or_default().into_iter();
-        self.metadata = Rare::from(metadata.filter(|(key, _)| !key.starts_with("_nats.")).collect::<BTreeMap<_, _>>());
+        self.metadata = Rare::from(metadata.filter(|(key, _)| !is_from_server(key)).collect::<BTreeMap<_, _>>());
     }
 
     fn check(&self) -> Result<Vec<RawFilter>, ApiError> {
@@ -231,6 +236,26 @@ impl StreamConfig {
             ))),
             None => Ok(filters),
         }
+    }
+
+    pub(crate) fn consumer_limits(&self) -> ConsumerLimits {
+        let positive = |key: &str| self.consumer_limits.0.as_ref()?.get(key)?.as_i64().filter(|value| *value > 0);
+        ConsumerLimits {
+            max_ack_pending: positive("max_ack_pending"),
+            inactive_threshold: positive("inactive_threshold").map(i64::unsigned_abs),
+        }
+    }
+
+    /// Returns the names of the settings that are stored without effect.
+    pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
+        let settings = [
+            ("storage", self.storage == Storage::Memory),
+            ("compression", self.compression != Compression::None),
+            ("placement", self.placement.0.is_some()),
+            ("mirror_direct", self.mirror_direct),
+            ("allow_msg_ttl", self.allow_msg_ttl),
+        ];
+        settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }
 
     /// Checks that the stream may change to `new`.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, UNDECIDED_BYTES_MAX,
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, LOST_LOG_MS, UNDECIDED_BYTES_MAX,
 };
 use glocal_core::memory::Reserved;
 use glocal_core::time::Time;
@@ -32,8 +32,8 @@ pub(super) struct Member {
     pub(super) access: Access,
     /// Reason why the tenant's rows cannot be used.
     pub(super) refusal: Option<String>,
-    /// Operations that are not decided yet.
-    queue: VecDeque<Operation>,
+    /// Operations that are not decided yet, each with a lower bound for the time of its arrival.
+    queue: VecDeque<(Time, Operation)>,
     queue_bytes: u64,
     /// Time since which operations wait, and none was decided.
     waits_since: Option<Time>,
@@ -43,6 +43,10 @@ pub(super) struct Member {
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
     pub(super) has_turn: bool,
+    /// Number of lost operations that the log has reported.
+    lost_logged: u64,
+    /// Earliest time for the next such line.
+    logs_lost_at: Time,
 }
 
 impl Member {
@@ -59,12 +63,14 @@ impl Member {
             decided: Vec::new(),
             was_deposed: false,
             has_turn: false,
+            lost_logged: 0,
+            logs_lost_at: Time(0),
         }
     }
 
-    pub(super) fn push(&mut self, operation: Operation) {
+    pub(super) fn push(&mut self, arrival: Time, operation: Operation) {
         self.queue_bytes += operation.bytes();
-        self.queue.push_back(operation);
+        self.queue.push_back((arrival, operation));
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -83,10 +89,15 @@ impl Member {
     }
 
     pub(super) fn step(&mut self, now: Now) -> Step {
-        let step = self.keeper.step(self.queue.front(), now);
+        let first = self.queue.front();
+        self.keeper.undecided_since = first.map(|(arrival, _)| *arrival);
+        let step = self.keeper.step(first.map(|(_, operation)| operation), now);
+        self.decided.append(&mut self.keeper.output.completed);
         match step {
-            Step::Decided => {
-                self.decided.extend(self.queue.pop_front().inspect(|operation| self.queue_bytes -= operation.bytes()));
+            Step::Decided | Step::SetAside => {
+                let operation = self.queue.pop_front().map(|(_, operation)| operation);
+                self.queue_bytes -= operation.as_ref().map_or(0, Operation::bytes);
+                self.decided.extend(operation.filter(|_| step == Step::Decided));
                 self.waits_since = None;
             }
             Step::Idle => self.queue.shrink_to_fit(),
@@ -106,21 +117,59 @@ impl Member {
         self.waits_since.map(|since| since.plus_millis(2 * COMMIT_SLOW_MS))
     }
 
-    /// Refuses the waiting operations for which `refuses` returns true, and those above the size of the queue. So the caller
-    /// can empty the lanes of a tenant that makes no progress. Returns the refusals.
-    pub(super) fn shed(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
-        let (mut refusals, mut has_begun) = (Vec::new(), self.keeper.has_begun());
+    /// Refuses the waiting operations for which `refuses` returns true, if their senders get an error. All others stay, and
+    /// their senders wait when the queue is full. Returns the refusals.
+    pub(super) fn refuse(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
+        let mut refusals = Vec::new();
+        let mut has_begun = self.keeper.has_begun();
         self.queue_bytes = 0;
-        for operation in std::mem::take(&mut self.queue) {
-            let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
-                && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
-            if std::mem::take(&mut has_begun) || (fits && !refuses(&operation)) {
-                self.push(operation);
-            } else {
-                refusals.extend(self.keeper.refusal(&operation, &ApiError::unavailable()));
+        for (arrival, operation) in std::mem::take(&mut self.queue) {
+            let may_refuse = !std::mem::take(&mut has_begun) && refuses(&operation);
+            match may_refuse.then(|| self.keeper.refusal(&operation, &ApiError::unavailable())).flatten() {
+                Some(refusal) => refusals.push(refusal),
+                None => self.push(arrival, operation),
             }
         }
         refusals
+    }
+
+    /// Refuses or drops the waiting operations for which `sheds` returns true, and those above the size of the queue. So a
+    /// tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
+    pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
+        let (mut refusals, mut has_begun) = (Vec::new(), self.keeper.has_begun());
+        self.queue_bytes = 0;
+        for (arrival, operation) in std::mem::take(&mut self.queue) {
+            let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
+                && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
+            if std::mem::take(&mut has_begun) || (fits && !sheds(&operation)) {
+                self.push(arrival, operation);
+            } else {
+                refusals.extend(self.give_up(&operation, &ApiError::unavailable()));
+            }
+        }
+        refusals
+    }
+
+    /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
+    fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
+        let refusal = self.keeper.refusal(operation, error);
+        self.keeper.lost += u64::from(refusal.is_none() && !operation.subject.starts_with("$JS.API."));
+        refusal
+    }
+
+    /// Returns the time from which [`Self::report_lost`] has a line.
+    pub(super) fn reports_lost_at(&self) -> Option<Time> {
+        (self.keeper.lost > self.lost_logged).then_some(self.logs_lost_at)
+    }
+
+    /// Returns a line for the log about operations that were lost since the last one.
+    pub(super) fn report_lost(&mut self, now: Time) -> Option<String> {
+        self.reports_lost_at().filter(|time| *time <= now)?;
+        let count = self.keeper.lost - std::mem::replace(&mut self.lost_logged, self.keeper.lost);
+        self.logs_lost_at = now.plus_millis(LOST_LOG_MS);
+        Some(format!(
+            "publishes or acknowledgements were dropped without an answer: {count}; a publisher with a reply subject learns the cause"
+        ))
     }
 
     /// Handles a failed commit with its operations and its lost answers. Returns the answers to send instead.
@@ -137,10 +186,11 @@ impl Member {
         if !repeats {
             let refusal = if *error == CommitError::Full { ApiError::no_storage() } else { ApiError::unavailable() };
             if !matches!(error, CommitError::Unknown(_)) {
-                answers.extend(operations.iter().filter_map(|operation| self.keeper.refusal(operation, &refusal)));
+                let refused = operations.iter().filter(|operation| operation.can_be_refused());
+                answers.extend(refused.filter_map(|operation| self.give_up(operation, &refusal)));
             }
             // A repeated acknowledgement is harmless, and it frees space.
-            operations.retain(|operation| *error == CommitError::Full && !operation.can_be_refused());
+            operations.retain(|operation| !operation.can_be_refused());
         }
         answers.extend(self.restart(operations, lost, now.plus_millis(COMMIT_DELAY_MS_MAX)));
         answers
@@ -150,10 +200,11 @@ impl Member {
     /// Returns the statuses of the pulls that end.
     pub(super) fn restart(&mut self, mut repeated: Vec<Operation>, lost: Vec<Answer>, from: Time) -> Vec<Answer> {
         repeated.append(&mut self.decided);
+        repeated.extend(self.keeper.take_aside());
         // The keeper still has the pulls, or ends them.
         for operation in repeated.into_iter().rev().filter(|operation| !operation.is_pull()) {
             self.queue_bytes += operation.bytes();
-            self.queue.push_front(operation);
+            self.queue.push_front((Time::default(), operation));
         }
         self.access = Access::Wanted(from);
         self.keeper.reset(lost)

@@ -1,21 +1,43 @@
-//! Acknowledgements. The delivery number is the lease: only the latest delivery of a message can change its state.
+//! Acknowledgements.
+//!
+//! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker that
+//! prefetches is always some deliveries behind, and would otherwise never finish anything. A *fence* takes that right away.
 
 use bytes::Bytes;
-use glocal_core::headers::Headers;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
+use glocal_core::time::Time;
 use serde::Deserialize;
 
+use super::advisory::Event;
+use super::headers::raw_value;
 use super::{Address, Answer, Keeper, Operation, Place, Stop, TENANT};
+use crate::clock::duration_ns;
 use crate::config::{AckPolicy, read_json};
 use crate::rows::{Open, Phase};
 
+/// Body of an acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Word<'b> {
+    Done,
+    /// Done, with the request of a pull.
+    Next(&'b [u8]),
+    InProgress,
+    Retry {
+        delay_ns: u64,
+    },
+    Terminate {
+        reason: &'b [u8],
+    },
+}
+
 /// Delivery that the subject of an acknowledgement names.
+#[derive(Clone, Copy)]
 struct Delivery {
     place: Place,
     seq: u64,
     number: u64,
     /// State of the message, if this is its latest delivery.
-    open: Option<Open>,
+    latest: Option<Open>,
 }
 
 #[derive(Default, Deserialize)]
@@ -24,30 +46,71 @@ struct Nak {
     delay: u64,
 }
 
+impl<'b> Word<'b> {
+    fn parse(body: &'b [u8]) -> Option<Self> {
+        let body = body.trim_ascii();
+        let after = |word: &str| body.strip_prefix(word.as_bytes()).map(<[u8]>::trim_ascii);
+        if let Some(request) = after("+NXT") {
+            return Some(Self::Next(request));
+        }
+        if let Some(delay) = after("-NAK") {
+            return Some(Self::Retry { delay_ns: delay_ns(delay).unwrap_or(0) });
+        }
+        if let Some(reason) = after("+TERM") {
+            return Some(Self::Terminate { reason });
+        }
+        match body.split(|byte| *byte == b' ').next()? {
+            b"" | b"+ACK" | b"+OK" => Some(Self::Done),
+            b"+WPI" => Some(Self::InProgress),
+            _ => None,
+        }
+    }
+
+    const fn is_success(self) -> bool {
+        matches!(self, Self::Done | Self::Next(_))
+    }
+}
+
+/// Reads the delay of a `-NAK`: `{"delay":5000000000}` or `5s`.
+fn delay_ns(text: &[u8]) -> Option<u64> {
+    if text.starts_with(b"{") {
+        return read_json::<Nak>(text).ok().map(|nak| nak.delay);
+    }
+    duration_ns(std::str::from_utf8(text).ok()?)
+}
+
 impl Keeper {
     /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success.
     pub(super) fn acknowledge(&mut self, operation: &Operation) -> Result<(), Stop> {
         if !operation.rights.is_own() {
             return Ok(());
         }
-        let body = operation.payload.trim_ascii();
-        let (word, rest) = body.split_at(body.iter().position(|byte| *byte == b' ').unwrap_or(body.len()));
+        let asks_for_fence =
+            raw_value(&operation.headers, "Glocal-Tell").is_some_and(|value| value.trim_ascii() == b"stale");
+        let delivery = self.delivery(&operation.subject);
         let mut is_valid = false;
-        if let Some(delivery) = self.delivery(&operation.subject) {
+        if let (Some(delivery), Some(word)) = (delivery, Word::parse(&operation.payload)) {
             // Delivery numbers can be guessed.
             self.check_reader(delivery.place, operation)?;
-            self.catalog.consumer_mut(delivery.place)?.used_at = self.now;
-            is_valid = self.apply(&delivery, word, rest.trim_ascii())?;
-            if word == b"+NXT" && is_valid {
-                return self.pull(delivery.place, operation, rest);
+            let consumer = self.catalog.consumer_mut(delivery.place)?;
+            consumer.used_at = self.now;
+            let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
+            is_valid = match delivery.latest {
+                Some(open) => self.answer_latest(delivery, open, word, is_fenced).map(|()| true)?,
+                None => self.answer_earlier(delivery, word, is_fenced)?,
+            };
+            if let (Word::Next(request), true) = (word, is_valid) {
+                return self.pull(delivery.place, operation, request);
             }
         }
         self.catalog.stale_acknowledgements += u64::from(!is_valid);
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         if is_valid {
             self.output.answers.push(Answer::plain(to, Bytes::new()));
-        } else if Headers::decode(&operation.headers).value("Glocal-Tell") == Some("stale") {
+        } else if asks_for_fence {
             self.output.answers.push(Answer::status(to, "409 Stale Delivery").unordered());
+        } else if delivery.is_none() {
+            self.output.answers.push(Answer::no_responders(to, &operation.subject));
         }
         Ok(())
     }
@@ -60,60 +123,100 @@ impl Keeper {
         let (place, seq, number) =
             (self.catalog.place(stream, consumer).ok()?, seq.parse().ok()?, number.parse().ok()?);
         let open = self.catalog.consumer(place).ok()?.open().get(&seq).copied();
-        Some(Delivery { place, seq, number, open: open.filter(|open| open.delivery == number && number != 0) })
+        Some(Delivery { place, seq, number, latest: open.filter(|open| open.delivery == number && number != 0) })
     }
 
-    /// Changes the state of a message. Returns false if the acknowledgement is invalid.
-    fn apply(&mut self, delivery: &Delivery, word: &[u8], rest: &[u8]) -> Result<bool, Stop> {
-        let Delivery { place, seq, number, open } = *delivery;
-        let (consumer, is_success) = (self.catalog.consumer(place)?, matches!(word, b"" | b"+ACK" | b"+OK" | b"+NXT"));
-        let Some(open) = open else {
-            let is_repeated = self.finished.get(&number).is_some_and(|(finished, _)| *finished == place);
-            return Ok((is_success || word == b"+TERM") && (is_repeated || !consumer.acknowledges()));
-        };
+    /// Changes the state of a message for its latest delivery.
+    fn answer_latest(&mut self, delivery: Delivery, open: Open, word: Word<'_>, is_fenced: bool) -> Result<(), Stop> {
+        let Delivery { place, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(place)?;
         match word {
-            b"+WPI" if open.phase.is_active() => {
+            Word::Done | Word::Next(_) => {
+                self.succeed(delivery, is_fenced)?;
+                if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
+                    self.catalog.consumer_mut(place)?.late_at = Some(self.now);
+                }
+            }
+            Word::InProgress | Word::Retry { .. } if !open.phase.is_active() => {}
+            Word::InProgress => {
                 let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
                 self.set_open(place, seq, Some(Open { phase, ..open }))?;
             }
-            b"-NAK" if open.phase.is_active() => {
-                let Nak { delay } = read_json(rest).unwrap_or_default();
-                let phase = if delay == 0 { Phase::Due } else { Phase::Delayed(self.now.plus_micros(delay / 1000)) };
+            Word::Retry { delay_ns } => {
+                let due = self.now.plus_micros(delay_ns / 1000);
+                let phase = if delay_ns == 0 { Phase::Due } else { Phase::Delayed(due) };
                 self.retry(place, seq, Open { phase, ..open })?;
+                self.advise(Event::Retried, place, seq, open)?;
             }
-            b"-NAK" => {}
-            b"+TERM" => {
+            Word::Terminate { reason } => {
                 match consumer.row.config.dead_letter() {
-                    Some(_) => self.give_up(place, seq, open, if rest.is_empty() { b"terminated" } else { rest })?,
+                    Some(_) => {
+                        self.give_up(place, seq, open, if reason.is_empty() { b"terminated" } else { reason })?;
+                    }
                     None => self.finish(place, seq)?,
                 }
                 self.remember(place, number)?;
+                self.advise(Event::Terminated { reason }, place, seq, open)?;
             }
-            _ if is_success => self.succeed(place, seq, number)?,
-            _ => return Ok(false),
         }
-        Ok(true)
+        Ok(())
     }
 
-    /// Finishes a delivery. With the policy `all`, each earlier delivery takes one step before that.
-    fn succeed(&mut self, place: Place, seq: u64, number: u64) -> Result<(), Stop> {
-        let (cursor, consumer) = (self.job.as_ref().map_or(0, |job| job.cursor), self.catalog.consumer(place)?);
-        let mut open = consumer.open().range(cursor..).inspect(|_| self.cache.visit(1));
-        let is_earlier = |(_, other): &(&u64, &Open)| (1..number).contains(&other.delivery);
-        let earlier = if consumer.row.config.ack_policy == AckPolicy::All { open.find(is_earlier) } else { None };
-        let (next, number) = earlier.map_or((seq, number), |(seq, other)| (*seq, other.delivery));
-        self.finish(place, next)?;
-        self.remember(place, number)?;
-        self.catalog.tenant.acknowledged += 1;
-        if next == seq {
-            return Ok(());
+    /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is invalid.
+    fn answer_earlier(&mut self, delivery: Delivery, word: Word<'_>, is_fenced: bool) -> Result<bool, Stop> {
+        let Delivery { place, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(place)?;
+        // An unfenced worker that repeats itself after a whole lease is late.
+        let is_recent = |until: Time| is_fenced || until > self.now;
+        let is_repeated =
+            self.finished.get(&number).is_some_and(|&(finished, until)| finished == place && is_recent(until));
+        if is_repeated || !consumer.acknowledges() {
+            return Ok(!is_fenced || word.is_success() || matches!(word, Word::Terminate { .. }));
         }
-        self.job().cursor = next;
-        Err(Stop::More)
+        if is_fenced || number == 0 || number > self.catalog.tenant.delivery {
+            return Ok(false);
+        }
+        if word.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
+            self.succeed(delivery, false)?;
+            self.catalog.consumer_mut(place)?.late_at = Some(self.now);
+            return Ok(true);
+        }
+        // Nothing is left to do for a message that is done or has expired, and its worker must not wait for a timeout.
+        Ok(seq <= consumer.position.looked && !consumer.open().contains_key(&seq))
+    }
+
+    /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
+    fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<(), Stop> {
+        let Delivery { place, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(place)?;
+        if consumer.row.config.ack_policy == AckPolicy::All {
+            let cursor = self.job.as_ref().map_or(0, |job| job.cursor);
+            let is_covered =
+                |open: &Open| if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
+            let mut lower = consumer.open().range(cursor..seq).inspect(|_| self.cache.visit(1));
+            if let Some((&lower, &open)) = lower.find(|(_, open)| is_covered(open)) {
+                self.count_done(place, lower, open.delivery)?;
+                self.job().cursor = lower;
+                return Err(Stop::More);
+            }
+        }
+        if let Some(&open) = consumer.open().get(&seq) {
+            self.count_done(place, seq, open.delivery)?;
+        }
+        Ok(())
+    }
+
+    fn count_done(&mut self, place: Place, seq: u64, number: u64) -> Result<(), Stop> {
+        self.finish(place, seq)?;
+        self.catalog.tenant.acknowledged += 1;
+        self.remember(place, number)
     }
 
     /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
     fn remember(&mut self, place: Place, number: u64) -> Result<(), Stop> {
+        if number == 0 {
+            return Ok(());
+        }
         self.finished.insert(number, (place, self.catalog.consumer(place)?.lease_end(1, self.now)));
         if self.finished.len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max / 8 {
             self.finished.pop_first();
@@ -136,7 +239,7 @@ impl Keeper {
             return;
         }
         self.gone.insert(to.clone());
-        if let Some(Delivery { place, seq, open: Some(open), .. }) = self.delivery(reply)
+        if let Some(Delivery { place, seq, latest: Some(open), .. }) = self.delivery(reply)
             && matches!(open.phase, Phase::Leased(_))
         {
             let open = Open { deliveries: open.deliveries - 1, delivery: 0, phase: Phase::Due, ..open };

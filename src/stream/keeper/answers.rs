@@ -5,7 +5,7 @@ use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::RawName;
 use serde_json::{Value, json};
 
-use super::pull::FORBIDDEN;
+use super::pull::{API_LEVEL, FORBIDDEN};
 use super::{Address, Answer, Keeper, Operation, Target};
 use crate::error::ApiError;
 
@@ -23,6 +23,11 @@ impl Answer {
     /// Returns the status message of a pull. Header lines may follow the status in `text`.
     pub(super) fn status(to: Address, text: &str) -> Self {
         Self { headers: format!("NATS/1.0 {text}\r\n\r\n").into(), is_delivery: true, ..Self::plain(to, Bytes::new()) }
+    }
+
+    /// Returns the status for a message to a consumer that does not exist.
+    pub(super) fn no_responders(to: Address, subject: &str) -> Self {
+        Self::status(to, &format!("503\r\nNats-Subject: {subject}")).unordered()
     }
 
     /// Marks a status that belongs to no pull.
@@ -62,6 +67,7 @@ impl Keeper {
         let status = match (error.code, error.err_code) {
             (400, 10003 | 10025) => "408 Bad Request",
             (403, _) => FORBIDDEN,
+            (412, _) => API_LEVEL,
             (404, _) => "404 Message Not Found",
             _ => &format!("500 {}", error.description),
         };

@@ -8,6 +8,7 @@ use serde::Serialize;
 use siphasher::sip128::SipHasher13;
 
 use super::consumer::Consumer;
+use crate::config::{ConsumerConfig, Discard, limit};
 use crate::error::ApiError;
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
@@ -22,6 +23,42 @@ pub(super) struct Stream {
     pub(super) row: StreamRow,
     pub(super) filters: Box<[RawFilter]>,
     pub(super) state: StateRow,
+    pub(super) spared: Spared,
+}
+
+/// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they stay,
+/// and count only for the quota. This is not stored: after a restart, the limits pass them again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Spared {
+    /// Sequence from which the limits apply.
+    pub(super) end: u64,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+impl Stream {
+    pub(super) fn new(row: StreamRow, filters: Box<[RawFilter]>, state: StateRow) -> Self {
+        Self { row, filters, state, spared: Spared::default() }
+    }
+
+    /// Returns the number of messages that count for the limits.
+    pub(super) const fn limited_messages(&self) -> u64 {
+        self.state.messages - self.spared.messages
+    }
+
+    /// Returns the size of the messages that count for the limits.
+    pub(super) const fn limited_bytes(&self) -> u64 {
+        self.state.bytes - self.spared.bytes
+    }
+
+    /// Returns true if the stream must delete its oldest message when it has this much more. With `discard: new` it never
+    /// must, even if an update has lowered a limit.
+    pub(super) fn is_over(&self, more_messages: u64, more_bytes: u64) -> bool {
+        let config = &self.row.config;
+        config.discard == Discard::Old
+            && (limit(config.max_msgs).is_some_and(|max| self.limited_messages() + more_messages > max)
+                || limit(config.max_bytes).is_some_and(|max| self.limited_bytes() + more_bytes > max))
+    }
 }
 
 /// Filter of a stream.
@@ -71,8 +108,14 @@ impl Catalog {
     }
 
     /// Returns the hash of a text. Clients do not know the key, so they cannot search for collisions.
-    pub(super) fn hash(&self, text: &str) -> Hash {
-        SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low).hash(text.as_bytes()).as_u64()
+    pub(super) fn hash(&self, text: impl AsRef<[u8]>) -> Hash {
+        SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low).hash(text.as_ref()).as_u64()
+    }
+
+    /// Returns the lane of a subject at a consumer, see [`crate::rows::Open::lane`].
+    #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
+    pub(super) fn lane(&self, config: &ConsumerConfig, subject: &str) -> u32 {
+        config.per_subject().map_or(0, |_| self.hash(subject).0 as u32)
     }
 
     /// Returns a number that no stream or consumer has had.
@@ -93,6 +136,10 @@ impl Catalog {
 
     pub(super) fn stream(&self, number: u32) -> Result<&Stream, ApiError> {
         self.streams.get(&number).map(Box::as_ref).ok_or_else(ApiError::stream_not_found)
+    }
+
+    pub(super) fn stream_mut(&mut self, number: u32) -> Result<&mut Stream, ApiError> {
+        self.streams.get_mut(&number).map(Box::as_mut).ok_or_else(ApiError::stream_not_found)
     }
 
     pub(super) fn consumer(&self, place: Place) -> Result<&Consumer, ApiError> {

@@ -24,6 +24,11 @@ pub(super) struct Consumer {
     pub(super) pulls: Pulls,
     /// Time of the last pull, delivery or acknowledgement.
     pub(super) used_at: Time,
+    /// Last delivery number before the consumer was created, moved or loaded. Names and sequences can repeat, but these
+    /// numbers do not. So only an earlier delivery above this floor can finish a message.
+    pub(super) late_floor: u64,
+    /// Time of the last acknowledgement that came after the end of its lease.
+    pub(super) late_at: Option<Time>,
     /// Numbers of open messages and pulls that are included in the tenant's totals.
     pub(super) counted: (usize, usize),
 }
@@ -48,12 +53,29 @@ pub(super) struct Phases {
 impl Consumer {
     pub(super) fn new(place: Place, row: ConsumerRow, filters: Vec<RawFilter>, used_at: Time) -> Self {
         let (position, open, phases, pulls, counted) = Default::default();
-        Self { place, row, filters: filters.into(), position, open, phases, pulls, used_at, counted }
+        Self {
+            place,
+            row,
+            filters: filters.into(),
+            position,
+            open,
+            phases,
+            pulls,
+            used_at,
+            late_floor: 0,
+            late_at: None,
+            counted,
+        }
     }
 
     /// Returns the messages that the consumer has looked at and that are not done, by sequence.
     pub(super) const fn open(&self) -> &BTreeMap<u64, Open> {
         &self.open
+    }
+
+    /// Returns true if no message is open.
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_empty()
     }
 
     pub(super) fn acknowledges(&self) -> bool {
@@ -78,6 +100,20 @@ impl Consumer {
     /// Returns the end of a lease that begins now, for a message with this number of deliveries.
     pub(super) fn lease_end(&self, deliveries: u32, now: Time) -> Time {
         now.plus_micros((self.row.config.lease_ns(deliveries) / 1000).max(LEASE_MS_MIN * 1000))
+    }
+
+    /// Returns the time until which a last lease goes on. Late acknowledgements show that workers are behind, not dead.
+    pub(super) fn grace_end(&self, open: Open) -> Option<Time> {
+        let is_last_lease = matches!(open.phase, Phase::Leased(_)) && self.row.config.is_last(open.deliveries);
+        self.late_at.filter(|_| is_last_lease).map(|late_at| self.lease_end(open.deliveries, late_at))
+    }
+
+    /// Makes the next commit store all delays again. Their rows have times of the tenant's clock.
+    pub(super) fn store_delays(&self, cache: &mut Cache) {
+        cache.visit(1 + self.open.len());
+        for (seq, _) in self.open.iter().filter(|(_, open)| matches!(open.phase, Phase::Delayed(_))) {
+            cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        }
     }
 
     /// Returns true if a lane has as many active messages as one subject may have.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use glocal_core::limits::{CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
+use glocal_core::limits::{ACK_PENDING_MAX, CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::RawFilter;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::answers::merged;
 use super::catalog::config_bytes;
@@ -13,16 +13,18 @@ use super::consumer::Consumer;
 use super::search::check_filters;
 use super::{Keeper, Operation, Place, Stop};
 use crate::clock::{self, text_of};
-use crate::config::{ConsumerConfig, DeliverPolicy, Retention, limit, literal, read_json};
+use crate::config::{
+    ConsumerConfig, DeliverPolicy, Retention, limit, literal, name_ignored, read_json, unknown_settings,
+};
 use crate::error::ApiError;
 use crate::key::Kind;
-use crate::rows::ConsumerRow;
+use crate::rows::{ConsumerRow, Entry, Open, Phase};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Create {
     stream_name: String,
-    config: ConsumerConfig,
+    config: Map<String, Value>,
     action: String,
 }
 
@@ -65,9 +67,10 @@ impl Keeper {
             return Err(ApiError::stream_name_differs().into());
         }
         // No subject has a space, so the name does not reveal the hash of one.
-        let invented = format!("{:016x}", self.catalog.hash(&format!(" {}", self.catalog.tenant.number)).0);
+        let invented = format!("{:016x}", self.catalog.hash(format!(" {}", self.catalog.tenant.number)).0);
         let stream = self.catalog.stream(number)?;
-        let config = request.config.named(rest.first().copied().unwrap_or(&invented)).complete(&stream.row.config)?;
+        let config = ConsumerConfig::read(&request.config)?.named(rest.first().copied().unwrap_or(&invented));
+        let config = config.complete(&stream.row.config)?;
         if rest.first().is_some_and(|name| *name != config.name) {
             return Err(ApiError::consumer_name_differs().into());
         }
@@ -101,7 +104,7 @@ impl Keeper {
             Err(_) if request.action == "update" => return Err(ApiError::consumer_missing().into()),
             Err(_) => self.add_consumer(number, config, filters)?,
         };
-        Ok(self.consumer_info(place)?)
+        Ok(name_ignored(self.consumer_info(place)?, unknown_settings::<ConsumerConfig>(&request.config)))
     }
 
     /// Checks the filters of a consumer against those of the stream's other consumers.
@@ -146,6 +149,7 @@ impl Keeper {
         let place = (stream, self.catalog.next_number()?);
         let mut consumer = Consumer::new(place, ConsumerRow { config, created_ns: self.clock.ns }, filters, self.now);
         consumer.restart(looked, pending, &mut self.cache);
+        consumer.late_floor = self.catalog.tenant.delivery;
         self.put_consumer(consumer);
         Ok(place)
     }
@@ -167,16 +171,54 @@ impl Keeper {
             return Err(ApiError::new(500, 10012, *reason).into());
         }
         self.check_config(&config, config_bytes(was))?;
+        let mut passed = Vec::new();
         if *old.filters != *filters {
             self.check_siblings(place, &filters)?;
+            passed = self.passed_jobs(place, &filters)?;
+            if let Some(first) = passed.first().filter(|_| self.catalog.consumer(place).is_ok_and(Consumer::is_idle)) {
+                position.looked = first.seq - 1;
+                passed.clear();
+            }
             position.pending = self.count_after(place.0, position.looked, &filters)?;
             self.check_interest(place)?;
         }
         let mut consumer = self.catalog.remove_consumer(place)?;
         (consumer.row.config, consumer.filters) = (config, filters.into());
         *consumer.position_mut(&mut self.cache) = position;
+        for entry in passed {
+            let lane = self.catalog.lane(&consumer.row.config, &entry.subject);
+            let phase = if consumer.must_hold(lane) { Phase::Held } else { Phase::Due };
+            consumer.set(entry.seq, Some(Open { deliveries: 0, delivery: 0, lane, phase }), &mut self.cache);
+        }
         self.put_consumer(consumer);
         Ok(())
+    }
+
+    /// Returns the jobs of a work queue that match new filters, and that the consumer has passed. No other consumer can take them.
+    ///
+    /// An idle consumer goes back to the first one, so only that one is returned. A busy one must open them all.
+    fn passed_jobs(&mut self, place: Place, filters: &[RawFilter]) -> Result<Vec<Entry>, Stop> {
+        if self.catalog.stream(place.0)?.row.config.retention != Retention::WorkQueue {
+            return Ok(Vec::new());
+        }
+        let consumer = self.catalog.consumer(place)?;
+        let looked = consumer.position.looked;
+        let jobs_max = usize::try_from(ACK_PENDING_MAX).unwrap_or(usize::MAX);
+        let wanted = if consumer.is_idle() { 1 } else { consumer.open().len() + jobs_max + 1 };
+        let search = self.search((place.0, 0), filters, |search, entry| {
+            if entry.seq <= looked {
+                search.entries.push(entry.clone());
+            }
+            entry.seq < looked && search.entries.len() < wanted
+        })?;
+        let mut passed = search.entries.clone();
+        let open = self.catalog.consumer(place)?.open();
+        passed.retain(|entry| !open.contains_key(&entry.seq));
+        self.cache.visit(open.len() + passed.len());
+        if passed.len() > jobs_max || (!open.is_empty() && self.check_open_memory(passed.len()).is_err()) {
+            return Err(ApiError::too_many_passed_jobs().into());
+        }
+        Ok(passed)
     }
 
     fn put_consumer(&mut self, consumer: Consumer) {
@@ -226,7 +268,10 @@ impl Keeper {
         let next = if seq == 0 { floor } else { seq };
         let pending = self.count_after(place.0, next - 1, &Arc::clone(&consumer.filters))?;
         self.check_interest(place)?;
-        self.catalog.consumer_mut(place)?.restart(next - 1, pending, &mut self.cache);
+        let late_floor = self.catalog.tenant.delivery;
+        let consumer = self.catalog.consumer_mut(place)?;
+        consumer.restart(next - 1, pending, &mut self.cache);
+        consumer.late_floor = late_floor;
         self.agenda.wake(place, self.now);
         Ok(merged(self.consumer_info(place)?, json!({ "reset_seq": next })))
     }
@@ -265,6 +310,7 @@ impl Keeper {
         });
         let remaining = std::num::NonZero::new(config.pause_ns().saturating_sub(self.clock.ns));
         let dead = std::num::NonZero::new(consumer.phases.dead.len());
-        Ok(merged(always, json!({ "num_dead": dead, "paused": remaining.map(|_| true), "pause_remaining": remaining })))
+        let more = json!({ "num_dead": dead, "paused": remaining.map(|_| true), "pause_remaining": remaining });
+        Ok(name_ignored(merged(always, more), config.ignored()))
     }
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use glocal_core::headers::Headers;
-use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX};
+use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
 use serde_json::{Value, json};
 
+use super::advisory::{Event, reason_text};
 use super::answers::rewrite;
 use super::messages::READ_AHEAD;
+use super::room::Allowance;
 use super::search::check_subject;
-use super::{Answer, Keeper, Operation, Place, Stop, Target};
-use crate::clock::text_of;
+use super::{Keeper, Operation, Place, Stop};
 use crate::config::literal;
 use crate::error::ApiError;
 use crate::rows::{Open, Phase, Stored};
@@ -25,7 +26,7 @@ impl Keeper {
         match self.move_to_dead_letters(place, seq, open, reason) {
             Err(Stop::Refused(_)) if is_new => {
                 self.set_open(place, seq, Some(Open { phase: Phase::Dead, ..open }))?;
-                self.advise(place, seq, open)?;
+                self.advise(Event::GivenUp, place, seq, open)?;
             }
             Err(Stop::Refused(_)) => {}
             result => result?,
@@ -38,40 +39,20 @@ impl Keeper {
         let subject: Arc<str> = self.catalog.consumer(place)?.row.config.dead_letter().unwrap_or_default().into();
         let target = self.route(&subject).filter(|target| *target != place.0).ok_or_else(ApiError::stream_not_found)?;
         let message = self.message(place.0, seq, 1)?;
-        let printable = |c: char| if c.is_control() { ' ' } else { c };
-        let reason: String =
-            String::from_utf8_lossy(reason).chars().take(DEAD_REASON_CHARS_MAX).map(printable).collect();
         let facts = [
             (DEAD_SUBJECT, &*message.subject),
             ("Glocal-Dead-Stream", &self.catalog.stream(place.0)?.row.config.name),
             ("Glocal-Dead-Consumer", &self.catalog.consumer(place)?.row.config.name),
             ("Glocal-Dead-Sequence", &seq.to_string()),
             ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
-            ("Glocal-Dead-Reason", &reason),
+            ("Glocal-Dead-Reason", &reason_text(reason)),
         ];
         let headers = rewrite(&message.headers, &facts, &[]);
         let letter = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
-        self.check_room(target, &letter, DEAD_LETTER_RESERVE_BYTES)?;
+        self.check_room(target, &letter, Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
         self.prepare_finish(place, seq)?;
         self.append_copy(target, &letter)?;
         self.finish(place, seq)
-    }
-
-    fn advise(&mut self, place: Place, seq: u64, open: Open) -> Result<(), ApiError> {
-        let stream = &self.catalog.stream(place.0)?.row.config.name;
-        let consumer = &self.catalog.consumer(place)?.row.config.name;
-        let advisory = json!({
-            "type": "io.nats.jetstream.advisory.v1.max_deliver",
-            "id": open.delivery.to_string(),
-            "timestamp": text_of(self.clock.ns),
-            "stream": stream,
-            "consumer": consumer,
-            "stream_seq": seq,
-            "deliveries": open.deliveries,
-        });
-        let target = Target::Subject(format!("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.{stream}.{consumer}"));
-        self.output.answers.push(Answer::new(target, advisory.to_string()));
-        Ok(())
     }
 
     pub(super) fn list_dead(&mut self, place: Place, offset: usize) -> Result<Value, Stop> {
@@ -96,11 +77,13 @@ impl Keeper {
 
     /// Moves the dead letters of a stream back to their subjects, one in each step. Other messages stay.
     pub(super) fn redrive_letters(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
-        let (stream, cursor) = (self.catalog.number(name)?, self.job().cursor);
+        let (stream, last) = self.scope(name)?;
+        let cursor = self.job().cursor;
+        self.job().may_step_aside = true;
         if self.catalog.stream(stream)?.row.config.deny_delete {
             return Err(ApiError::cannot_delete().into());
         }
-        let Some(seq) = self.entries(stream, cursor)?.first().map(|entry| entry.seq) else {
+        let Some(seq) = self.entries(stream, cursor)?.first().map(|entry| entry.seq).filter(|seq| *seq <= last) else {
             return Ok(json!({ "redriven": self.job().done }));
         };
         let letter = self.message(stream, seq, READ_AHEAD)?;
@@ -115,7 +98,7 @@ impl Keeper {
             let headers = rewrite(&letter.headers, &[], &["Glocal-Dead-"]);
             let message = Stored { subject: Arc::from(subject.as_str()), ns: self.clock.ns, headers, ..letter };
             // The message is smaller than its letter, so the quota does not apply.
-            self.check_room(target, &message, u64::MAX)?;
+            self.check_room(target, &message, Allowance::credit(u64::MAX))?;
             self.prepare_removal(stream, seq)?;
             self.append_copy(target, &message)?;
             self.remove(stream, seq)?;

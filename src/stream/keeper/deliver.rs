@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{ACK_PENDING_MAX, STREAM_RETRY_MS};
+use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
@@ -47,7 +47,9 @@ impl Keeper {
             consumer.pulls = super::pull::Pulls::default();
         }
         let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
+        // A lease that is over waits for earlier operations.
         let lease_end = consumer.phases.waiting.first().map(|(time, _)| *time);
+        let lease_end = lease_end.map(|time| if time <= now { now.plus_millis(LEASE_MS_MIN) } else { time });
         let times = [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at];
         self.catalog.recount(place);
         Ok(times.into_iter().flatten().min())
@@ -56,9 +58,14 @@ impl Keeper {
     /// Ends one lease or delay that is over, and returns [`Stop::More`].
     fn end_wait(&mut self, place: Place) -> Result<(), Stop> {
         let consumer = self.catalog.consumer(place)?;
-        let over = consumer.phases.waiting.first().filter(|(time, _)| *time <= self.now);
+        let over =
+            consumer.phases.waiting.first().filter(|(time, _)| *time <= self.undecided_since.unwrap_or(self.now));
         let Some((&seq, &open)) = over.and_then(|(_, seq)| consumer.open().get_key_value(seq)) else { return Ok(()) };
-        self.retry(place, seq, Open { phase: Phase::Due, ..open })?;
+        if let Some(end) = consumer.grace_end(open).filter(|end| *end > self.now) {
+            self.catalog.consumer_mut(place)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
+        } else {
+            self.retry(place, seq, Open { phase: Phase::Due, ..open })?;
+        }
         Err(Stop::More)
     }
 
@@ -95,6 +102,8 @@ impl Keeper {
             // An update may have lowered `max_deliver`.
             return if config.is_last(open.deliveries) {
                 self.retry(place, seq, open).and(Err(Stop::More))
+            } else if open.deliveries == 0 && phases.waiting.len() as u64 >= config.max_ack_pending.unsigned_abs() {
+                Ok(None)
             } else {
                 Ok(Some((seq, open)))
             };
@@ -113,8 +122,7 @@ impl Keeper {
             self.catalog.consumer_mut(place)?.position_mut(&mut self.cache).looked = last;
             return Err(Stop::More);
         };
-        #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
-        let lane = config.per_subject().map_or(0, |_| self.catalog.hash(&entry.subject).0 as u32);
+        let lane = self.catalog.lane(config, &entry.subject);
         let (seq, open) = (entry.seq, Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held });
         self.cache.visit((1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len());
         if consumer.must_hold(lane) {

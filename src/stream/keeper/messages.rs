@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::cache::READ_BYTES_PER_COST;
-use super::catalog::matches;
+use super::catalog::{Spared, matches};
+use super::headers::without_status;
 use super::{Keeper, Stop};
 use crate::config::Retention;
 use crate::error::ApiError;
@@ -21,7 +22,7 @@ impl Keeper {
     /// Returns the state of a stream for a change that the next commit stores.
     pub(super) fn state_mut(&mut self, stream: u32) -> Result<&mut StateRow, ApiError> {
         self.cache.touch(Key::new(Kind::State, stream, 0, 0));
-        Ok(&mut self.catalog.streams.get_mut(&stream).ok_or_else(ApiError::stream_not_found)?.state)
+        Ok(&mut self.catalog.stream_mut(stream)?.state)
     }
 
     /// Returns the index entry of a message, or `None` if there is no such message.
@@ -42,7 +43,8 @@ impl Keeper {
         let [key, end] = [seq, seq + ahead].map(|seq| Key::new(Kind::Message, stream, seq, 0));
         let message = self.cache.value(key, end)?.and_then(Stored::decode).ok_or_else(ApiError::damaged)?;
         self.cache.cost += message.size() / READ_BYTES_PER_COST;
-        Ok(message)
+        // Stores of earlier releases can hold messages with a status.
+        Ok(Stored { headers: without_status(&message.headers), ..message })
     }
 
     /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
@@ -116,6 +118,11 @@ impl Keeper {
         *self.state_mut(stream)? = StateRow { messages: state.messages - 1, bytes: state.bytes - entry.bytes, ..state };
         let tenant = &mut self.catalog.tenant;
         (tenant.messages, tenant.bytes) = (tenant.messages - 1, tenant.bytes - entry.bytes);
+        let spared = &mut self.catalog.stream_mut(stream)?.spared;
+        if seq < spared.end {
+            spared.messages -= 1;
+            spared.bytes -= entry.bytes;
+        }
         if seq < state.unrecorded {
             self.unrecord(stream, &entry)?;
         }
@@ -148,6 +155,7 @@ impl Keeper {
         let old = *state;
         *state = StateRow { first: old.last + 1, first_ns: 0, messages: 0, bytes: 0, ..old };
         lower(&mut state.unswept, old.first);
+        self.catalog.stream_mut(stream)?.spared = Spared::default();
         let tenant = &mut self.catalog.tenant;
         (tenant.messages, tenant.bytes) = (tenant.messages - old.messages, tenant.bytes - old.bytes);
         for consumer in self.catalog.consumers_of_mut(stream) {

@@ -65,8 +65,10 @@ impl Keeper {
         match key.kind {
             Kind::Tenant => {
                 self.catalog.tenant = TenantRow::decode(value)?;
-                let ns = self.clock.ns.max(self.catalog.tenant.clock_ns);
-                self.clock = Clock::restore(ns, Now { time: self.now, unix_ns: ns });
+                let ns = self.catalog.tenant.clock_ns;
+                if ns > self.clock.ns {
+                    self.clock = Clock::restore(ns, Now { time: self.now, unix_ns: ns });
+                }
             }
             // Without the row of the tenant, numbers would be used twice.
             Kind::Stream if key.stream <= self.catalog.tenant.number => {
@@ -74,7 +76,7 @@ impl Keeper {
                 let filters = row.config.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
                 let (filters, row) = (filters.collect::<Option<Vec<_>>>()?.as_slice().into(), row.clone());
-                self.catalog.insert_stream(key.stream, Stream { row, filters, state: StateRow::default() });
+                self.catalog.insert_stream(key.stream, Stream::new(row, filters, StateRow::default()));
                 self.agenda.unsettled.insert((key.stream, 0));
             }
             Kind::Consumer => {
@@ -100,6 +102,9 @@ impl Keeper {
     fn open(&mut self) {
         // Delivery numbers never repeat, even if the rows come from a backup.
         self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
+        for consumer in self.catalog.consumers.values_mut() {
+            consumer.late_floor = self.catalog.tenant.delivery;
+        }
         self.output.filters_changed = true;
         for (place, pulls) in self.opening.take().unwrap_or_default().pulls {
             match self.catalog.consumer_mut(place) {
@@ -115,7 +120,7 @@ impl Keeper {
 
     /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next call.
     pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
-        self.catalog.tenant.clock_ns = self.clock.ns;
+        self.catalog.tenant.clock_ns = self.rescheduling.stored_ns(self.clock.ns);
         self.cache.touch(TENANT_KEY);
         let (mut deleted, mut written) = (Vec::<KeyRange>::new(), Vec::new());
         for key in self.cache.begin_commit() {
@@ -165,6 +170,7 @@ impl Keeper {
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
         (self.clock, self.congested, self.gone, self.requests) = (old.clock, old.congested, old.gone, old.requests);
+        self.lost = old.lost;
         let mut ended = BTreeSet::new();
         for answer in lost.into_iter().chain(old.output.answers).filter(|answer| answer.is_delivery) {
             if let Target::Requester { to, .. } = answer.target {

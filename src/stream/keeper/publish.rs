@@ -7,9 +7,11 @@ use glocal_core::name::RawName;
 use serde::Serialize;
 
 use super::dead::DEAD_SUBJECT;
+use super::headers::{raw_value, without_status};
 use super::ids::Id;
+use super::room::Allowance;
 use super::{Answer, Keeper, Operation, Stop};
-use crate::config::{Discard, limit, literal};
+use crate::config::literal;
 use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
 
@@ -41,21 +43,36 @@ impl Keeper {
         let Some(stream) = self.route(&operation.subject) else { return Ok(()) };
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
-        let (ns, id) = (self.clock.ns, value(&headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id)));
+        let ns = self.clock.ns;
+        let id = raw_value(&operation.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
         if let Some(hash) = id {
             let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-            if let Some(first) = self.ids.find(stream, hash).filter(|first| ns.saturating_sub(first.ns) < window_ns) {
+            if let Some(first) = self.ids.find(stream, hash).filter(|first| ns - self.clock.past(first.ns) < window_ns)
+            {
                 return self.confirm(stream, first.seq, true, operation);
             }
             self.check_memory(0)?;
         }
-        self.check_expectations(stream, &headers, &operation.subject)?;
+        self.check_sequences(stream, &headers, &operation.subject)?;
         let due_ns = self.check_schedule(stream, &headers, operation)?;
-        let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
-        let message = Stored { subject, ns, headers: operation.headers.clone(), payload };
-        self.check_room(stream, &message, 0)?;
-        let rollup = value(&headers, "Nats-Rollup");
+        let cancelled = self.check_cancellation(stream, &headers, operation)?;
+        self.check_last_id(stream, operation)?;
+        let rollup = self.check_rollup(stream, &headers, operation)?;
         let is_rollup = rollup == Some("sub") || due_ns != 0;
+        let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
+        let message = Stored { subject, ns, headers: without_status(&operation.headers), payload };
+        let allowance = Allowance { is_rollup: is_rollup || rollup.is_some(), ..Allowance::default() };
+        match self.check_room(stream, &message, allowance) {
+            Err(Stop::Refused(error)) if error == ApiError::resource_limits() => {
+                return Err(self.quota_refusal(&*operation.rights, stream).into());
+            }
+            result => result?,
+        }
+        if let Some(seq) = cancelled {
+            // The step must not miss the block of the new message after the removal.
+            self.cache.block(stream, self.state(stream)?.last)?;
+            self.remove(stream, seq)?;
+        }
         let seq = self.append(stream, &message, Entry { is_rollup, due_ns, ..Entry::default() })?;
         if is_rollup {
             let state = self.state_mut(stream)?;
@@ -89,13 +106,13 @@ impl Keeper {
     fn check_headers(&self, stream: u32, headers: &Headers, operation: &Operation) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
+        if config.sealed {
+            return Err(ApiError::sealed());
+        }
         for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
             return Err(match name {
                 "Nats-TTL" | "Nats-Schedule-TTL" => ApiError::no_ttl(),
                 "Nats-Expected-Stream" if value != config.name => ApiError::other_stream(),
-                "Nats-Rollup" if !config.allow_rollup_hdrs || !["sub", "all"].contains(&value) => ApiError::no_rollup(),
-                // A grant to write some subjects is no right to delete the other subjects.
-                "Nats-Rollup" if value == "all" && !operation.rights.is_own() => ApiError::not_permitted(),
                 _ if REQUESTS.iter().any(|start| name.starts_with(start)) && !SUPPORTED.contains(&name) => {
                     ApiError::unsupported_header(name)
                 }
@@ -109,60 +126,54 @@ impl Keeper {
         }
     }
 
-    /// Checks the publisher's expectations about earlier messages.
-    fn check_expectations(&mut self, stream: u32, headers: &Headers, subject: &str) -> Result<(), Stop> {
+    /// Returns the value of `Nats-Rollup`, if the publish has one and may have it.
+    fn check_rollup<'h>(
+        &self,
+        stream: u32,
+        headers: &'h Headers,
+        operation: &Operation,
+    ) -> Result<Option<&'h str>, ApiError> {
+        let is_allowed = self.catalog.stream(stream)?.row.config.allow_rollup_hdrs;
+        match value(headers, "Nats-Rollup") {
+            Some(rollup) if !is_allowed || !["sub", "all"].contains(&rollup) => Err(ApiError::no_rollup()),
+            // A grant to write some subjects is no right to delete the other subjects.
+            Some("all") if !operation.rights.is_own() => Err(ApiError::not_permitted()),
+            rollup => Ok(rollup),
+        }
+    }
+
+    /// Checks the publisher's expectations about the last sequences of a subject and of the stream.
+    fn check_sequences(&mut self, stream: u32, headers: &Headers, subject: &str) -> Result<(), Stop> {
         let number =
             |name| value(headers, name).map(str::parse::<u64>).transpose().map_err(|_| ApiError::bad_request());
+        let other = value(headers, "Nats-Expected-Last-Subject-Sequence-Subject");
+        if let Some(expected) = number("Nats-Expected-Last-Subject-Sequence")? {
+            let last = self.last_of(stream, other.unwrap_or(subject), true)?.unwrap_or(0);
+            if last != expected {
+                return Err(ApiError::wrong_last_sequence(last).into());
+            }
+        } else if other.is_some() {
+            return Err(ApiError::bad_request().into());
+        }
         let last = self.state(stream)?.last;
         if number("Nats-Expected-Last-Sequence")?.is_some_and(|expected| expected != last) {
             return Err(ApiError::wrong_last_sequence(last).into());
         }
-        if let Some(expected) = value(headers, "Nats-Expected-Last-Msg-Id")
-            && self.ids.find(stream, self.catalog.hash(expected)).is_none_or(|id| id.seq != last)
-        {
-            let message = self.entry(stream, last)?.is_some().then(|| self.message(stream, last, 1)).transpose()?;
-            if message.is_none_or(|message| Headers::decode(&message.headers).value("Nats-Msg-Id") != Some(expected)) {
-                return Err(ApiError::wrong_last_id(expected).into());
-            }
-        }
-        let other = value(headers, "Nats-Expected-Last-Subject-Sequence-Subject");
-        match number("Nats-Expected-Last-Subject-Sequence")? {
-            Some(expected) => match self.last_of(stream, other.unwrap_or(subject), true)?.unwrap_or(0) {
-                last if last == expected => Ok(()),
-                last => Err(ApiError::wrong_last_sequence(last).into()),
-            },
-            None if other.is_some() => Err(ApiError::bad_request().into()),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Checks all limits that refuse a new message. The tenant may exceed its quota by `credit_bytes`.
-    pub(super) fn check_room(&self, number: u32, message: &Stored, credit_bytes: u64) -> Result<(), Stop> {
-        let stream = self.catalog.stream(number)?;
-        let (config, state, bytes) = (&stream.row.config, &stream.state, message.size());
-        let exceeds = |value, max| limit(max).is_some_and(|max| value > max);
-        let content = (message.headers.len() + message.payload.len()) as u64;
-        let keeps_old = config.discard == Discard::New;
-        let is_subject_full = keeps_old
-            && config.max_msgs_per_subject > 0
-            && exceeds(self.subject(number, &message.subject)?.messages + 1, config.max_msgs_per_subject);
-        Err(Stop::Refused(if config.sealed {
-            ApiError::sealed()
-        } else if exceeds(content, config.max_msg_size) || content > self.quota.payload_bytes.into() {
-            ApiError::message_too_large()
-        } else if is_subject_full && config.discard_new_per_subject {
-            ApiError::subject_full()
-        } else if keeps_old && !is_subject_full && exceeds(state.messages + 1, config.max_msgs) {
-            ApiError::messages_full()
-        } else if exceeds(bytes + if keeps_old { state.bytes } else { 0 }, config.max_bytes) {
-            ApiError::bytes_full()
-        } else if self.catalog.tenant.bytes + bytes > self.quota.bytes.saturating_add(credit_bytes) {
-            ApiError::resource_limits()
-        } else if self.is_full {
-            ApiError::no_storage()
-        } else {
+    /// Checks the publisher's expectation about the id of the last message.
+    fn check_last_id(&mut self, stream: u32, operation: &Operation) -> Result<(), Stop> {
+        let Some(expected) = raw_value(&operation.headers, "Nats-Expected-Last-Msg-Id") else { return Ok(()) };
+        let last = self.state(stream)?.last;
+        if self.ids.find(stream, self.catalog.hash(expected)).is_some_and(|id| id.seq == last) {
             return Ok(());
-        }))
+        }
+        let message = self.entry(stream, last)?.is_some().then(|| self.message(stream, last, 1)).transpose()?;
+        if message.is_some_and(|message| raw_value(&message.headers, "Nats-Msg-Id") == Some(expected)) {
+            return Ok(());
+        }
+        Err(ApiError::wrong_last_id(&String::from_utf8_lossy(expected)).into())
     }
 }
 

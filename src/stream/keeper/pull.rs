@@ -9,6 +9,7 @@ use glocal_core::time::Time;
 use serde::Deserialize;
 
 use super::search::check_filters;
+use super::streams::check_api_level;
 use super::{Address, Answer, Keeper, Operation, Output, Place, Rights, Stop};
 use crate::config::{ConsumerConfig, read_json};
 use crate::error::ApiError;
@@ -17,6 +18,7 @@ use crate::rows::PositionRow;
 /// Status after which clients pull again.
 pub(super) const MOVED: &str = "409 Leadership Change";
 pub(super) const FORBIDDEN: &str = "403 Permission Denied";
+pub(super) const API_LEVEL: &str = "412 Required Api Level";
 const TIMEOUT: &str = "408 Request Timeout";
 
 /// Body of a pull request. Times are in nanoseconds.
@@ -28,6 +30,10 @@ struct Request {
     expires: i64,
     no_wait: bool,
     idle_heartbeat: i64,
+    /// Conditions of priority groups, which no consumer has here.
+    min_pending: i64,
+    min_ack_pending: i64,
+    id: String,
 }
 
 /// Waiting pulls of one consumer.
@@ -58,6 +64,18 @@ pub(super) struct Pull {
 }
 
 impl Keeper {
+    /// Handles a request `CONSUMER.MSG.NEXT`.
+    pub(super) fn pull_by_name(&mut self, stream: &str, consumer: &str, operation: &Operation) -> Result<(), Stop> {
+        let Some(to) = operation.reply.clone() else { return Ok(()) };
+        let refusal = match self.catalog.place(stream, consumer) {
+            Ok(place) if check_api_level(operation).is_ok() => return self.pull(place, operation, &operation.payload),
+            Ok(_) => Answer::status(to, API_LEVEL),
+            Err(_) => Answer::no_responders(to, &operation.subject),
+        };
+        self.output.answers.push(refusal);
+        Ok(())
+    }
+
     /// Adds a pull to those that wait at a consumer.
     pub(super) fn pull(&mut self, place: Place, operation: &Operation, body: &[u8]) -> Result<(), Stop> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
@@ -143,6 +161,8 @@ impl Request {
         let exceeds = |value, max| max > 0 && value > max;
         Err(if request.idle_heartbeat > request.expires.max(0) / 2 {
             "400 Bad Request - heartbeat value too large".to_owned()
+        } else if request.min_pending != 0 || request.min_ack_pending != 0 || !request.id.is_empty() {
+            "400 Bad Request - priority groups are not supported".to_owned()
         } else if exceeds(request.batch, config.max_batch) {
             format!("409 Exceeded MaxRequestBatch of {}", config.max_batch)
         } else if exceeds(request.expires, config.max_expires) {

@@ -1,10 +1,11 @@
 //! Deletion of messages by limit, age, acknowledgement and request, and of the rows that they leave behind.
 
+use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::catalog::matches;
+use super::catalog::{Spared, matches};
 use super::messages::lower;
 use super::search::optional_filter;
 use super::{Keeper, Operation, Place, Stop};
@@ -20,7 +21,7 @@ struct Deletion {
     /// Message to delete. A purge deletes the messages before it.
     seq: u64,
     /// Number of newest messages that stay.
-    keep: usize,
+    keep: u64,
 }
 
 impl Keeper {
@@ -28,14 +29,15 @@ impl Keeper {
     pub(super) fn maintain_stream(&mut self, number: u32) -> Result<Option<Time>, Stop> {
         self.settle(number)?;
         self.agenda.unsettled.remove(&(number, 0));
+        self.reschedule_next(number)?;
         let stream = self.catalog.stream(number)?;
         let (state, config, is_deleted) = (stream.state, &stream.row.config, stream.row.is_deleted);
-        let age_ns = (config.max_age > 0 && state.messages > 0).then(|| state.first_ns.saturating_add(config.max_age));
+        let age_ns = self.expires_ns(number)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
-        let ids = self.ids.oldest(number).map(|(block, ns)| (block, ns.saturating_add(window_ns)));
+        let ids = self.ids.oldest(number).map(|(block, ns)| (block, self.clock.past(ns).saturating_add(window_ns)));
         let schedule_ns = Some(state.schedule_ns).filter(|ns| *ns != 0 && !is_deleted && !config.sealed);
         if age_ns.is_some_and(|ns| ns <= self.clock.ns) {
-            self.remove_first(number)?;
+            self.trim(number)?;
         } else if let Some((block, _)) = ids.filter(|(_, ns)| *ns <= self.clock.ns) {
             self.ids.remove(number, block, &mut self.cache);
         } else if state.unswept != 0 {
@@ -51,28 +53,53 @@ impl Keeper {
         Err(Stop::More)
     }
 
+    /// Returns the time at which the next message of a stream reaches the maximum age.
+    fn expires_ns(&self, number: u32) -> Result<Option<u64>, Stop> {
+        let stream = self.catalog.stream(number)?;
+        let max_age = stream.row.config.max_age;
+        if max_age == 0 || stream.limited_messages() == 0 {
+            return Ok(None);
+        }
+        let oldest_ns =
+            if stream.spared.messages == 0 { stream.state.first_ns } else { self.oldest_limited(number)?.ns };
+        Ok(Some(self.clock.past(oldest_ns).saturating_add(max_age)))
+    }
+
     /// Returns [`Stop::More`] until a stream keeps all its rules, except the maximum age.
     pub(super) fn settle(&mut self, number: u32) -> Result<(), Stop> {
         let stream = self.catalog.stream(number)?;
         let (state, config) = (stream.state, &stream.row.config);
-        let is_over = state.first < state.rollup
-            || limit(config.max_msgs).is_some_and(|max| state.messages > max)
-            || limit(config.max_bytes).is_some_and(|max| state.bytes > max);
+        let is_over = stream.is_over(0, 0);
         if state.unrecorded != 0 || config.max_msgs_per_subject > 0 {
             self.record_next(number)?;
         }
         if state.unchecked != 0 {
             self.check_next(number, state.unchecked)?;
+        } else if state.first < state.rollup {
+            self.remove(number, state.first)?.then_some(()).ok_or_else(ApiError::damaged)?;
         } else if is_over {
-            self.remove_first(number)?;
+            self.trim(number)?;
         } else {
             return Ok(());
         }
         Err(Stop::More)
     }
 
-    fn remove_first(&mut self, stream: u32) -> Result<(), Stop> {
-        if self.remove(stream, self.state(stream)?.first)? { Ok(()) } else { Err(ApiError::damaged().into()) }
+    /// Returns the oldest message that counts for the limits of its stream.
+    fn oldest_limited(&self, stream: u32) -> Result<&Entry, Stop> {
+        let from = self.catalog.stream(stream)?.spared.end;
+        Ok(self.entries(stream, from)?.first().ok_or_else(ApiError::damaged)?)
+    }
+
+    /// Deletes the oldest message for a limit of its stream. A schedule is spared instead.
+    fn trim(&mut self, stream: u32) -> Result<(), Stop> {
+        let Entry { seq, bytes, due_ns, .. } = *self.oldest_limited(stream)?;
+        if due_ns == 0 {
+            return self.remove(stream, seq).map(drop);
+        }
+        let spared = &mut self.catalog.stream_mut(stream)?.spared;
+        *spared = Spared { end: seq + 1, messages: spared.messages + 1, bytes: spared.bytes + bytes };
+        Ok(())
     }
 
     /// Makes later steps check if the messages from a sequence on may stay.
@@ -160,39 +187,55 @@ impl Keeper {
         }
     }
 
+    /// Deletes one message in each step. Messages that are stored after the first step stay.
     pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
-        let (request, stream): (Deletion, _) = (read_json(&operation.payload)?, self.catalog.number(name)?);
+        let request: Deletion = read_json(&operation.payload)?;
+        let (stream, mut last) = self.scope(name)?;
         let (filters, state) = (optional_filter(&request.filter)?, self.state(stream)?);
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_purge {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_purge() }.into());
         }
-        let mut doomed = usize::MAX;
         match (request.seq, request.keep) {
-            (0, 0) if filters.is_empty() && state.subjects == 0 => {
+            (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
                 return Ok(json!({ "success": true, "purged": self.job().done as u64 + state.messages }));
             }
-            (_, 0) => {}
+            (0, 0) => {}
+            (seq, 0) => last = last.min(seq - 1),
+            // The end is found before the purge steps aside. Deletions by others would falsify the count.
+            (0, _) if self.job().may_step_aside => {}
             (0, keep) => {
-                // A count with a filter is made once. The count without one shrinks with every deletion.
-                let done = if filters.is_empty() { self.job().done } else { 0 };
-                let count = usize::try_from(self.count_after(stream, 0, &filters)?).unwrap_or(usize::MAX);
-                doomed = count.saturating_add(done).saturating_sub(keep);
+                last = self.last_not_kept(stream, &filters, keep)?;
+                self.job().scope = Some((stream, last));
             }
             _ => return Err(ApiError::bad_request().into()),
         }
+        self.job().may_step_aside = true;
         let (cursor, done) = (self.job().cursor, self.job().done);
         let entries = self.entries(stream, cursor)?;
         let found = entries.iter().find(|entry| matches(&filters, &entry.subject));
         let is_match = found.is_some();
-        let next = found.or(entries.last()).map(|entry| entry.seq);
-        let Some(seq) = next.filter(|seq| done < doomed && (request.seq == 0 || *seq < request.seq)) else {
+        let Some(seq) = found.or(entries.last()).map(|entry| entry.seq).filter(|seq| *seq <= last) else {
             return Ok(json!({ "success": true, "purged": done }));
         };
         self.cache.visit(entries.partition_point(|entry| entry.seq < seq));
         self.job().done += usize::from(is_match && self.remove(stream, seq)?);
         self.job().cursor = seq + 1;
         Err(Stop::More)
+    }
+
+    /// Returns the sequence of the matching message before the newest `keep` ones, or 0.
+    fn last_not_kept(&mut self, stream: u32, filters: &[RawFilter], keep: u64) -> Result<u64, Stop> {
+        let doomed = self.count_after(stream, 0, filters)?.saturating_sub(keep);
+        if doomed == 0 {
+            return Ok(0);
+        }
+        let search = self.search((stream, 0), filters, |search, entry| {
+            search.count += 1;
+            search.found = Some(entry.seq);
+            search.count < doomed
+        })?;
+        Ok(search.found.unwrap_or(0))
     }
 }

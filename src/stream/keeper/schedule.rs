@@ -10,8 +10,9 @@ use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 
 use super::answers::rewrite;
 use super::publish::value;
+use super::room::Allowance;
 use super::{Keeper, Operation, Stop};
-use crate::clock;
+use crate::clock::{self, duration_ns};
 use crate::config::literal;
 use crate::error::ApiError;
 use crate::key::{Key, Kind};
@@ -58,8 +59,34 @@ impl Keeper {
         };
         let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
         let message = Stored { subject, ns: self.clock.ns, headers: operation.headers.clone(), payload };
-        self.check_room(stream, &copy_of(message, target.as_str(), next_ns), u64::MAX)?;
+        self.check_room(stream, &copy_of(message, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
         Ok(due_ns)
+    }
+
+    /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
+    ///
+    /// Any other use of these headers is refused: readers take them as proof that a schedule has published the message.
+    pub(super) fn check_cancellation(
+        &mut self,
+        stream: u32,
+        headers: &Headers,
+        operation: &Operation,
+    ) -> Result<Option<u64>, Stop> {
+        let subject = match (value(headers, "Nats-Schedule-Next"), value(headers, "Nats-Scheduler")) {
+            (None, None) => return Ok(None),
+            (Some("purge"), Some(subject)) if *subject != *operation.subject => literal(subject),
+            _ => None,
+        };
+        let subject = subject.ok_or_else(ApiError::scheduler)?;
+        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+            return Err(ApiError::no_schedules().into());
+        }
+        if !operation.rights.is_own() || !operation.rights.may_write(subject) {
+            return Err(ApiError::not_permitted().into());
+        }
+        let Some(seq) = self.last_of(stream, subject.as_str(), true)? else { return Ok(None) };
+        let is_schedule = self.entry(stream, seq)?.is_some_and(|entry| entry.due_ns != 0);
+        if is_schedule { Ok(Some(seq)) } else { Err(ApiError::scheduler().into()) }
     }
 
     /// Publishes the first scheduled message if it is due. Otherwise notes its time.
@@ -73,14 +100,15 @@ impl Keeper {
         let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
         let message = Stored { ns, ..self.message(stream, key.b, 1)? };
         let headers = Headers::decode(&message.headers);
-        let next_ns = match headers.value("Nats-Schedule").and_then(Pattern::parse) {
-            // Periods in which the home was down are skipped.
-            Some(Pattern::Every(period_ns)) => Some(ns.saturating_add(period_ns - (ns - key.a) % period_ns)),
-            _ => None,
-        };
+        // Periods in which the home was down are skipped.
+        let next_ns = period_ns(&headers).map(|period_ns| ns.saturating_add(period_ns - (ns - key.a) % period_ns));
         let copy = copy_of(message, headers.value("Nats-Schedule-Target").ok_or_else(ApiError::damaged)?, next_ns);
-        // The only copy of a message replaces it, so the quota does not apply.
-        let due_ns = match (self.check_room(stream, &copy, if next_ns.is_none() { u64::MAX } else { 0 }), next_ns) {
+        // The only copy of a message replaces it, so it needs no room.
+        let allowance = match next_ns {
+            None => Allowance { replaces_schedule: true, ..Allowance::credit(u64::MAX) },
+            Some(_) => Allowance::default(),
+        };
+        let due_ns = match (self.check_room(stream, &copy, allowance), next_ns) {
             (Ok(()), None) => {
                 self.cache.block(stream, state.last)?;
                 self.remove(stream, entry.seq)?;
@@ -112,17 +140,12 @@ impl Pattern {
     }
 }
 
-/// Parses a duration as Go writes it, such as `1h30m` or `1.5s`.
-fn duration_ns(mut text: &str) -> Option<u64> {
-    const UNITS: [(&str, f64); 7] =
-        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let mut seconds = 0.0;
-    while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
-        (seconds, text) = (seconds + number.parse::<f64>().ok()? * unit, rest);
+/// Returns the period of a repeating schedule.
+pub(super) fn period_ns(headers: &Headers) -> Option<u64> {
+    match Pattern::parse(headers.value("Nats-Schedule")?)? {
+        Pattern::Every(period_ns) => Some(period_ns),
+        Pattern::At(_) => None,
     }
-    std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::answers::{merged, rewrite};
 use super::catalog::matches;
-use super::{Answer, Cache, Keeper, Operation, Rights, Stop};
-use crate::clock::text_of;
+use super::{Answer, Cache, Keeper, Operation, Place, Rights, Stop};
+use crate::clock::{self, text_of};
 use crate::config::read_json;
 use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
@@ -33,6 +33,16 @@ pub(super) struct Job {
     pub(super) done: usize,
     /// Items of the answer so far.
     pub(super) items: Vec<Value>,
+    /// Stream or consumer of the searches, see [`Self::turn_to`].
+    place: Place,
+    /// Stream of a change, and the last sequence that the change covers, see [`Keeper::scope`].
+    pub(super) scope: Option<(u32, u64)>,
+    /// True if the information about a stream counts its subjects.
+    pub(super) counts_subjects: bool,
+    /// True if other operations may change the streams between the remaining steps.
+    pub(super) may_step_aside: bool,
+    /// Cost of the steps so far.
+    pub(super) cost: u64,
 }
 
 impl Job {
@@ -57,6 +67,16 @@ impl Job {
         if self.done < filters.len() { Err(Stop::More) } else { Ok(false) }
     }
 
+    /// Notes the subject of the next searches. Returns true if it is another one than before: its searches then start anew.
+    pub(super) fn turn_to(&mut self, place: Place) -> bool {
+        let is_new = std::mem::replace(&mut self.place, place) != place;
+        if is_new {
+            self.searches.clear();
+            self.used = 0;
+        }
+        is_new
+    }
+
     /// Adds an item to the answer. The next item has searches of its own.
     pub(super) fn push(&mut self, item: Value) {
         self.items.push(item);
@@ -68,11 +88,14 @@ impl Job {
 #[derive(Debug, Default)]
 pub(super) struct Search {
     next: u64,
+    /// Last sequence of the stream when the search began. Later messages are ignored.
+    pub(super) last: u64,
     is_over: bool,
     pub(super) count: u64,
     pub(super) found: Option<u64>,
     pub(super) subjects: BTreeMap<Arc<str>, u64>,
     pub(super) sequences: Vec<u64>,
+    pub(super) entries: Vec<Entry>,
 }
 
 /// Choice of a message.
@@ -82,9 +105,23 @@ struct Which {
     seq: u64,
     last_by_subj: String,
     next_by_subj: String,
+    start_time: Option<String>,
+    no_hdr: bool,
+    /// Keys that ask for several messages. One message would be a wrong answer, so they are refused.
+    batch: u64,
+    multi_last: Vec<String>,
 }
 
 impl Keeper {
+    /// Returns the number of a stream that a long request changes, and the last sequence when the request began.
+    pub(super) fn scope(&mut self, name: &str) -> Result<(u32, u64), ApiError> {
+        let stream = self.catalog.number(name)?;
+        let last = self.state(stream)?.last;
+        let scope = *self.job().scope.get_or_insert((stream, last));
+        // A new stream with the same name is not meant.
+        if scope.0 == stream { Ok(scope) } else { Err(ApiError::stream_not_found()) }
+    }
+
     /// Visits the messages from a sequence on that match the filters, until `visit` returns false.
     pub(super) fn search(
         &mut self,
@@ -94,19 +131,20 @@ impl Keeper {
     ) -> Result<&mut Search, Stop> {
         let (state, job) = (self.state(stream)?, self.job.get_or_insert_default());
         if job.used == job.searches.len() {
-            job.searches.push(Search { next: from.max(state.first), ..Search::default() });
+            job.searches.push(Search { next: from, last: state.last, ..Search::default() });
         }
         let search = job.searches.get_mut(job.used).ok_or_else(ApiError::bad_request)?;
         job.used += 1;
+        let last = search.last;
         let mut compared = 0;
         while !search.is_over {
-            let entries = match self.cache.entries(stream, search.next, state.last) {
+            let entries = match self.cache.entries(stream, search.next.max(state.first), search.last) {
                 Ok(entries) if compared < STEP_COMPARISONS => entries,
                 Err(stop) if compared == 0 => return Err(stop),
                 // The cache is emptied only after a step that ends without missing rows.
                 _ => return Err(Stop::More),
             };
-            let mut matching = entries.iter().filter(|entry| matches(filters, &entry.subject));
+            let mut matching = entries.iter().filter(|entry| entry.seq <= last && matches(filters, &entry.subject));
             search.is_over = entries.is_empty() || matching.any(|entry| !visit(search, entry));
             search.next = entries.last().map_or(0, |last| last.seq + 1);
             let count = entries.len() * (1 + filters.len());
@@ -189,7 +227,7 @@ impl Keeper {
             ("Nats-Sequence", &seq.to_string()),
             ("Nats-Time-Stamp", &text_of(message.ns)),
         ];
-        let headers = rewrite(&message.headers, &facts, &[]);
+        let headers = rewrite(&message.headers, if which.no_hdr { &[] } else { &facts }, &[]);
         if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
@@ -200,15 +238,23 @@ impl Keeper {
     /// Finds a message that the sender of a request may read.
     fn choose(&mut self, name: &str, which: &Which, operation: &Operation) -> Result<(u64, Stored), Stop> {
         let stream = self.catalog.number(name)?;
-        let seq = match (which.seq, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
-            (seq @ 1.., "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
-            (0, last, "") => self.last_of(stream, last, self.catalog.stream(stream)?.row.config.allow_direct)?,
-            (seq, "", next) => self.find_first((stream, seq), &optional_filter(next)?, 0)?,
+        if which.batch != 0 || !which.multi_last.is_empty() {
+            return Err(ApiError::several_messages().into());
+        }
+        let start_ns = which.start_time.as_ref().map(|text| clock::parse(text).ok_or_else(ApiError::bad_request));
+        let seq = match (which.seq, start_ns.transpose()?, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
+            (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
+            (0, None, last, "") => self.last_of(stream, last, self.catalog.stream(stream)?.row.config.allow_direct)?,
+            (seq, None, "", next) => self.find_first((stream, seq), &optional_filter(next)?, 0)?,
+            (0, Some(start_ns), "", next) => self.find_first((stream, 0), &optional_filter(next)?, start_ns)?,
             _ => return Err(ApiError::bad_request().into()),
         };
         let seq = seq.ok_or_else(ApiError::no_message)?;
-        let message = self.message(stream, seq, 1)?;
+        let mut message = self.message(stream, seq, 1)?;
         check_subject(&*operation.rights, &message.subject)?;
+        if which.no_hdr {
+            message.headers.clear();
+        }
         Ok((seq, message))
     }
 }

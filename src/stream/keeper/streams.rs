@@ -9,16 +9,20 @@ use serde_json::{Map, Value, json};
 
 use super::answers::merged;
 use super::catalog::{Stream, config_bytes};
+use super::headers::raw_value;
 use super::search::{check_filters, check_subject, optional_filter};
 use super::{Answer, Keeper, Operation, Stop};
 use crate::clock::text_of;
-use crate::config::{StreamConfig, read_json};
+use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_settings};
 use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{StateRow, StreamRow};
 
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
 const COUNTED_MESSAGES: u64 = 16_384;
+
+/// Level of the API of nats-server 2.15. Each feature up to it works or is refused by name. Later ones are unknown.
+const KNOWN_API_LEVEL: i64 = 5;
 
 /// Options of the requests that only read.
 #[derive(Debug, Default, Deserialize)]
@@ -36,15 +40,16 @@ impl Keeper {
         if !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
         }
+        let tokens: Vec<&str> = request.splitn(5, '.').collect();
+        if let ["CONSUMER", "MSG", "NEXT", stream, name] = *tokens {
+            return self.pull_by_name(stream, name, operation);
+        }
+        check_api_level(operation)?;
         if let Some(request) = request.strip_prefix("DIRECT.GET.") {
             return self.get_directly(request, operation);
         }
-        let tokens: Vec<&str> = request.splitn(5, '.').collect();
         let query = || read_json::<Query>(&operation.payload);
         let content = match *tokens {
-            ["CONSUMER", "MSG", "NEXT", stream, name] => {
-                return self.pull(self.catalog.place(stream, name)?, operation, &operation.payload);
-            }
             ["INFO"] => self.account_info(),
             ["USAGE"] => self.usage(),
             ["METRICS"] => self.metrics(query()?.offset)?,
@@ -95,16 +100,32 @@ impl Keeper {
                 return Err(ApiError::too_many_streams().into());
             }
             Err(_) => {
+                self.check_max_bytes(&config, None)?;
                 self.check_subjects(0, &filters)?;
                 self.check_config(&config, 0)?;
                 let (number, first) = (self.catalog.next_number()?, config.first_seq.max(1));
                 let row = StreamRow { config, created_ns: self.clock.ns, is_deleted: false };
                 let state = StateRow { first, last: first - 1, ..StateRow::default() };
-                self.put_stream(number, Stream { row, filters: filters.into(), state });
+                self.put_stream(number, Stream::new(row, filters.into(), state));
                 number
             }
         };
-        Ok(merged(self.stream_info(number, Value::Null)?, json!({ "did_create": true })))
+        Ok(merged(self.configured(number, operation)?, json!({ "did_create": true })))
+    }
+
+    /// Returns the answer to a request with a configuration.
+    fn configured(&self, number: u32, operation: &Operation) -> Result<Value, ApiError> {
+        let unknown = unknown_settings::<StreamConfig>(&read_json(&operation.payload)?);
+        Ok(name_ignored(self.stream_info(number, Value::Null)?, unknown))
+    }
+
+    /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of deleting old ones.
+    fn check_max_bytes(&self, config: &StreamConfig, old_bytes: Option<u64>) -> Result<(), ApiError> {
+        let allowed_bytes = self.quota.bytes.max(old_bytes.unwrap_or(0));
+        if limit(config.max_bytes).is_some_and(|max| max > allowed_bytes) {
+            return Err(ApiError::above_quota(self.quota.bytes));
+        }
+        Ok(())
     }
 
     fn update_stream(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
@@ -113,9 +134,18 @@ impl Keeper {
         let was = &old.row.config;
         if *was == config {
             self.settle(number)?;
-            return Ok(self.stream_info(number, Value::Null)?);
+            return Ok(self.configured(number, operation)?);
         }
         was.check_update(&config)?;
+        self.check_max_bytes(&config, limit(was.max_bytes))?;
+        if was.consumer_limits() != config.consumer_limits() {
+            for consumer in self.catalog.consumers_of(number) {
+                self.cache.visit(1);
+                consumer.row.config.check_limits(&config).map_err(|error| {
+                    ApiError::stream_config(format!("consumer '{}': {}", consumer.row.config.name, error.description))
+                })?;
+            }
+        }
         self.check_config(&config, config_bytes(was))?;
         let must_check = (was.retention, was.max_msgs_per_subject) != (config.retention, config.max_msgs_per_subject);
         if *old.filters != *filters {
@@ -124,8 +154,8 @@ impl Keeper {
             check_filters(&*operation.rights, &filters)?;
             self.check_subjects(number, &filters)?;
         }
-        let Stream { row, state, .. } = self.catalog.remove_stream(number)?;
-        self.put_stream(number, Stream { row: StreamRow { config, ..row }, filters: filters.into(), state });
+        let Stream { row, state, spared, .. } = self.catalog.remove_stream(number)?;
+        self.put_stream(number, Stream { row: StreamRow { config, ..row }, filters: filters.into(), state, spared });
         if must_check {
             self.check_from(number, state.first)?;
         }
@@ -171,23 +201,28 @@ impl Keeper {
     fn describe_stream(&mut self, name: &str, query: &Query, operation: &Operation) -> Result<Value, Stop> {
         let (number, filters) = (self.catalog.number(name)?, optional_filter(&query.subjects_filter)?);
         let (state, room) = (self.state(number)?, self.page_bytes());
+        let job = self.job();
+        job.may_step_aside = true;
+        if job.turn_to((number, 0)) {
+            job.counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
+        }
+        let is_counted = job.counts_subjects;
         let deleted = if query.deleted_details { self.deleted(number)? } else { Vec::new() };
-        let is_counted = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
         let count = if is_counted { self.count_subjects(number, &[])?.map_or(0, |all| all.len()) } else { 0 };
-        let (mut subjects, mut total, mut bytes) = (Map::new(), 0, 0);
+        let mut subjects = Map::new();
+        let mut page = json!({ "total": 0, "offset": 0, "limit": 0 });
         if !filters.is_empty() {
             let all = self.count_subjects(number, &filters)?.ok_or_else(ApiError::too_many_subjects)?;
-            total = all.len();
-            for (subject, messages) in all.iter().skip(query.offset) {
+            // nats.js computes its offsets from the first page, so all pages have the same length.
+            let length = (room / all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1)).max(1);
+            for (subject, messages) in all.iter().skip(query.offset).take(length) {
                 check_subject(&*operation.rights, subject)?;
                 subjects.insert(subject.to_string(), (*messages).into());
-                bytes += subject.len() + 24;
-                if bytes > room {
-                    break;
-                }
             }
+            let total = all.len();
+            page = json!({ "total": total, "offset": query.offset.min(total), "limit": length.min(total) });
+            self.cache.visit(total);
         }
-        let page = json!({ "total": total, "offset": query.offset.min(total), "limit": subjects.len() });
         let more = json!({
             "num_subjects": Some(count).filter(|count| *count > 0),
             "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
@@ -214,12 +249,13 @@ impl Keeper {
 
     /// Returns the first deleted sequences after the first message.
     fn deleted(&mut self, stream: u32) -> Result<Vec<u64>, Stop> {
-        let (last, room) = (self.state(stream)?.last, self.page_bytes() / 64);
+        let room = self.page_bytes() / 64;
         let search = self.search((stream, 0), &[], |search, entry| {
             let gap = search.found.replace(entry.seq + 1).unwrap_or(entry.seq)..entry.seq;
             search.sequences.extend(gap.take(room));
             search.sequences.len() < room
         })?;
+        let last = search.last;
         Ok(search.sequences.iter().copied().chain(search.found.unwrap_or(last + 1)..=last).take(room).collect())
     }
 
@@ -251,10 +287,23 @@ impl Keeper {
         let [subjects, deleted] =
             [state.subjects, state.last + 1 - state.first - state.messages].map(std::num::NonZero::new);
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
-        Ok(
-            json!({ "config": row.config, "created": text_of(row.created_ns), "state": state, "ts": text_of(self.clock.ns) }),
-        )
+        let created = text_of(row.created_ns);
+        let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
+        Ok(name_ignored(info, row.config.ignored()))
     }
+}
+
+/// Returns the largest size of a subject with its count in JSON.
+fn item_bytes(subject: &str) -> usize {
+    let escapes = subject.bytes().filter(|byte| byte.is_ascii_control() || b"\"\\".contains(byte)).count();
+    subject.len() + 5 * escapes + 24
+}
+
+/// Refuses a request that needs features of a later nats-server.
+pub(super) fn check_api_level(operation: &Operation) -> Result<(), ApiError> {
+    let Some(text) = raw_value(&operation.headers, "Nats-Required-Api-Level") else { return Ok(()) };
+    let level = std::str::from_utf8(text).ok().and_then(|text| text.trim().parse::<i64>().ok());
+    if level.is_some_and(|level| level <= KNOWN_API_LEVEL) { Ok(()) } else { Err(ApiError::api_level()) }
 }
 
 fn read_config(name: &str, operation: &Operation) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {

@@ -74,6 +74,13 @@ impl Keeper {
         Ok(())
     }
 
+    /// Returns the oldest message of a subject, if one block of the index is enough to find it.
+    pub(super) fn oldest_of(&self, stream: u32, subject: &str) -> Result<Option<&Entry>, Stop> {
+        let row = self.subject(stream, subject)?;
+        let oldest = row.newest.first().filter(|_| row.newest.len() as u64 == row.messages);
+        Ok(self.entries(stream, oldest.copied().unwrap_or(row.from))?.iter().find(|entry| *entry.subject == *subject))
+    }
+
     /// Removes a deleted message from the row of its subject.
     pub(super) fn unrecord(&mut self, stream: u32, entry: &Entry) -> Result<(), Stop> {
         let mut row = self.subject(stream, &entry.subject)?;

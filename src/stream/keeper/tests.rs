@@ -9,12 +9,16 @@ use super::*;
 use crate::key::{Key, Kind};
 use crate::store::{ReadError, Row, Rows};
 
+mod acknowledgements;
 mod api;
+mod aside;
 mod hostile;
+mod limits;
 mod log_model;
 mod model;
 mod queues;
 mod schedules;
+mod settings;
 
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;
@@ -117,9 +121,9 @@ impl Home {
     }
 
     /// Carries out an operation with all its commits, and the work that follows.
-    pub(super) fn send(&mut self, subject: &str, headers: &str, payload: &str) -> Vec<Answer> {
+    pub(super) fn send(&mut self, subject: &str, headers: impl AsRef<[u8]>, payload: &str) -> Vec<Answer> {
         let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: 1, token: 2 });
-        let (headers, payload) = (Bytes::from(headers.to_owned()), Bytes::from(payload.to_owned()));
+        let (headers, payload) = (Bytes::copy_from_slice(headers.as_ref()), Bytes::from(payload.to_owned()));
         let rights = Arc::clone(&self.rights);
         let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights };
         self.run(Some(&operation))
@@ -138,7 +142,7 @@ impl Home {
             if self.is_cold {
                 model::check_rows(self);
             }
-            operation = operation.filter(|_| step != Step::Decided);
+            operation = operation.filter(|_| !matches!(step, Step::Decided | Step::SetAside));
             match step {
                 Step::Missing(range) if self.keeper.opening.as_ref().is_none_or(|opening| opening.rest == range) => {
                     self.read(range);
@@ -200,8 +204,17 @@ impl Home {
     }
 
     pub(super) fn ack(&mut self, message: &Answer, word: &str) -> bool {
-        !self.send(&message.reply, "", word).is_empty()
+        self.send(&message.reply, "", word).iter().any(is_confirmation)
     }
+
+    /// Returns the number of messages in a stream.
+    pub(super) fn count(&mut self, stream: &str) -> u64 {
+        self.ask(&format!("STREAM.INFO.{stream}"), &json!({}))["state"]["messages"].as_u64().unwrap()
+    }
+}
+
+pub(super) fn is_confirmation(answer: &Answer) -> bool {
+    !answer.is_delivery && answer.headers.is_empty() && answer.payload.is_empty()
 }
 
 /// Returns the payloads of messages.

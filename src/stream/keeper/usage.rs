@@ -39,6 +39,8 @@ pub struct Totals {
     pub dead: u64,
     /// Number of invalid acknowledgements. It is not stored.
     pub stale_acknowledgements: u64,
+    /// Number of publishes and acknowledgements that were dropped without an answer. It is not stored.
+    pub lost: u64,
     /// Estimated memory of configurations, message ids, open messages and waiting pulls, in bytes.
     pub memory_bytes: u64,
 }
@@ -57,6 +59,7 @@ impl Keeper {
             acknowledged: sum.acknowledged + tenant.acknowledged,
             dead: sum.dead + tenant.dead,
             stale_acknowledgements: sum.stale_acknowledgements + catalog.stale_acknowledgements,
+            lost: sum.lost + self.lost,
             memory_bytes: sum.memory_bytes + self.memory_bytes(),
         }
     }
@@ -84,6 +87,11 @@ impl Keeper {
     /// Checks that there is memory for a configuration or a message id. These leave a quarter to pulls and leases.
     pub(super) fn check_memory(&self, bytes: u64) -> Result<(), ApiError> {
         if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
+    }
+
+    /// Checks that there is memory to open this many messages at once.
+    pub(super) fn check_open_memory(&self, messages: usize) -> Result<(), ApiError> {
+        if messages == 0 { Ok(()) } else { self.check_memory(messages as u64 * OPEN_BYTES) }
     }
 
     /// Checks that a configuration fits into memory and onto the disk in place of `old_bytes`, and into an answer.
@@ -121,6 +129,7 @@ impl Keeper {
 
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
     pub(super) fn metrics(&mut self, offset: usize) -> Result<Value, Stop> {
+        self.job().may_step_aside = true;
         let (done, catalog) = (self.job().items.len(), &self.catalog);
         let total = catalog.stream_count() + catalog.consumers.len();
         let streams = catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).map(|(number, _)| *number);
@@ -133,15 +142,16 @@ impl Keeper {
             let items = std::mem::take(&mut self.job().items);
             return Ok(self.page("metrics", (total, offset, METRICS_PAGE), items.into_iter()));
         };
+        self.job().turn_to(place);
         let item = self.figures(place)?;
         self.job().push(item);
         Err(Stop::More)
     }
 
     fn figures(&mut self, place: Place) -> Result<Value, Stop> {
-        let (stream, now_ns) = (self.catalog.stream(place.0)?, self.clock.ns);
+        let (stream, clock) = (self.catalog.stream(place.0)?, self.clock);
         let (name, state) = (stream.row.config.name.clone(), stream.state);
-        let age = |ns: u64| if ns == 0 { 0 } else { now_ns.saturating_sub(ns) };
+        let age = |ns: u64| if ns == 0 { 0 } else { clock.ns - clock.past(ns) };
         let Ok(consumer) = self.catalog.consumer(place) else {
             return Ok(
                 json!({ "stream": name, "messages": state.messages, "bytes": state.bytes, "oldest_age": age(state.first_ns) }),

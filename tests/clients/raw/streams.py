@@ -355,7 +355,7 @@ def pull_statuses(d):
     d.fill("aaaaa")
     d.consumer(max_waiting=1)
     request = "$JS.API.CONSUMER.MSG.NEXT.§.C"
-    d.pull("unknown consumer", 0, "other")
+    d.pull("unknown consumer", 1, "other")
     d.send("empty", request)
     d.send("number", request, "2", answers=2)
     d.send("no JSON", request, "{")
@@ -415,8 +415,8 @@ def stale_acknowledgement(d):
     first = d.pull(None)[0]
     d.send(None, first.reply, "-NAK")
     second = d.pull(None)[0]
-    d.send("stale", first.reply, answers=0)
     d.send("told", first.reply, headers={"Glocal-Tell": "stale"})
+    d.send("late", first.reply)
     d.api("after stale", "CONSUMER.INFO.§.C", only=["num_ack_pending"])
     d.send("valid", second.reply)
     d.progress("after valid")

@@ -172,7 +172,7 @@ async fn a_commit_of_ten_seconds_is_answered_late_and_new_messages_are_refused()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jumps_of_the_wall_clock_end_no_lease_and_turn_no_time_back() {
+async fn jumps_of_the_wall_clock_end_no_lease_and_leave_no_clock_ahead() {
     let fabric = single();
     let set_clock = |hours: i64| {
         std::os::unix::fs::symlink((hours * 3600).to_string(), fabric.path().join("next")).unwrap();
@@ -200,7 +200,8 @@ async fn jumps_of_the_wall_clock_end_no_lease_and_turn_no_time_back() {
         replies.map(|reply| reply.split('.').nth(place).unwrap().parse().unwrap()).collect()
     };
     let (deliveries, times) = (tokens(6), tokens(7));
-    assert!(deliveries.is_sorted_by(|a, b| a < b) && times.is_sorted(), "{deliveries:?} {times:?}");
+    assert!(deliveries.is_sorted_by(|a, b| a < b), "{deliveries:?}");
+    assert!(times[1..].is_sorted_by(|a, b| a > b), "the clock has followed both jumps back: {times:?}");
     assert!(Duration::from_nanos(times[1] - times[0]).as_secs() >= 6 * 3600, "the broker has seen the jump");
     for (_, pulled) in &leases {
         alice.finish(pulled).await.unwrap();

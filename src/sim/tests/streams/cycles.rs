@@ -1,5 +1,7 @@
 //! Timing and fairness of commit cycles.
 
+use glocal_stream::home::Totals;
+
 use super::*;
 
 const FIRST: TenantKey = TenantKey(0);
@@ -146,4 +148,77 @@ fn a_tenant_that_loses_its_key_fails_alone_and_recovers() {
     world.keyless = None;
     world.pass(1100);
     assert_eq!((world.home.refusals().count(), world.home.totals().streams), (0, 2));
+}
+
+/// Sends a message without a reply subject.
+fn tell(world: &mut World, subject: &str) {
+    let operation = Operation { reply: None, ..world.operation(subject, "", "") };
+    world.home.offer(FIRST, operation);
+}
+
+/// Returns a world with slow commits, in which the queue `Q` has one delivered job, and the queue `B` has 16,000 messages.
+fn with_large_stream() -> (World, String) {
+    let mut world = World::new(1, 1, &json!({ "ack_wait": 1_000_000_000, "max_deliver": 1 }));
+    world.create_queue(FIRST, "B", json!({}));
+    for _ in 0..16_000 {
+        tell(&mut world, "b.a");
+    }
+    world.pass(1000);
+    let pull = world.send(FIRST, NEXT, "", "");
+    tell(&mut world, "q.a");
+    world.pass(20);
+    world.commit_ms = 500;
+    let reply = world.take(pull).unwrap().answer.reply;
+    (world, reply)
+}
+
+#[test]
+fn during_a_long_purge_all_streams_of_the_tenant_continue() {
+    let (mut world, job) = with_large_stream();
+    let purge = world.send(FIRST, "$JS.API.STREAM.PURGE.B", "", r#"{"filter":"b.a"}"#);
+    tell(&mut world, &job);
+    for subject in ["q.a", "b.a", "q.a"] {
+        tell(&mut world, subject);
+        let publish = world.send(FIRST, subject, "", "");
+        world.pass(1600);
+        assert!(world.take(publish).unwrap().json()["error"].is_null());
+    }
+    assert!(world.take(purge).is_none(), "the purge has taken all this time");
+    world.commit_ms = 2;
+    world.pass(2000);
+    assert_eq!(world.take(purge).unwrap().json()["purged"], 16_000);
+    let Totals { messages, acknowledged, dead, lost, .. } = world.home.totals();
+    assert_eq!([messages, acknowledged, dead, lost], [6, 1, 0, 0]);
+}
+
+#[test]
+fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
+    let (mut world, job) = with_large_stream();
+    let update = json!({ "name": "B", "subjects": ["b.*"], "retention": "workqueue", "max_msgs": 1 });
+    world.send(FIRST, "$JS.API.STREAM.UPDATE.B", "", &update.to_string());
+    for _ in 0..2000 {
+        tell(&mut world, "q.a");
+    }
+    tell(&mut world, &job);
+    world.pass(3000);
+    assert!(!world.home.has_room(FIRST), "publishers wait");
+    world.commit_ms = 2;
+    world.pass(2000);
+    let Totals { messages, acknowledged, dead, lost, .. } = world.home.totals();
+    assert_eq!([messages, acknowledged, dead, lost], [2001, 1, 0, 0]);
+}
+
+#[test]
+fn publishes_that_are_dropped_without_an_answer_are_counted() {
+    let mut world = World::new(1, 1, &json!({}));
+    world.home.set_full(true);
+    tell(&mut world, "q.a");
+    world.pass(20);
+    world.home.set_full(false);
+    world.keyless = Some(FIRST);
+    for _ in 0..2 {
+        tell(&mut world, "q.a");
+        world.pass(200);
+    }
+    assert_eq!(world.home.totals().lost, 3);
 }

@@ -15,7 +15,7 @@ struct Job {
     seq: Option<u64>,
     /// Count and number of the latest delivery.
     latest: (u64, u64),
-    /// True if a worker has sent an acknowledgement for the latest delivery.
+    /// True if a worker has sent an acknowledgement that may count.
     may_be_done: bool,
     is_acknowledged: bool,
     /// Sequence among the dead letters.
@@ -91,7 +91,7 @@ impl Clients {
 
     fn acknowledge(&mut self, world: &mut World, &(job, number, ref reply): &(usize, u64, String), word: &'static str) {
         let known = &mut self.jobs[job];
-        known.may_be_done |= word == "+ACK" && number == known.latest.1;
+        known.may_be_done |= word == "+ACK" && (number == known.latest.1 || !self.is_by_subject);
         self.requests
             .insert(world.send(TenantKey(known.tenant), reply, "", word), Request::Acknowledge { job, number, word });
     }
@@ -104,8 +104,11 @@ impl Clients {
                     seq => self.note_sequence(job, seq),
                 },
                 Some(Request::Acknowledge { job, number, word }) => {
-                    assert_eq!(number, self.jobs[job].latest.1, "an old delivery was valid");
-                    self.jobs[job].is_acknowledged |= word == "+ACK";
+                    let job = &mut self.jobs[job];
+                    // Order by subject is a fence. Without it, an earlier delivery is answered if its message is done.
+                    let is_latest = number == job.latest.1;
+                    assert!(is_latest || !self.is_by_subject, "an old delivery was valid");
+                    job.is_acknowledged |= word == "+ACK" || !is_latest;
                 }
                 None if received.answer.reply.is_empty() => {}
                 None => self.check_delivery(world, &received),
@@ -124,14 +127,17 @@ impl Clients {
         let [count, seq, number] = [4, 5, 6].map(|at| reply.split('.').nth(at).unwrap().parse::<u64>().unwrap());
         let job = &mut self.jobs[index];
         assert_eq!(job.tenant, received.tenant.0, "a message has left its tenant");
-        assert!(!job.is_acknowledged, "an answered acknowledgement is lost: {job:?}");
+        // An unfenced acknowledgement is also answered for a job that has become a dead letter.
+        let may_be_answered = reply.starts_with("$JS.ACK.D.") && !self.is_by_subject;
+        assert!(!job.is_acknowledged || may_be_answered, "an answered acknowledgement is lost: {job:?}");
         if reply.starts_with("$JS.ACK.D.") {
             assert_eq!(*job.letter.get_or_insert(seq), seq, "job {index} has two dead letters");
             world.send(received.tenant, reply, "", "");
             return;
         }
         assert!(job.latest.0 < count && count <= MAX_DELIVER && job.latest.1 < number, "{reply} after {job:?}");
-        (job.latest, job.may_be_done) = ((count, number), false);
+        job.latest = (count, number);
+        job.may_be_done &= !self.is_by_subject;
         if self.is_by_subject || count == 1 {
             let last = self.order.insert((job.tenant, if self.is_by_subject { job.subject } else { 0 }), seq);
             assert!(last <= Some(seq), "{seq} is delivered after {last:?}");

@@ -64,6 +64,70 @@ fn repeated_ids_are_stored_once_also_after_a_restart() {
 }
 
 #[test]
+fn ids_are_bytes() {
+    let mut home = Home::new();
+    home.create("S", json!({ "subjects": ["s"] }));
+    let mut publish = |header: &[u8]| {
+        let answers = home.send("s", [b"NATS/1.0\r\n", header, b"\r\n\r\n"].concat(), "");
+        serde_json::from_slice::<Value>(&answers[0].payload).unwrap()
+    };
+    assert_eq!(publish(b"Nats-Msg-Id: M\xfcller-1")["seq"], 1);
+    assert_eq!(publish(b"Nats-Msg-Id: M\xf6ller-1")["seq"], 2);
+    assert_eq!(publish(b"Nats-Msg-Id: M\xfcller-1")["duplicate"], true);
+    assert_eq!(publish(b"Nats-Expected-Last-Msg-Id: M\xfcller-1")["error"]["err_code"], 10070);
+    assert_eq!(publish(b"Nats-Expected-Last-Msg-Id: M\xf6ller-1")["seq"], 3);
+}
+
+#[test]
+fn the_status_line_of_a_publish_is_not_stored() {
+    let mut home = super::queues::queue(json!({}));
+    home.send("q", "NATS/1.0 503\r\n\r\n", "");
+    assert_eq!(home.ask("USAGE", &json!({}))["bytes"], 31);
+    home.send("q", "NATS/1.0 404 No Messages\r\nA: b\r\n\r\n", "");
+    let messages = home.pull("Q", "w", 2);
+    assert_eq!([&messages[0].headers, &messages[1].headers], ["", "NATS/1.0\r\nA: b\r\n\r\n"]);
+}
+
+#[test]
+fn all_pages_of_subjects_have_the_length_of_the_first() {
+    let mut home = Home::new();
+    home.keeper.quota.payload_bytes = 4096;
+    home.create("S", json!({ "subjects": ["s.>"] }));
+    for number in 0..150 {
+        home.publish(&format!("s.{number:03}{}", "\"".repeat(number / 10)), "");
+    }
+    let mut page = |offset: u64| home.ask("STREAM.INFO.S", &json!({ "subjects_filter": ">", "offset": offset }));
+    let length = page(0)["limit"].as_u64().unwrap();
+    assert!(length < 150);
+    for offset in (0..).map(|number| number * length).take_while(|offset| *offset < 150) {
+        assert_eq!(page(offset)["state"]["subjects"].as_object().unwrap().len() as u64, length.min(150 - offset));
+    }
+}
+
+#[test]
+fn a_get_finds_the_first_message_from_a_time() {
+    let mut home = Home::new();
+    home.create("S", json!({ "subjects": ["s.*"] }));
+    for (subject, payload) in [("s.a", "0"), ("s.b", "1"), ("s.a", "2")] {
+        home.publish(subject, payload);
+        home.pass(1000);
+    }
+    let at = |millis: u64| crate::clock::text_of(START_NS + millis * 1_000_000);
+    for (request, beginning, payload) in [
+        (json!({ "start_time": at(500) }), "NATS/1.0\r\nNats-Stream", "1"),
+        (json!({ "start_time": at(1000), "next_by_subj": "s.a" }), "NATS/1.0\r\nNats-Stream", "2"),
+        (json!({ "start_time": at(2001) }), "NATS/1.0 404", ""),
+        (json!({ "start_time": at(0), "seq": 1 }), "NATS/1.0 408", ""),
+        (json!({ "seq": 1, "batch": 2 }), "NATS/1.0 408", ""),
+    ] {
+        let answer = home.send("$JS.API.DIRECT.GET.S", "", &request.to_string()).remove(0);
+        assert!(answer.headers.starts_with(beginning.as_bytes()) && answer.payload == payload, "{request}: {answer:?}");
+    }
+    assert_eq!(home.ask("STREAM.MSG.GET.S", &json!({ "start_time": at(500) }))["message"]["seq"], 2);
+    assert!(home.send("$JS.API.DIRECT.GET.S", "", r#"{"seq":1,"no_hdr":true}"#)[0].headers.is_empty());
+}
+
+#[test]
 fn conditions_hold_or_nothing_is_stored() {
     let mut home = Home::new();
     for (name, direct) in [("S", false), ("D", true)] {

@@ -47,7 +47,11 @@ fn no_agent_reads_or_writes_through_a_stream_against_its_rules() {
     ] {
         assert_eq!(home.ask(request, &body)["error"]["code"], 403, "{request}");
     }
-    for header in ["Glocal-Dead-Subject: q.secret", "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: q.secret"] {
+    for header in [
+        "Glocal-Dead-Subject: q.secret",
+        "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: q.secret",
+        "Nats-Schedule-Next: purge\r\nNats-Scheduler: q.secret",
+    ] {
         assert_eq!(home.publish_with("q.open", header, "")["error"]["code"], 403, "{header}");
     }
     assert!(home.send("$JS.API.DIRECT.GET.Q.q.secret", "", "").iter().all(|answer| answer.payload.is_empty()));
@@ -61,6 +65,20 @@ fn no_agent_reads_or_writes_through_a_stream_against_its_rules() {
     assert_eq!(home.ask("USAGE", &json!({}))["error"]["code"], 403);
     assert!(!home.ack(&delivery, ""));
     assert_eq!(home.publish("q.open", "under a grant"), 3);
+}
+
+#[test]
+fn a_refusal_for_the_quota_names_the_dead_letters_only_to_the_tenant() {
+    let mut home = queue(json!({ "metadata": { "glocal.dead_letter": "dead" } }));
+    home.publish("dead", "letter");
+    home.keeper.quota.bytes = 50;
+    let mut description = |rights: Arc<dyn Rights>| {
+        home.rights = rights;
+        home.publish_with("q", "", "job")["error"]["description"].clone()
+    };
+    let plain = "resource limits exceeded for account";
+    assert_eq!(description(Arc::new(All)), format!("{plain}: the stream of dead letters 'DEAD' uses 40 of 50 bytes"));
+    assert_eq!(description(Arc::new(Restricted { is_own: false })), plain);
 }
 
 #[test]

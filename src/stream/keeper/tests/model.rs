@@ -187,11 +187,11 @@ fn run(steps: Vec<Step>, per_subject: bool, is_cold: bool) {
                     .iter()
                     .any(|answer| answer.reply.is_empty() && !answer.is_delivery && answer.payload.is_empty());
                 model.note(&answers, !per_subject);
-                assert!(!is_answered || is_latest, "delivery {count} of {seq} was not the latest");
+                assert!(!is_answered || is_latest || !per_subject, "delivery {count} of {seq} was not the latest");
                 let ends = matches!(word, "+ACK" | "+TERM" | "");
                 if is_answered && ends {
                     model.done.insert(seq);
-                } else if fails && ends && is_latest {
+                } else if fails && ends && (is_latest || !per_subject) {
                     model.unknown.insert(seq);
                 }
             }

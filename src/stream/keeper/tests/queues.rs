@@ -19,8 +19,8 @@ pub(super) fn info(home: &mut Home) -> Value {
 }
 
 #[test]
-fn a_message_has_one_valid_delivery_the_latest() {
-    let mut home = queue(json!({ "ack_wait": 1_000_000_000_u64 }));
+fn a_message_of_a_fenced_consumer_has_one_valid_delivery_the_latest() {
+    let mut home = queue(json!({ "ack_wait": 1_000_000_000_u64, "metadata": { "glocal.fenced": "true" } }));
     home.publish("q", "job");
     let first = home.pull("Q", "w", 5);
     assert_eq!(payloads(&first), ["job"]);
@@ -195,6 +195,37 @@ fn consumers_begin_where_their_policy_says() {
 }
 
 #[test]
+fn a_wider_filter_of_a_queue_gets_the_older_jobs() {
+    let filtered = |filters: Value| json!({ "config": { "durable_name": "w", "ack_policy": "explicit", "max_ack_pending": 3, "filter_subjects": filters } });
+    for is_busy in [false, true] {
+        let mut home = queue(filtered(json!(["q.a"]))["config"].clone());
+        home.is_cold = true;
+        for payload in ["b1", "b2", "b3", "b4"] {
+            home.publish("q.b", payload);
+        }
+        home.publish("q.a", "a");
+        let first = home.pull("Q", "w", 9);
+        assert!(is_busy || home.ack(&first[0], ""));
+        assert_eq!(home.ask("CONSUMER.CREATE.Q.w", &filtered(json!(["q.a", "q.b"])))["num_pending"], 4);
+        home.restart();
+        let mut jobs = home.pull("Q", "w", 9);
+        assert_eq!(jobs.len(), if is_busy { 2 } else { 3 }, "max_ack_pending holds");
+        assert!(jobs.iter().all(|job| home.ack(job, "")));
+        assert!(!is_busy || home.ack(&first[0], ""));
+        jobs.extend(home.pull("Q", "w", 9));
+        assert_eq!(payloads(&jobs), ["b1", "b2", "b3", "b4"]);
+    }
+}
+
+#[test]
+fn a_consumer_that_does_not_exist_has_no_responders() {
+    let mut home = queue(json!({}));
+    for subject in ["$JS.API.CONSUMER.MSG.NEXT.Q.other", "$JS.API.CONSUMER.MSG.NEXT.X.w", "$JS.ACK.Q.other.1.1.1.1.0"] {
+        assert_eq!(home.send(subject, "", "")[0].headers, format!("NATS/1.0 503\r\nNats-Subject: {subject}\r\n\r\n"));
+    }
+}
+
+#[test]
 fn unused_consumers_disappear_and_paused_ones_wait() {
     let mut home = queue(json!({}));
     home.publish("q", "job");
@@ -231,7 +262,7 @@ fn a_delivery_that_no_client_received_does_not_count() {
     let lost = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "5").remove(0);
     let Target::Requester { to, .. } = &lost.target else { panic!("{lost:?}") };
     home.keeper.undelivered(to, &lost.reply);
-    assert!(home.pass(1).is_empty() && !home.ack(&lost, ""));
+    assert!(home.pass(1).is_empty() && !home.ack(&lost, "+WPI"));
     home.keeper.set_congested(to.origin, true);
     assert!(home.pull("Q", "w", 1).is_empty());
     home.keeper.set_congested(to.origin, false);

@@ -54,7 +54,7 @@ fn a_repeated_schedule_skips_missed_periods_and_keeps_the_quota() {
 }
 
 #[test]
-fn jumps_of_the_wall_clock_move_schedules_only_forward_and_never_end_leases() {
+fn the_clock_jumps_forwards_but_not_back_to_1970_and_never_ends_leases() {
     let mut home = scheduler();
     home.publish("now", "leased");
     let leased = home.pull("S", "w", 1);
@@ -67,4 +67,82 @@ fn jumps_of_the_wall_clock_move_schedules_only_forward_and_never_end_leases() {
     home.pass(5000);
     assert_eq!(payloads(&home.pull("S", "w", 9)), ["b"]);
     assert!(home.ack(&leased[0], ""));
+}
+
+const DAY_NS: u64 = 86_400_000_000_000;
+
+#[test]
+fn a_clock_that_was_ahead_recovers_with_or_without_a_restart() {
+    for restarts in [false, true] {
+        let mut home = scheduler();
+        home.create("AGE", json!({ "subjects": ["age"], "max_age": 10_000_000_000_u64 }));
+        home.start_ns += DAY_NS;
+        home.publish_with("age", "Nats-Msg-Id: 1", "");
+        assert!(home.keeper.output.jump.take().is_some());
+        home.publish_with("later.tick", "Nats-Schedule: @every 8s\r\nNats-Schedule-Target: now", "tick");
+        home.publish("now", "delayed");
+        let delayed = home.pull("S", "w", 1);
+        home.ack(&delayed[0], "-NAK 5s");
+        home.start_ns -= DAY_NS;
+        if restarts {
+            home.restart();
+        }
+        home.publish_with("later.a", &after(3600), "in an hour");
+        assert!(home.keeper.output.jump.take().is_some_and(|line| line.contains("it was ahead")));
+        home.restart();
+        assert!(home.pull("S", "w", 9).is_empty());
+        home.pass(9999);
+        assert_eq!(payloads(&home.pull("S", "w", 9)), ["delayed", "tick"]);
+        assert_eq!(home.publish_with("age", "Nats-Msg-Id: 1", "")["duplicate"], true);
+        home.pass(1);
+        assert_eq!(home.count("AGE"), 0);
+        assert_eq!(home.publish_with("age", "Nats-Msg-Id: 1", "")["seq"], 2);
+    }
+}
+
+#[test]
+fn a_publish_cancels_a_schedule_and_cannot_pose_as_its_copy() {
+    let mut home = scheduler();
+    home.publish_with("later.a", &after(5), "cancelled");
+    home.publish("later.b", "no schedule");
+    for header in [
+        "Nats-Scheduler: later.a",
+        "Nats-Schedule-Next: purge",
+        "Nats-Schedule-Next: 2100-01-01T00:00:00Z\r\nNats-Scheduler: later.a",
+        "Nats-Schedule-Next: purge\r\nNats-Scheduler: later.*",
+        "Nats-Schedule-Next: purge\r\nNats-Scheduler: later.b",
+        "Nats-Schedule-Next: purge\r\nNats-Scheduler: now",
+    ] {
+        assert_eq!(home.publish_with("now", header, "")["error"]["err_code"], 10212, "{header}");
+    }
+    home.publish_with("now", "Nats-Schedule-Next: purge\r\nNats-Scheduler: later.a", "instead");
+    home.pass(6000);
+    assert_eq!(payloads(&home.pull("S", "w", 9)), ["instead"]);
+}
+
+#[test]
+fn no_limit_deletes_a_schedule_or_keeps_it_from_running() {
+    for (mut config, kept) in [
+        (json!({ "max_age": 2_000_000_000_u64 }), 0),
+        (json!({ "max_msgs": 3 }), 3),
+        (json!({ "max_bytes": 200 }), 6),
+        (json!({ "max_msgs": 1, "discard": "new" }), 0),
+    ] {
+        let mut home = Home { is_cold: true, ..Home::new() };
+        config["subjects"] = json!(["now", "later.*"]);
+        config["allow_msg_schedules"] = true.into();
+        home.create("S", config.clone());
+        home.publish_with("later.a", &after(3), "due");
+        for number in 0..20 {
+            home.publish_with("now", "", "");
+            if number == 10 {
+                home.restart();
+            }
+        }
+        home.pass(2999);
+        assert_eq!(home.count("S"), 1 + kept, "{config}");
+        home.pass(1);
+        assert_eq!(home.send("$JS.API.DIRECT.GET.S.now", "", "")[0].payload, "due", "{config}");
+        assert_eq!(home.ask("STREAM.MSG.GET.S", &json!({ "seq": 1 }))["error"]["err_code"], 10037);
+    }
 }

@@ -1,0 +1,53 @@
+//! Settings that have no effect here. Each one is refused if results would be wrong without it, and otherwise named in the answer.
+
+use glocal_core::limits::{UNKNOWN_SETTING_CHARS_MAX, UNKNOWN_SETTINGS_MAX};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+/// Key of the metadata that names the settings without effect. It is never stored.
+const IGNORED: &str = "glocal.ignored";
+
+/// Returns true for a key of the metadata that a server has added, and that a client only sends back.
+pub(super) fn is_from_server(key: &str) -> bool {
+    key == IGNORED || key.starts_with("_nats.")
+}
+
+/// Returns true if a value asks for something. Clients send many settings with their defaults.
+fn is_used(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(is_on) => *is_on,
+        Value::Number(number) => number.as_i64() != Some(0),
+        Value::String(text) => !["", "default", "none"].contains(&text.as_str()),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(_) => true,
+    }
+}
+
+/// Returns the first of `keys` that the settings use.
+pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) -> Option<&'k str> {
+    keys.iter().copied().find(|key| settings.get(*key).is_some_and(is_used))
+}
+
+/// Returns the used settings that the configuration `T` does not have.
+pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Vec<String> {
+    let known = T::deserialize(settings).and_then(serde_json::to_value).unwrap_or_default();
+    let is_empty = |value: &Value| value.as_object().is_some_and(Map::is_empty);
+    let unknown = settings.iter().filter(|(key, value)| is_used(value) && !is_empty(value) && known.get(key).is_none());
+    unknown.take(UNKNOWN_SETTINGS_MAX).map(|(key, _)| key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect()).collect()
+}
+
+/// Adds names to the metadata of the configuration in the information about a stream or consumer.
+pub(crate) fn name_ignored(mut info: Value, names: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
+    for name in names {
+        let Some(config) = info.get_mut("config").and_then(Value::as_object_mut) else { break };
+        let Value::Object(metadata) = config.entry("metadata").or_insert_with(|| Map::new().into()) else { break };
+        let list = match metadata.get(IGNORED).and_then(Value::as_str) {
+            Some(earlier) => format!("{earlier}, {}", name.as_ref()),
+            None => name.as_ref().to_owned(),
+        };
+        metadata.insert(IGNORED.to_owned(), list.into());
+    }
+    info
+}

@@ -1,0 +1,49 @@
+//! Header blocks of stored messages as bytes. NATS clients may send values that are not UTF-8.
+
+use bytes::Bytes;
+
+const VERSION: &[u8] = b"NATS/1.0";
+
+/// Returns the first value of a header, without leading spaces. An empty value is no value.
+pub(super) fn raw_value<'b>(block: &'b [u8], name: &str) -> Option<&'b [u8]> {
+    let mut lines = block.split(|byte| *byte == b'\n').skip(1);
+    let rest = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
+    let value = rest.strip_suffix(b"\r").unwrap_or(rest).trim_ascii_start();
+    (!value.is_empty()).then_some(value)
+}
+
+/// Removes the status from the first line of a block. Clients would take the message for a status of its consumer.
+pub(super) fn without_status(block: &Bytes) -> Bytes {
+    let Some(rest) = block.strip_prefix(VERSION) else { return block.clone() };
+    match rest.iter().position(|byte| b"\r\n".contains(byte)).map(|end| rest.split_at(end)) {
+        Some(([], _)) => block.clone(),
+        Some((_, lines)) if !lines.trim_ascii().is_empty() => [VERSION, lines].concat().into(),
+        _ => Bytes::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_keep_all_their_bytes() {
+        let block = b"NATS/1.0\r\nId-2: no\r\nId:  M\xfcller \r\nId: second\r\nEmpty: \r\n\r\n";
+        assert_eq!(raw_value(block, "Id"), Some(&b"M\xfcller "[..]));
+        assert_eq!(raw_value(block, "Empty"), None);
+        assert_eq!(raw_value(block, "id"), None);
+    }
+
+    #[test]
+    fn only_the_status_is_removed() {
+        for (block, expected) in [
+            ("", ""),
+            ("NATS/1.0\r\n\r\n", "NATS/1.0\r\n\r\n"),
+            ("NATS/1.0 503\r\n\r\n", ""),
+            ("NATS/1.0 503", ""),
+            ("NATS/1.0 100 Idle Heartbeat\r\nA: 503\r\n\r\n", "NATS/1.0\r\nA: 503\r\n\r\n"),
+        ] {
+            assert_eq!(without_status(&Bytes::from(block)), expected);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Jumps of the wall clock.
+//!
+//! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
+//! again at once, and repeating schedules are set again by the work of their streams.
+
+use std::collections::BTreeMap;
+
+use glocal_core::headers::Headers;
+use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
+
+use super::schedule::period_ns;
+use super::{Keeper, Stop};
+use crate::Now;
+use crate::clock::text_of;
+use crate::key::{Key, Kind};
+use crate::rows::Entry;
+
+/// Progress of the search for repeating schedules that were set before a jump back.
+#[derive(Debug, Default)]
+pub(super) struct Rescheduling {
+    /// Next row of a schedule, for each stream whose search is not over.
+    next: BTreeMap<u32, Key>,
+    /// Time of the clock before the jump.
+    before_ns: u64,
+}
+
+impl Rescheduling {
+    /// Returns the time to store. It stays ahead until all searches are over, so that a restart repeats the jump.
+    pub(super) fn stored_ns(&self, clock_ns: u64) -> u64 {
+        if self.next.is_empty() { clock_ns } else { clock_ns.max(self.before_ns) }
+    }
+}
+
+impl Keeper {
+    /// Moves the tenant's clock to the present.
+    pub(super) fn follow_clock(&mut self, now: Now) {
+        let expected_ns = self.clock.advance(now);
+        // Stored delays count from the stored clock, so it goes back only after they are read.
+        if !self.is_open() {
+            return;
+        }
+        if self.clock.go_back(now) {
+            self.rewrite_times(expected_ns);
+        }
+        let jump_ns = self.clock.ns.abs_diff(expected_ns);
+        if jump_ns >= 1_000_000_000 {
+            self.agenda.wake_all(now.time);
+        }
+        if jump_ns > CLOCK_AHEAD_NS_MAX {
+            let effect =
+                if self.clock.ns > expected_ns { "messages expire and schedules run early" } else { "it was ahead" };
+            self.output.jump = Some(format!(
+                "their clock has jumped from {} to {}: {effect}; check the time service of this machine",
+                text_of(expected_ns),
+                text_of(self.clock.ns)
+            ));
+        }
+    }
+
+    fn rewrite_times(&mut self, before_ns: u64) {
+        for consumer in self.catalog.consumers.values() {
+            consumer.store_delays(&mut self.cache);
+        }
+        self.rescheduling.before_ns = before_ns;
+        for (&number, _) in self.catalog.streams.iter().filter(|(_, stream)| stream.state.schedule_ns != 0) {
+            self.rescheduling.next.insert(number, Key::new(Kind::Schedule, number, self.clock.ns, 0));
+            self.agenda.wake((number, 0), self.now);
+        }
+    }
+
+    /// Looks at one schedule after a jump back, and returns [`Stop::More`]. A repeating one waits at most for its period.
+    pub(super) fn reschedule_next(&mut self, stream: u32) -> Result<(), Stop> {
+        let Some(&next) = self.rescheduling.next.get(&stream) else { return Ok(()) };
+        let Some(key) = self.cache.first_key(next)? else {
+            self.rescheduling.next.remove(&stream);
+            return Ok(());
+        };
+        match self.reschedule(key) {
+            Err(missing @ Stop::Missing(_)) => return Err(missing),
+            // A damaged schedule is an error for its own run, and must not hold up the others.
+            _ => self.rescheduling.next.insert(stream, key.next()),
+        };
+        Err(Stop::More)
+    }
+
+    fn reschedule(&mut self, key: Key) -> Result<(), Stop> {
+        let Some(entry) = self.entry(key.stream, key.b)?.cloned() else { return Ok(()) };
+        let headers = Headers::decode(&self.message(key.stream, entry.seq, 1)?.headers);
+        let due_ns = period_ns(&headers).map(|period_ns| self.clock.ns.saturating_add(period_ns));
+        if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns < entry.due_ns) {
+            self.cache.put(key, None);
+            self.index(key.stream, Entry { due_ns, ..entry })?;
+        }
+        Ok(())
+    }
+}

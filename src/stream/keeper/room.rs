@@ -1,0 +1,116 @@
+//! Limits that refuse a new message: those of its stream, the tenant's quota and the disk.
+
+use glocal_core::name::RawName;
+
+use super::{Keeper, Rights, Stop};
+use crate::config::{Discard, limit};
+use crate::error::ApiError;
+use crate::rows::Stored;
+
+/// Exceptions from the limits for one message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Allowance {
+    /// Size by which the tenant may exceed its quota.
+    pub(super) credit_bytes: u64,
+    /// True if the message takes the place of its schedule, so that it fits into a full stream.
+    pub(super) replaces_schedule: bool,
+    /// True if the message deletes the others of its subject, so that it fits into a full subject.
+    pub(super) is_rollup: bool,
+}
+
+impl Allowance {
+    pub(super) const fn credit(credit_bytes: u64) -> Self {
+        Self { credit_bytes, replaces_schedule: false, is_rollup: false }
+    }
+}
+
+fn exceeds(value: u64, max: i64) -> bool {
+    limit(max).is_some_and(|max| value > max)
+}
+
+impl Keeper {
+    /// Checks all limits that refuse a new message.
+    pub(super) fn check_room(&self, number: u32, message: &Stored, allowance: Allowance) -> Result<(), Stop> {
+        let config = &self.catalog.stream(number)?.row.config;
+        let content = (message.headers.len() + message.payload.len()) as u64;
+        if config.sealed {
+            return Err(ApiError::sealed().into());
+        }
+        if exceeds(content, config.max_msg_size) || content > self.quota.payload_bytes.into() {
+            return Err(ApiError::message_too_large().into());
+        }
+        if config.discard == Discard::New {
+            self.check_not_full(number, message, allowance)?;
+        }
+        if exceeds(message.size(), config.max_bytes) {
+            return Err(ApiError::bytes_full().into());
+        }
+        let used_bytes = self.catalog.tenant.bytes;
+        let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
+        // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
+        if used_bytes + message.size() > quota_bytes
+            && (used_bytes > quota_bytes || !self.displaces(number, message)?)
+        {
+            return Err(ApiError::resource_limits().into());
+        }
+        if self.is_full { Err(ApiError::no_storage().into()) } else { Ok(()) }
+    }
+
+    /// Checks the limits of a stream with `discard: new`. A full subject still gives up its oldest message.
+    fn check_not_full(&self, number: u32, message: &Stored, allowance: Allowance) -> Result<(), Stop> {
+        let stream = self.catalog.stream(number)?;
+        let config = &stream.row.config;
+        let is_subject_full = self.is_subject_full(number, &message.subject)?;
+        if is_subject_full && config.discard_new_per_subject && !allowance.is_rollup {
+            return Err(ApiError::subject_full().into());
+        }
+        if allowance.replaces_schedule {
+            return Ok(());
+        }
+        if !is_subject_full && exceeds(stream.limited_messages() + 1, config.max_msgs) {
+            return Err(ApiError::messages_full().into());
+        }
+        if exceeds(stream.limited_bytes() + message.size(), config.max_bytes) {
+            let oldest = if is_subject_full { self.oldest_of(number, &message.subject)? } else { None };
+            if oldest.is_none_or(|oldest| oldest.bytes < message.size()) {
+                return Err(ApiError::bytes_full().into());
+            }
+        }
+        Ok(())
+    }
+
+    fn is_subject_full(&self, number: u32, subject: &str) -> Result<bool, Stop> {
+        let max = self.catalog.stream(number)?.row.config.max_msgs_per_subject;
+        Ok(max > 0 && exceeds(self.subject(number, subject)?.messages + 1, max))
+    }
+
+    /// Returns true if a limit of the stream deletes an older message for this one.
+    fn displaces(&self, number: u32, message: &Stored) -> Result<bool, Stop> {
+        let stream = self.catalog.stream(number)?;
+        Ok(stream.is_over(1, message.size()) || self.is_subject_full(number, &message.subject)?)
+    }
+
+    /// Returns the refusal of a publish above the quota. For the tenant's own agents it names the largest stream, which
+    /// is often a forgotten one of dead letters.
+    pub(super) fn quota_refusal(&mut self, rights: &dyn Rights, refused: u32) -> ApiError {
+        let mut error = ApiError::resource_limits();
+        let catalog = &self.catalog;
+        let largest = catalog.streams.iter().max_by_key(|(_, stream)| stream.state.bytes);
+        self.cache.visit(catalog.streams.len());
+        let Some((&number, largest)) = largest.filter(|(_, stream)| stream.state.bytes > 0 && rights.is_own()) else {
+            return error;
+        };
+        let consumers = catalog.consumers_of(refused).inspect(|_| self.cache.visit(4));
+        let mut subjects = consumers.filter_map(|one| RawName::parse(one.row.config.dead_letter()?.as_bytes()).ok());
+        let has_letters = subjects.any(|subject| catalog.route(subject).0 == Some(number));
+        error.description = format!(
+            "{}: the {} '{}' uses {} of {} bytes",
+            error.description,
+            if has_letters { "stream of dead letters" } else { "largest stream" },
+            largest.row.config.name,
+            largest.state.bytes,
+            self.quota.bytes
+        );
+        error
+    }
+}

@@ -1,0 +1,80 @@
+//! Settings and headers work, are refused, or are named in the answer.
+
+use super::*;
+
+fn consumer(home: &mut Home, mut config: Value) -> Value {
+    config["durable_name"] = "c".into();
+    config["ack_policy"] = "explicit".into();
+    home.ask("CONSUMER.CREATE.S.c", &json!({ "config": config }))
+}
+
+fn ignored(answer: &Value) -> &Value {
+    &answer["config"]["metadata"]["glocal.ignored"]
+}
+
+#[test]
+fn settings_without_effect_are_named_and_can_be_sent_back() {
+    let mut home = Home::new();
+    let config = json!({ "name": "S", "storage": "memory", "novelty": 1, "unused": false, "metadata": {} });
+    assert_eq!(ignored(&home.ask("STREAM.CREATE.S", &config)), "storage, novelty");
+    let info = home.ask("STREAM.INFO.S", &json!({}));
+    assert_eq!(ignored(&info), "storage");
+    assert_eq!(home.ask("STREAM.CREATE.S", &info["config"])["config"], info["config"]);
+
+    let answer =
+        consumer(&mut home, json!({ "replay_policy": "original", "flow_control": true, "priority_policy": "none" }));
+    assert_eq!(ignored(&answer), "replay_policy, flow_control");
+    let again = home.ask("CONSUMER.CREATE.S.c", &json!({ "config": answer["config"], "action": "create" }));
+    assert_eq!(ignored(&again), "replay_policy");
+    assert!(ignored(&consumer(&mut home, json!({}))).is_null());
+}
+
+#[test]
+fn settings_that_results_depend_on_are_refused() {
+    let mut home = Home::new();
+    let markers = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "subject_delete_marker_ttl": 1_000_000_000 }));
+    assert_eq!(markers["error"]["description"], "the setting 'subject_delete_marker_ttl' is not supported");
+    home.create("S", json!({ "subject_delete_marker_ttl": 0 }));
+    let pinned = consumer(&mut home, json!({ "priority_policy": "pinned_client", "priority_groups": ["a"] }));
+    assert_eq!(pinned["error"]["description"], "the setting 'priority_policy' is not supported");
+    consumer(&mut home, json!({}));
+    assert!(
+        home.send("$JS.API.CONSUMER.MSG.NEXT.S.c", "", r#"{"min_pending":5}"#)[0].headers.starts_with(b"NATS/1.0 400")
+    );
+}
+
+#[test]
+fn a_request_for_an_unknown_api_level_is_refused() {
+    let mut home = Home::new();
+    home.create("S", json!({}));
+    consumer(&mut home, json!({}));
+    let mut ask = |request: &str, level: &str| {
+        let headers = format!("NATS/1.0\r\nNats-Required-Api-Level: {level}\r\n\r\n");
+        let answer = home.send(&format!("$JS.API.{request}"), headers, "").remove(0);
+        String::from_utf8([answer.headers, answer.payload].concat()).unwrap()
+    };
+    assert!(!ask("STREAM.INFO.S", "2").contains("error"));
+    assert!(ask("STREAM.DELETE.S", "99").contains("10185") && ask("STREAM.DELETE.S", "x").contains("10185"));
+    assert!(ask("DIRECT.GET.S.S", "99").starts_with("NATS/1.0 412"));
+    assert!(ask("CONSUMER.MSG.NEXT.S.c", "99").starts_with("NATS/1.0 412"));
+}
+
+#[test]
+fn consumer_limits_are_defaults_and_bounds() {
+    let mut home = Home::new();
+    let hour_ns = 3_600_000_000_000_u64;
+    home.create("S", json!({ "consumer_limits": { "max_ack_pending": 5, "inactive_threshold": hour_ns } }));
+    assert_eq!(consumer(&mut home, json!({ "max_ack_pending": 6 }))["error"]["err_code"], 10121);
+    assert_eq!(consumer(&mut home, json!({ "inactive_threshold": hour_ns + 1 }))["error"]["err_code"], 10153);
+    let config = &consumer(&mut home, json!({}))["config"];
+    assert_eq!([&config["max_ack_pending"], &config["inactive_threshold"]], [5, hour_ns]);
+    let lowered = home.ask("STREAM.UPDATE.S", &json!({ "name": "S", "consumer_limits": { "max_ack_pending": 4 } }));
+    assert_eq!(lowered["error"]["description"], "consumer 'c': max_ack_pending is above the stream's limit of 4");
+}
+
+#[test]
+fn each_delivery_may_have_its_own_backoff() {
+    let mut home = Home::new();
+    home.create("S", json!({}));
+    assert_eq!(consumer(&mut home, json!({ "backoff": [1, 2, 3], "max_deliver": 3 }))["name"], "c");
+}
