@@ -30,12 +30,15 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
+  differential
+             random sequences of stream operations show no undocumented difference from nats-server
+             (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
 
-'release' and 'clients' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries to use instead.
+'release', 'clients' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover turns power kills timing modes matrix models soak)
+PARTS=(release clients upgrade failover turns power kills timing modes matrix models soak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -163,6 +166,11 @@ part_models() {
 
 # shellcheck disable=SC2329
 part_soak() { run/tests/streams_soak.sh --minutes 60; }
+
+# shellcheck disable=SC2329
+part_differential() {
+    prepare python openssl && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds 0..1000000 --minutes 20
+}
 
 WANTED=()
 for argument in "$@"; do

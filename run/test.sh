@@ -143,6 +143,7 @@ declare -A NEEDS=(
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
+    [streams_differential_test]='python openssl'
 )
 
 scripts() {

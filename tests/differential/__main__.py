@@ -1,0 +1,129 @@
+"""Differential test of streams: runs random sequences on Glocal and on nats-server, and shrinks each difference.
+
+Start it with run/tests/streams_differential_test.sh, which provides both servers.
+"""
+
+import argparse
+import json
+import pathlib
+import re
+import signal
+import sys
+import time
+
+CLIENTS = pathlib.Path(__file__).resolve().parents[1] / "clients"
+sys.path += [str(CLIENTS), str(CLIENTS / "raw")]
+
+import documented  # noqa: E402
+import servers  # noqa: E402
+from connection import Connection  # noqa: E402
+from generate import sequence  # noqa: E402
+from lockstep import MAX_PAYLOAD, Difference, Run, await_streams  # noqa: E402
+
+SCRIPT = "run/tests/streams_differential_test.sh"
+# Shrinking only chooses an example of a known difference, so it may be less patient than a verdict.
+SHRINK_PATIENCE_S = 1
+
+
+def read_options():
+    parser = argparse.ArgumentParser(prog=SCRIPT, description=__doc__.splitlines()[0])
+    parser.add_argument("--seeds", default="0..3", help="a seed, or FIRST..END without END (default: %(default)s)")
+    parser.add_argument("--minutes", type=float, help="begin no seed after this time, for example 20")
+    parser.add_argument("--steps", help="run only these steps of each seed, for example 0,1,17")
+    parser.add_argument("--patience", type=float, default=20, help="seconds until a state must be equal (default: 20)")
+    for name in ("--glocal", "--node", "--url", "--agent", "--nats-server", "--directory"):
+        parser.add_argument(name, required=True, help=argparse.SUPPRESS)
+    return parser.parse_args()
+
+
+def describe_servers(options):
+    directory = pathlib.Path(options.directory)
+    root = pathlib.Path(options.agent).with_name("root.pem")
+    identity = ["--ca", str(root), "--cert", f"{options.agent}.pem", "--key", f"{options.agent}.key"]
+    command = [options.glocal, "run", "-c", options.node]
+    glocal = servers.Server("glocal", options.url, identity, command, log=str(directory / "glocal.log"))
+    return [glocal, servers.reference(options.nats_server, directory / "reference", MAX_PAYLOAD, streams=True)]
+
+
+def first_difference(pair, steps, chosen, patience_s):
+    """Runs the chosen steps. Returns the first difference and the steps that ran until then, or None."""
+    run = Run(pair, steps[0]["name_bytes"], patience_s)
+    done = []
+    try:
+        for index in chosen:
+            done.append(index)
+            run.step(steps[index])
+        run.compare_contents()
+    except Difference as difference:
+        return difference, done
+    finally:
+        run.close()
+    return None
+
+
+def shrink(pair, steps, difference, chosen):
+    """Leaves out ever smaller parts, as long as a difference of the same kind remains. The first step makes the stream."""
+    size = len(chosen) // 2
+    while size:
+        start = 1
+        while start < len(chosen):
+            found = first_difference(pair, steps, chosen[:start] + chosen[start + size :], SHRINK_PATIENCE_S)
+            if found and found[0].about == difference.about:
+                difference, chosen = found
+            else:
+                start += size
+        size //= 2
+    return difference, chosen
+
+
+def shortened(text):
+    """Cuts the padding of the longest names."""
+    return re.sub(r"(\w)\1{20,}", r"\1\1\1…", text)
+
+
+def report(seed, steps, difference, chosen):
+    print(shortened(f"FAIL  seed {seed}: {difference}"))
+    for index in chosen:
+        print(shortened(f"      {index:2} {json.dumps(steps[index], ensure_ascii=False)}"))
+    print(f"      repeat: {SCRIPT} --seeds {seed} --steps {','.join(map(str, chosen))}", flush=True)
+
+
+def run_seeds(pair, options):
+    first, _, end = options.seeds.partition("..")
+    began = time.monotonic()
+    ran = 0
+    failed = 0
+    for seed in range(int(first), int(end or int(first) + 1)):
+        if options.minutes and time.monotonic() - began > 60 * options.minutes:
+            break
+        steps = sequence(seed)
+        chosen = [int(index) for index in options.steps.split(",")] if options.steps else range(len(steps))
+        found = first_difference(pair, steps, chosen, options.patience)
+        ran += 1
+        if found:
+            failed += 1
+            report(seed, steps, *(found if options.steps else shrink(pair, steps, *found)))
+    for row, count in sorted(documented.USES.items()):
+        print(f"      documented, {count} times: {row}")
+    print(f"{ran} seeds in {time.monotonic() - began:.0f} s, {failed} with an undocumented difference")
+    return ran > 0 and failed == 0
+
+
+def main():
+    options = read_options()
+    # The servers must also end if this program is terminated.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    pair = describe_servers(options)
+    try:
+        for server in pair:
+            server.start()
+            connection = Connection(server)
+            await_streams(connection)
+            connection.close()
+        return 0 if run_seeds(pair, options) else 1
+    finally:
+        for server in pair:
+            server.stop()
+
+
+sys.exit(main())

@@ -1,0 +1,157 @@
+"""Deliberate differences. Each one names its row in the table "Differences from nats-server" of docs/STREAMS.md.
+
+A difference in an answer is accepted by `explains`. A difference that would leave the servers in different states cannot be
+run past, so an `avoid_…` function leaves out the step. These functions look at the steps and at nats-server, never at Glocal.
+"""
+
+import collections
+import functools
+import pathlib
+import re
+
+DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "STREAMS.md"
+# Number of uses of each row.
+USES = collections.Counter()
+SUCCESS = ("", "+ACK", "+OK", "+NXT")
+ENDS_LOWER = "`+TERM` or deletion of an open message with `ack_policy: all`"
+LIMIT_ORDER = "two rules that delete at once"
+
+
+class Avoided(Exception):
+    pass
+
+
+@functools.cache
+def rows():
+    table = DOCUMENT.read_text().partition("## Differences from nats-server")[2].partition("\n## ")[0]
+    return {line.split(" | ")[0].removeprefix("| ") for line in table.splitlines()}
+
+
+def applies(row, condition):
+    if row not in rows():
+        raise LookupError(f"the table of differences in {DOCUMENT} has no row '{row}'")
+    if condition:
+        USES[row] += 1
+    return condition
+
+
+def avoid(row, condition):
+    if applies(row, condition):
+        raise Avoided(row)
+
+
+def explains(about, glocal, nats):
+    """Returns true if two different answers are documented, and have left both servers in the same state."""
+    if about == "publish" and "duplicate" in glocal:
+        return applies("repeated id in a publish with a condition", "error" in nats)
+    if about in ("get", "contents"):
+        is_too_large = glocal in ({"error": 10054}, {"status": "500"}) and nats.get("size", 0) > 750_000
+        return applies("`STREAM.MSG.GET` or direct get whose answer would exceed `max_payload`", is_too_large)
+    errors = (
+        (about, glocal.get("error"), nats.get("error")) if isinstance(glocal, dict) and isinstance(nats, dict) else None
+    )
+    return applies("numbers and texts of some errors", errors in OTHER_ERRORS)
+
+
+# Kind of request, Glocal's error and that of nats-server.
+OTHER_ERRORS = {
+    ("delete", 10043, 10057),
+    ("consumer", 10098, 10084),
+    ("update", 10052, 10069),
+    # These requests have two mistakes, and the servers check them in different orders.
+    ("purge", 10110, 10003),
+    ("purge", 10109, 10003),
+    *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in (10012, 10026, 10099, 10100)),
+    *(("publish", error, 10054) for error in (10060, 10070, 10071, 10111, 10188, 10189, 10190, 10212)),
+}
+
+
+def is_extra_advisory(run, advisory):
+    is_idle = (advisory["consumer"], advisory["stream_seq"]) in run.idle_terminations
+    is_deleted = "deleted" in advisory.get("reason", "").lower()
+    return advisory["type"].endswith("terminated") and (is_idle or is_deleted) and "advisory `MSG_TERMINATED`" in rows()
+
+
+def deletes_schedules(config):
+    return config["retention"] == "interest" or max(config.get("max_msgs", 0), config.get("max_bytes", 0)) > 0
+
+
+def has_schedule(run):
+    return "error" not in run.nats.stored({"last_by_subj": f"{run.token}.later.*"})
+
+
+def is_wanted(run, subject):
+    filters = [text for config in run.consumers.values() for text in config.get("filter_subjects", [">"])]
+    return any(
+        re.fullmatch(text.replace(".", r"\.").replace("*", "[^.]+").replace(">", ".+"), subject) for text in filters
+    )
+
+
+def avoid_gap(run):
+    """Leaves out a step that may delete an open message, and leave an older one."""
+    names = [name for name, config in run.consumers.items() if config["ack_policy"] == "all"]
+    avoid(ENDS_LOWER, any(run.state["consumers"][name].get("num_ack_pending", 0) > 1 for name in names))
+
+
+def avoid_purge(run, request):
+    avoid("purge up to a missing sequence", "seq" in request and not run.has(request["seq"]))
+    if "filter" in request:
+        avoid_gap(run)
+
+
+def avoid_update(run, changes):
+    config = {**run.config, **changes}
+    is_strict = config.get("discard") == "new" or config.get("deny_purge") or config.get("sealed")
+    avoid("schedules with `discard: new`; with `deny_purge`", config.get("allow_msg_schedules") and is_strict)
+    avoid("waiting schedules", deletes_schedules(config) and has_schedule(run))
+    trims_stream = any(changes.get(key, 0) > 0 for key in ("max_msgs", "max_bytes")) or changes.get("discard") == "old"
+    trims_some = changes.get("max_msgs_per_subject", 0) > 0 or changes.get("retention") == "interest"
+    avoid(LIMIT_ORDER, trims_stream and trims_some)
+    if trims_some:
+        avoid_gap(run)
+
+
+def avoid_expiry(run):
+    avoid("waiting schedules", has_schedule(run))
+
+
+def avoid_schedule(run):
+    avoid("waiting schedules", run.config.get("allow_msg_schedules") and deletes_schedules(run.config))
+
+
+def avoid_publish(run, subject, headers, size):
+    # The stored size is at most 34 bytes larger.
+    is_too_large = 0 < run.config.get("max_bytes", 0) < size + len(subject) + 34
+    avoid("message larger than `max_bytes`", is_too_large and run.config.get("discard") != "new")
+    replaces = headers.get("Nats-Rollup") == "sub" or "Nats-Schedule-Next" in headers
+    is_limited = max(run.config.get("max_msgs", 0), run.config.get("max_bytes", 0)) > 0
+    avoid(LIMIT_ORDER, replaces and is_limited and run.config.get("discard") != "new")
+    if replaces or run.config.get("max_msgs_per_subject", 0) > 0:
+        avoid_gap(run)
+    may_be_full = run.config.get("discard") == "new" and (is_limited or run.config.get("discard_new_per_subject"))
+    is_unwanted = run.config["retention"] == "interest" and not is_wanted(run, subject)
+    avoid("message that no consumer wants, for a full stream with retention by interest", may_be_full and is_unwanted)
+    ids = {headers.get("Nats-Msg-Id"), headers.get("Nats-Expected-Last-Msg-Id")}
+    avoid("id of a deleted message after a restart", ids & run.forgotten_ids)
+
+
+def avoid_answer(run, delivery, word):
+    config = run.consumers[delivery.consumer]
+    avoid("`-NAK`, `+WPI` or `+TERM` of an earlier delivery", not delivery.is_latest and word not in SUCCESS)
+    is_late = not delivery.is_latest or (config["ack_policy"] == "all" and not run.has(delivery.seq))
+    avoid("`+ACK` of an earlier delivery from before a restart or a seek", is_late and delivery.precedes_restart)
+    is_last = 0 < config.get("max_deliver", 0) <= delivery.count
+    avoid("`-NAK` with a delay for the last delivery", is_last and ("delay" in word or "1h" in word))
+    if config["ack_policy"] == "all":
+        avoid(ENDS_LOWER, word.startswith("+TERM"))
+        later = [one for one in run.deliveries[run.deliveries.index(delivery) :] if one.consumer == delivery.consumer]
+        is_overtaken = any(one.is_acknowledged and one.seq < delivery.seq for one in later)
+        avoid("answer after the `+ACK` of a later redelivery, with `ack_policy: all`", is_overtaken)
+
+
+def avoid_consumer(run, name, config):
+    loses_filter = "filter_subjects" in run.consumers.get(name, {}) and "filter_subjects" not in config
+    starts_later = config.get("opt_start_seq", 0) > run.state.get("last_seq", 0) + 1
+    avoid("`num_pending`", loses_filter or starts_later)
+    changes_filter = name in run.pulled and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
+    avoid("changed filter", changes_filter)
