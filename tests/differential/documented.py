@@ -14,6 +14,7 @@ DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "STREAMS.md"
 USES = collections.Counter()
 SUCCESS = ("", "+ACK", "+OK", "+NXT")
 ENDS_LOWER = "`+TERM` or deletion of an open message with `ack_policy: all`"
+TOO_LARGE = "`STREAM.MSG.GET` or direct get whose answer would exceed `max_payload`"
 LIMIT_ORDER = "two rules that delete at once"
 
 
@@ -46,7 +47,7 @@ def explains(about, glocal, nats):
         return applies("repeated id in a publish with a condition", "error" in nats)
     if about in ("get", "contents"):
         is_too_large = glocal in ({"error": 10054}, {"status": "500"}) and nats.get("size", 0) > 750_000
-        return applies("`STREAM.MSG.GET` or direct get whose answer would exceed `max_payload`", is_too_large)
+        return applies(TOO_LARGE, is_too_large)
     errors = (
         (about, glocal.get("error"), nats.get("error")) if isinstance(glocal, dict) and isinstance(nats, dict) else None
     )
@@ -93,10 +94,20 @@ def avoid_gap(run):
     avoid(ENDS_LOWER, any(run.state["consumers"][name].get("num_ack_pending", 0) > 1 for name in names))
 
 
+def avoid_purge_by_subject(run):
+    has_open = any(consumer.get("num_ack_pending") for consumer in run.state["consumers"].values())
+    avoid("purge or roll-up of a subject with open messages", has_open)
+
+
+def avoid_get(run, seq):
+    """Leaves out a step that needs the time of a message which Glocal cannot show."""
+    avoid(TOO_LARGE, run.nats.get({"seq": seq}).get("size", 0) > 750_000)
+
+
 def avoid_purge(run, request):
     avoid("purge up to a missing sequence", "seq" in request and not run.has(request["seq"]))
     if "filter" in request:
-        avoid_gap(run)
+        avoid_purge_by_subject(run)
 
 
 def avoid_update(run, changes):
@@ -104,6 +115,12 @@ def avoid_update(run, changes):
     is_strict = config.get("discard") == "new" or config.get("deny_purge") or config.get("sealed")
     avoid("schedules with `discard: new`; with `deny_purge`", config.get("allow_msg_schedules") and is_strict)
     avoid("waiting schedules", deletes_schedules(config) and has_schedule(run))
+    gains_interest = run.config["retention"] == "limits" and config["retention"] == "interest"
+    avoid("update to retention by interest", gains_interest and "messages" in run.state)
+    avoid(
+        "sealing with `deny_purge` and `allow_rollup_hdrs`",
+        all(config.get(key) for key in ("sealed", "deny_purge", "allow_rollup_hdrs")),
+    )
     trims_stream = any(changes.get(key, 0) > 0 for key in ("max_msgs", "max_bytes")) or changes.get("discard") == "old"
     trims_some = changes.get("max_msgs_per_subject", 0) > 0 or changes.get("retention") == "interest"
     avoid(LIMIT_ORDER, trims_stream and trims_some)
@@ -126,7 +143,9 @@ def avoid_publish(run, subject, headers, size):
     replaces = headers.get("Nats-Rollup") == "sub" or "Nats-Schedule-Next" in headers
     is_limited = max(run.config.get("max_msgs", 0), run.config.get("max_bytes", 0)) > 0
     avoid(LIMIT_ORDER, replaces and is_limited and run.config.get("discard") != "new")
-    if replaces or run.config.get("max_msgs_per_subject", 0) > 0:
+    if replaces and (run.config.get("allow_rollup_hdrs") or run.config.get("allow_msg_schedules")):
+        avoid_purge_by_subject(run)
+    if run.config.get("max_msgs_per_subject", 0) > 0:
         avoid_gap(run)
     may_be_full = run.config.get("discard") == "new" and (is_limited or run.config.get("discard_new_per_subject"))
     is_unwanted = run.config["retention"] == "interest" and not is_wanted(run, subject)

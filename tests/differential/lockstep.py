@@ -200,6 +200,8 @@ class Run:
     def get(self, direct, back=None, time_back=None, **which):
         if back is not None:
             which["seq"] = self.seq(back)
+        if time_back is not None:
+            documented.avoid_get(self, self.seq(time_back))
 
         def ask(side):
             request = dict(which)
