@@ -172,5 +172,7 @@ def avoid_consumer(run, name, config):
     loses_filter = "filter_subjects" in run.consumers.get(name, {}) and "filter_subjects" not in config
     starts_later = config.get("opt_start_seq", 0) > run.state.get("last_seq", 0) + 1
     avoid("`num_pending`", loses_filter or starts_later)
+    lacks_last = config.get("deliver_policy") == "last" and "messages" in run.state and not run.has(run.seq(0))
+    avoid("`deliver_policy: last` if the last sequence is deleted", lacks_last)
     changes_filter = name in run.pulled and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
     avoid("changed filter", changes_filter)
