@@ -27,12 +27,15 @@ unpack() {
     git archive "$1" | extract
 }
 
+# build TARGET…: builds in $CACHE/source. All commits share the builds of their dependencies.
+build() { (cd "$CACHE/source" && cargo build --locked --quiet --target-dir "$CACHE/build" "$@"); }
+
 # build_release COMMIT
 build_release() {
     [ ! -x "$CACHE/glocal-$1" ] || return 0
     say "building $1"
     unpack "$1"
-    (cd "$CACHE/source" && cargo build --locked --quiet --bin glocal --target-dir "$CACHE/build")
+    build --bin glocal
     cp "$CACHE/build/debug/glocal" "$CACHE/glocal-$1"
 }
 
@@ -64,16 +67,17 @@ if ! command -v cargo-semver-checks >/dev/null; then
 fi
 for release in "${RELEASES[@]}"; do build_release "$release"; done
 say "building today's binary"
-cargo build --locked --quiet --bin glocal --target-dir "$CACHE/today"
-TODAY=$CACHE/today/debug/glocal
+unpack_today
+build --bin glocal
+TODAY=$CACHE/glocal-today
+cp "$CACHE/build/debug/glocal" "$TODAY"
 
 for release in "${RELEASES[@]}"; do
     verify "brokers of $release are upgraded under traffic" python3 -u tests/upgrade/rolling.py "$release" "$CACHE/glocal-$release" "$TODAY"
-    verify "the saved program of $release compiles" cargo build --locked --quiet --example "program-$release" --target-dir "$CACHE/today"
+    verify "the saved program of $release compiles" build --example "program-$release"
 done
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
-unpack_today
 describe_api today
 # The first release is left out. CHANGELOG.md lists the parts of its API that the second one changed.
 for release in "${RELEASES[@]:1}"; do
