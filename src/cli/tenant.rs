@@ -137,6 +137,13 @@ impl Desk {
         let before = Section::new(tenant, [0; 32]).with_part(held.part.clone(), 0);
         let mut lines = Vec::new();
         diff::sections(&mut lines, &before, &before.with_part(part.clone(), 0));
+        if part.revocations.iter().any(|one| !held.part.revocations.contains(one)) {
+            output::complain(
+                "warning",
+                "brokers cannot tell if a revocation hits a certificate; compare region and agent with the output of \
+                 'glocal pki show', including their letter case. A revocation cannot be taken back",
+            );
+        }
         let mut version = held.version;
         if applies && !lines.is_empty() {
             version = self.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await?.version;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Section};
+use glocal_core::bundle::{Bundle, Revocation, Section};
+
+use crate::inspect::{date, hex};
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed
 /// items. The contents of sections are compared if both bundles have them.
@@ -33,6 +35,7 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     map(&mut lines, "edge", &edges(old), &edges(new));
     if old.revocations != new.revocations {
         lines.push(format!("~ revocations of nodes: {} -> {}", old.revocations.len(), new.revocations.len()));
+        revocations(&mut lines, "revocation of nodes", &old.revocations, &new.revocations);
     }
     let of = |bundle: &Bundle| -> BTreeMap<String, Arc<Section>> {
         bundle.sections().map(|section| (section.tenant.to_string(), Arc::clone(section))).collect()
@@ -78,7 +81,24 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     let went = before.revocations.iter().filter(|r| !after.revocations.contains(r)).count();
     if came + went > 0 {
         lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
+        revocations(lines, &format!("{tenant}: revocation"), &before.revocations, &after.revocations);
     }
+}
+
+/// Returns the certificates that a revocation covers, in words.
+pub(crate) fn revocation_text(revocation: &Revocation) -> String {
+    match revocation {
+        Revocation::Serial { serial, .. } => format!("serial {}", hex(serial)),
+        Revocation::IssuedBefore { region, agent, before } => {
+            let agent = agent.as_ref().map_or("*", |agent| agent.as_str());
+            format!("{region}/{agent} issued before {}", date(*before))
+        }
+    }
+}
+
+fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after: &[Revocation]) {
+    let texts = |revocations: &[Revocation]| revocations.iter().map(revocation_text).collect::<Vec<_>>();
+    set(lines, what, &texts(before), &texts(after));
 }
 
 fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {

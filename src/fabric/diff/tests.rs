@@ -37,6 +37,7 @@ fn every_change_of_a_plan_is_a_line() {
         "~ tenant tenantA: memory: not set -> 67108864 bytes",
         "~ tenant tenantA: terms on edges: default -> at most 65536 bytes/s",
         "~ tenant tenantA: revocations: 1 came, 0 went",
+        "+ tenant tenantA: revocation region-a/alice issued before 2026-05-01T00:00:00Z",
         "+ tenant tenantA: rule allow read orders.>",
         "- tenant tenantB: edge global-region-a",
         "+ tenant tenantC: edges global-region-b",

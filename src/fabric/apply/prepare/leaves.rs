@@ -85,6 +85,12 @@ impl Work<'_> {
                      was stolen, delete both files and apply again",
                     leaf.path.display()
                 ));
+            } else if is_kept(&key_path) && has_administrators(&leaf.name, bundle) {
+                self.warnings.push(format!(
+                    "{}: certifies the existing key. If administrators of the tenant have revoked {what}, the new \
+                     certificate escapes their revocation; then delete both files and apply again",
+                    leaf.path.display()
+                ));
             }
         } else if self.is_due(&leaf.name, bundle) {
             if self.options.renew == Renew::Nothing {

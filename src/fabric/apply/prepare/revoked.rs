@@ -17,6 +17,11 @@ use crate::bundle::{RegionKeys, revocation};
 use crate::inspect::{date, hex};
 use crate::plan::{RevocationPlan, Revoked};
 
+const RESIGNER: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \
+                        it, too, set up a new fabric";
+const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the key, so another certificate may have it, too; \
+                               for a stolen key, use agent and before instead of serial";
+
 impl Work<'_> {
     /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was meant.
     pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &RegionKeys) -> Vec<NewRevocation> {
@@ -30,9 +35,12 @@ impl Work<'_> {
             let is_meant =
                 |leaf: &&Leaf| leaf.name.tenant == planned.tenant || (is_of_nodes && leaf.name.node.is_some());
             let hits = self.leaves.all.iter().filter(is_meant).filter(|leaf| signed.covers(&leaf.name, leaf.issuer));
+            let is_resigner = |leaf: &Leaf| leaf.name.node.is_some() && leaf.name.node == self.plan.resigner;
+            let hits_resigner = hits.clone().any(is_resigner);
             let hits: Vec<_> = hits.map(hit).collect();
             let what = describe(planned);
-            let doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
+            let mut doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
+            doubts.extend(hits_resigner.then(|| RESIGNER.to_owned()));
             self.warnings.extend(doubts.iter().map(|doubt| format!("revocation[{index}] ({what}) {doubt}")));
             found.push(NewRevocation { index, what, hits });
         }
@@ -88,6 +96,8 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
             |keys| format!("did you mean {keys}?"),
         );
         doubts.push(format!("hits no known certificate; {hint}"));
+    } else if matches!(planned.what, Revoked::Serial(_)) {
+        doubts.push(ONE_CERTIFICATE.to_owned());
     }
     doubts
 }

@@ -53,7 +53,7 @@ impl Known {
         self.held.as_ref().map(|held| &held.bundle)
     }
 
-    fn bundles(&self) -> impl Iterator<Item = &Bundle> {
+    pub(super) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
         self.held().into_iter().chain(&self.given)
     }
 }

@@ -1,6 +1,6 @@
 //! Applying a plan after administrators have changed their tenant's section.
 
-use glocal_core::bundle::{AgentRule, TenantPart};
+use glocal_core::bundle::{AgentRule, Revocation, TenantPart};
 use glocal_wire::bundle::{decode_head, decode_section, encode_head, encode_section};
 use rcgen::SigningKey as _;
 
@@ -86,4 +86,29 @@ fn an_apply_keeps_what_administrators_have_changed() {
     fabric.plan = plan("", 2);
     assert_eq!(apply(&fabric, 99.into()).unwrap().notes, [""; 0]);
     assert_eq!(in_force(&fabric).part(), rules(&["planned"]));
+}
+
+#[test]
+fn an_apply_says_what_becomes_of_revocations_by_administrators() {
+    let fabric = Fabric::new();
+    let plan = |more: &str| {
+        let text = PLAN.replace("id = \"tenantA\"\n", &format!("id = \"tenantA\"\n{more}\n"));
+        Plan::parse(&format!("resigner = \"region-a/broker-a\"\n{text}"), "p").unwrap()
+    };
+    let apply = |plan: &Plan, above: Options| apply_at(plan, &fabric.out(), above, now(), &mut |_| {}).unwrap();
+    let administered = plan("administrators = [\"region-a/alice\"]");
+    apply(&administered, 0.into());
+
+    std::fs::remove_file(fabric.out().join("agents/tenantA/alice@region-a.pem")).unwrap();
+    let warnings = apply(&administered, 0.into()).warnings.concat();
+    assert!(warnings.contains("the new certificate escapes their revocation"), "{warnings}");
+
+    let thief = Revocation::IssuedBefore { region: label("region-a"), agent: Some(label("thief")), before: now() };
+    let file = changed(&fabric, 2 * STEP + 7, 1, &TenantPart { revocations: vec![thief], ..TenantPart::default() });
+    let notes = apply(&administered, Above::Bundle(file).into()).notes.concat();
+    assert!(notes.contains("'tenantA' keeps revocations that the plan lacks: region-a/thief"), "{notes}");
+
+    let warnings = apply(&plan(""), 0.into()).warnings.concat();
+    assert!(warnings.contains("no longer revoked: region-a/thief"), "{warnings}");
+    assert!(warnings.contains("'tenantA' has no administrators any more"), "{warnings}");
 }

@@ -52,12 +52,53 @@ impl Fabric {
     }
 }
 
-#[test]
-fn a_new_revocation_lists_its_hits_or_warns() {
+fn fabric_with_carol() -> Fabric {
     let fabric = Fabric::new();
     fabric.issue("carol", "agents/tenantA").unwrap();
+    fabric
+}
+
+#[test]
+fn a_revocation_by_serial_warns_of_other_certificates_with_the_key() {
+    let fabric = Fabric::new();
     let serial = inspect::inspect(&fabric.chain(BROKER)[0]).unwrap().serial;
-    let by_serial = |region| revocation("fabric-ops", region, &format!("serial = '{serial}'"));
+    let apply = |region| {
+        let plan = format!("{PLAN}{}", revocation("fabric-ops", region, &format!("serial = '{serial}'")));
+        fabric.apply_text(&plan, Renew::Nothing, now())
+    };
+    let missed = apply("region-b");
+    assert_eq!(missed.revocations[0].hits, []);
+    assert!(missed.warnings[0].contains("did you mean region = \"region-a\"?"), "{:?}", missed.warnings);
+    let hit = apply("region-a");
+    assert_eq!(hit.revocations[0].hits[0].path.to_str(), Some(BROKER));
+    assert!(hit.warnings[0].contains("covers one certificate only"), "{:?}", hit.warnings);
+    assert!(hit.warnings.concat().contains("revoked, but still in the plan"), "{:?}", hit.warnings);
+}
+
+#[test]
+fn a_revocation_of_the_resigner_warns_of_its_bundle_key() {
+    let fabric = Fabric::new();
+    let table = revocation("fabric-ops", "region-a", &format!("agent = 'broker-a'\nbefore = '{}'", date(now())));
+    for (resigner, warns) in [("global/broker-g", false), ("region-a/broker-a", true)] {
+        fabric.apply_text(PLAN, Renew::Nothing, now());
+        let applied = fabric.apply_text(&format!("resigner = '{resigner}'\n{PLAN}{table}"), Renew::Nothing, now());
+        assert_eq!(applied.warnings.concat().contains("hits the re-signer"), warns, "{:?}", applied.warnings);
+    }
+}
+
+#[test]
+fn a_plan_that_lifts_revocations_names_them() {
+    let fabric = Fabric::new();
+    let broker = revocation("fabric-ops", "region-a", "serial = '0bad'");
+    fabric.apply_text(&format!("{PLAN}{}{broker}", of_agent("region-a", "thief", now())), Renew::Nothing, now());
+    let warnings = fabric.apply_text(PLAN, Renew::Nothing, now()).warnings;
+    assert_eq!(warnings[0], "brokers that are no longer revoked: serial 0bad");
+    assert!(warnings[1].starts_with("agents of 'tenantA' that are no longer revoked: region-a/thief"), "{warnings:?}");
+    assert_eq!(fabric.apply_text(PLAN, Renew::Nothing, now()).warnings, [""; 0]);
+}
+
+#[test]
+fn a_new_revocation_lists_its_hits_or_warns() {
     let now = now();
     for (table, hits, warning) in [
         (of_agent("region-a", "Alice", now), vec![], "hits no known certificate; did you mean agent = \"alice\"?"),
@@ -66,12 +107,11 @@ fn a_new_revocation_lists_its_hits_or_warns() {
         (of_agent("region-a", "bob", now), vec![], "did you mean tenant = \"tenantB\"?"),
         (of_agent("region-a", "zacharias", now), vec![], "hits no known certificate; check the names"),
         (of_agent("region-a", "alice", day(-1)), vec![], "alice@region-a.pem is valid from"),
-        (by_serial("region-b"), vec![], "did you mean region = \"region-a\"?"),
         (of_agent("region-a", "carol", day(1)), vec!["agents/tenantA/carol@region-a.pem"], "ends in the future"),
         (of_agent("region-a", "carol", now), vec!["agents/tenantA/carol@region-a.pem"], ""),
         (of_agent("region-a", "alice", now), vec![ALICE], "revoked, but still in the plan"),
-        (by_serial("region-a"), vec![BROKER], "revoked, but still in the plan"),
     ] {
+        let fabric = fabric_with_carol();
         let plan = format!("{PLAN}{table}");
         let applied = fabric.apply_text(&plan, Renew::Nothing, now);
         let found: Vec<_> = applied.revocations[0].hits.iter().map(|hit| hit.path.to_str().unwrap()).collect();
