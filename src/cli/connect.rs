@@ -27,7 +27,7 @@ pub(crate) struct ConnectArgs {
     #[arg(long, env = "GLOCAL_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
     /// Private key of the agent (PEM).
-    #[arg(long, env = "GLOCAL_KEY", value_name = "FILE", requires = "cert")]
+    #[arg(long, env = "GLOCAL_KEY", hide_env_values = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// Context saved by 'glocal context add'; the current one by default.
     #[arg(long, env = "GLOCAL_CONTEXT", value_name = "NAME", value_parser = context::name)]
@@ -43,6 +43,12 @@ pub(crate) struct ConnectArgs {
 impl ConnectArgs {
     /// Combines flags, environment and context.
     pub(crate) fn options(&self) -> anyhow::Result<ConnectOptions> {
+        if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::pem::looks_like_key) {
+            return Err(usage(
+                "--key or GLOCAL_KEY holds a key instead of a path",
+                "save the key in a file, and name this file",
+            ));
+        }
         let store = Store::open();
         // The current context is only a default. It is not read if the flags are sufficient.
         let complete = !self.server.is_empty() && self.root.is_some();
@@ -218,7 +224,7 @@ pub(crate) async fn narrate(client: Client) {
         match events.recv().await {
             Ok(Event::Disconnected { reason }) => complain("warning", &format!("disconnected: {reason}")),
             Ok(Event::Connected { node }) => complain("note", &format!("connected to {node}")),
-            Ok(Event::Goodbye { text, .. }) => complain("warning", &format!("the broker is shutting down: {text}")),
+            Ok(Event::Goodbye { text, .. }) => complain("warning", &format!("the broker ends the session: {text}")),
             Ok(Event::SlowConsumer { filter, dropped }) => {
                 let filter = escape(filter.as_bytes());
                 complain("warning", &format!("too slow for '{filter}': {dropped} messages dropped"));

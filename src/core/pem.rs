@@ -14,6 +14,19 @@ pub const fn is_open_to_everybody(mode: u32) -> bool {
     mode & 0o006 != 0
 }
 
+/// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the lines between
+/// the marks of PEM. Such a text must not appear in an error.
+#[must_use]
+pub fn looks_like_key(text: &str) -> bool {
+    /// Length of the shortest key in base64, one for Ed25519.
+    const SHORTEST: usize = 64;
+    let text = text.trim();
+    let is_base64 = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/= \r\n".contains(&byte));
+    // In base64, DER begins with "M", and the dashes of PEM with "LS0t".
+    let begins_like_key = text.starts_with('M') || text.starts_with("LS0t");
+    text.contains("-----BEGIN ") || (is_base64 && begins_like_key && text.len() >= SHORTEST)
+}
+
 /// Error in a PEM text. Lines count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {

@@ -212,3 +212,28 @@ async fn a_publish_without_an_answer_has_an_unknown_outcome() {
     assert!(ran.code == Some(1) && ran.err.contains("the outcome is unknown"), "{ran:?}");
     while message(&mut orders).await.payload() != &b"late"[..] {}
 }
+
+#[test]
+fn a_key_in_the_place_of_its_path_is_never_printed() {
+    use base64::Engine as _;
+    let fabric = Fabric::new();
+    let config = fabric.config("global/broker-g");
+    let pem = std::fs::read_to_string(config.with_file_name("node.key")).unwrap();
+    let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let encoded = base64::engine::general_purpose::STANDARD.encode(&pem);
+    let check = ["check", config.to_str().unwrap()];
+    let whoami = ["whoami", "--server", "127.0.0.1:1", "--root", "root.pem", "--cert", "agent.pem"];
+    for key in [&pem, &body, &encoded] {
+        for (variable, arguments) in [
+            ("GLOCAL_NODE_KEY", &check[..]),
+            ("GLOCAL_NODE_KEY_FILE", &check),
+            ("GLOCAL_KEY", &whoami),
+            ("GLOCAL_KEY", &["whoami", "--help"]),
+        ] {
+            let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
+            let output = command.env_clear().env(variable, key).args(arguments).output().unwrap();
+            let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(!printed.contains(&body[..60]) && !printed.contains(&encoded[..60]), "{variable}: {printed}");
+        }
+    }
+}

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId, check_host};
+use glocal_core::pem::looks_like_key;
 use glocal_core::sink::Sink;
 use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{Raw, RawValue, shown, suggest};
@@ -176,6 +177,9 @@ fn textual(kind: &Kind, text: &str, context: &Context<'_>) -> Result<Value, Wron
         Kind::SecretPem if text.contains(PEM_MARK) => {
             Ok(Value::Secret(SecretSource::Inline(Secret::new(text.to_owned()))))
         }
+        Kind::SecretPem if looks_like_key(text) => {
+            Err(Wrong::Value("looks like a key in base64; give the PEM text with its BEGIN line, or a path".to_owned()))
+        }
         Kind::SecretPem => context.join(text).map(|file| Value::Secret(SecretSource::File(file))),
         _ => Err(Wrong::Type),
     }
@@ -187,7 +191,7 @@ const PEM_MARK: &str = "-----BEGIN ";
 /// Converts the value of `<key>_file`, which is always a path.
 pub(super) fn convert_secret_file(raw: &Raw, path: &str, context: &mut Context<'_>) -> Option<Value> {
     let file = text(&raw.value).and_then(|text| match text {
-        text if text.is_empty() || text.contains(PEM_MARK) => Err(Wrong::Type),
+        text if text.is_empty() || looks_like_key(text) => Err(Wrong::Type),
         text => context.join(text),
     });
     let message = match file {
