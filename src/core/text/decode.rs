@@ -47,6 +47,9 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
     let decoded = match ByteOrder::of_mark(bytes).or_else(|| ByteOrder::guess(bytes)) {
         Some(order) => {
             let text = order.decode(bytes).map_err(|valid| DecodeError::Utf16(last_line(&plain_lines(&valid))))?;
+            if ends_with_utf8_settings(bytes) {
+                return Err(DecodeError::Utf16(last_line(&plain_lines(&text))));
+            }
             Decoded { text, has_latin1: false }
         }
         None => utf8_or_latin1(bytes),
@@ -56,6 +59,13 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
         return Err(DecodeError::Zero(last_line(before)));
     }
     Ok(Decoded { text, ..decoded })
+}
+
+/// Returns true if settings in UTF-8 were appended to a file in UTF-16. They would be read as Chinese characters, and vanish if
+/// the last line is a comment.
+fn ends_with_utf8_settings(bytes: &[u8]) -> bool {
+    let tail = bytes.rsplit(|byte| *byte == 0).next().unwrap_or_default();
+    std::str::from_utf8(tail).is_ok_and(|tail| tail.contains('\n') && tail.contains('='))
 }
 
 /// Order of the two bytes of each unit of UTF-16.
@@ -178,6 +188,8 @@ mod tests {
         assert_eq!(decode(&cut), Err(DecodeError::Utf16(3)));
         let half = [big("a\n"), vec![0xd8, 0, 0, b'b']].concat();
         assert_eq!(decode(&half), Err(DecodeError::Utf16(2)));
+        let after_comment = [little("\u{feff}a = 1\n# end"), b"\nb = 22\n".to_vec()].concat();
+        assert_eq!(decode(&after_comment), Err(DecodeError::Utf16(2)));
         let appended = [b"a = 1\n".to_vec(), little("b = 2\n")].concat();
         assert_eq!(decode(&appended), Err(DecodeError::Zero(2)));
         assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(DecodeError::Utf32));
