@@ -198,6 +198,7 @@ fn troubles(status: &Value) -> Vec<String> {
     };
     let pending = texts(status, "pending");
     let mut lines: Vec<_> = pending.iter().map(|text| format!("refused, and tried again: {text}")).collect();
+    lines.extend(status.get("certificate").and_then(Value::as_str).map(|advice| escape(advice.as_bytes())));
     let Some(bundle) = status.get("bundle") else { return lines };
     for refused in list(bundle, "refused") {
         let parts = cells(refused, &["from", "reason", "detail"]);

@@ -22,6 +22,7 @@ use crate::handshakes::Handshakes;
 use crate::listener::accepted;
 use crate::metrics;
 use crate::reload::awaited;
+use crate::trust::unix_now;
 
 /// Content type of the OpenMetrics text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -67,10 +68,15 @@ async fn metrics_page(State(context): State<Context>) -> Response {
 
 /// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
 /// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
-/// A home that refuses the streams of a tenant is not ready.
+/// A home that refuses the streams of a tenant is not ready, nor is a node whose certificate has expired.
 async fn ready(State(context): State<Context>) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
+    }
+    let trust = context.trust();
+    if unix_now() > trust.identity_ends() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("certificate expired at {}\n", trust.identity_ends()))
+            .into_response();
     }
     let refusals = context.streams.refusals().await;
     if !refusals.is_empty() {

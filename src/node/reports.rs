@@ -64,6 +64,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         },
         // Refused files, and a bundle that cannot be stored. The node tries them again. Empty in a report for one tenant.
         "pending": if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
+        // Advice in the last third of the validity of the node's certificate, and after it. Null before.
+        "certificate": trust.identity_remark(unix_now()),
         "sessions": context.counters.sessions.value(),
         // Queued bytes that are charged. A report for one tenant contains only its own.
         "memory_used_bytes": one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),

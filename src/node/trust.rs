@@ -223,7 +223,9 @@ impl Trust {
         let (ends, identity) = (self.identity_ends, &self.identity);
         let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / 3);
         is_ageing.then(|| {
-            if ends < identity.not_after() {
+            if now > ends {
+                format!("this node's certificate, or a CA above it, expired at {ends}: nobody can connect until it is renewed")
+            } else if ends < identity.not_after() {
                 format!("a CA above this node's certificate expires at {ends}: renew the CA, and then the certificate")
             } else {
                 format!("this node's certificate expires at {ends}: replace its file with a new certificate")

@@ -11,7 +11,7 @@ use glocal_node::trust::unix_now;
 use rustls_pki_types::CertificateDer;
 
 use crate::support::fabric::{Credential, Fabric};
-use crate::support::node::{GLOBAL, Local, Mesh, REGION_A, REGION_B};
+use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B, http};
 use crate::support::peer::{BRIDGE, NATIVE, quic, server_name, tls_of};
 use crate::support::{eventually, soon};
 
@@ -120,4 +120,20 @@ async fn a_certificate_that_is_not_the_brokers_own_is_refused_and_the_old_one_st
     own.install(&fabric, REGION_A);
     assert!(context.reloader.reload(context).await.is_whole());
     assert_eq!(context.shared.incarnation(), incarnation);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_with_an_expired_certificate_is_not_ready_and_says_why() {
+    let fabric = Fabric::new();
+    renewed(&fabric, OLD_SECONDS).install(&fabric, REGION_A);
+    let expires = UnixTime(unix_now().0 + OLD_SECONDS);
+    let broker = Process::start(&fabric, REGION_A);
+    let readiness = || http(broker.at.ops.unwrap(), "/readyz").unwrap();
+    eventually("the certificate to expire", async || (unix_now() > expires).then_some(())).await;
+    let (code, text) = readiness();
+    assert!(code == 503 && text.starts_with("certificate expired at"), "{code} {text}");
+    assert!(broker.status().unwrap()["certificate"].as_str().unwrap().contains("expired at"));
+
+    renewed(&fabric, 3_600).install(&fabric, REGION_A);
+    eventually("readiness", async || (readiness().0 == 200).then_some(())).await;
 }
