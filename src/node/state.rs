@@ -14,7 +14,7 @@ use glocal_core::format::{self, UPGRADE_HINT};
 #[error("state_dir: {}: {what}", path.display())]
 pub struct StateError {
     path: PathBuf,
-    what: &'static str,
+    what: String,
     source: Option<std::io::Error>,
 }
 
@@ -32,7 +32,7 @@ pub struct StateLock {
 /// # Errors
 /// A [`StateError`] with the directory, also if another broker uses it.
 pub fn prepare(dir: &Path) -> Result<StateLock, StateError> {
-    let failed = |what, source| StateError { path: dir.to_owned(), what, source };
+    let failed = |what: &str, source| StateError { path: dir.to_owned(), what: what.to_owned(), source };
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|source| failed("cannot be made", Some(source)))?;
     let directory = File::open(dir).map_err(|source| failed("cannot be read", Some(source)))?;
@@ -74,7 +74,8 @@ fn stored_incarnation(dir: &Path) -> Result<Option<u64>, StateError> {
 
 /// Reads the files that a start reads, and changes nothing.
 pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
-    stored_incarnation(dir).map(drop)
+    stored_incarnation(dir)?;
+    version_set_aside(dir).map(drop)
 }
 
 /// Stores an incarnation. It must not be used before.
@@ -92,19 +93,19 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened.and_then(|file| file.take(NUMBERS_BYTES).read_to_end(&mut bytes)),
     };
-    let parsed = read.and_then(|_| {
-        let text = String::from_utf8_lossy(&bytes);
-        let numbers = format::after_version_line(&text, format::FIRST)
-            .map_err(|newer| Error::new(ErrorKind::Unsupported, format!("it {newer}; {UPGRADE_HINT}")))?;
-        parse(numbers.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, wrong))
-    });
-    parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read", source: Some(source) })
+    let text = String::from_utf8_lossy(&bytes);
+    let numbers = match format::after_version_line(&text, format::FIRST) {
+        Ok(numbers) => numbers,
+        Err(newer) => return Err(StateError { path, what: format!("{newer}; {UPGRADE_HINT}"), source: None }),
+    };
+    let parsed = read.and_then(|_| parse(numbers.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, wrong)));
+    parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read".to_owned(), source: Some(source) })
 }
 
 fn store(path: PathBuf, text: &str) -> Result<(), StateError> {
     write_atomically(&path, text.as_bytes()).map_err(|source| StateError {
         path,
-        what: "cannot be written",
+        what: "cannot be written".to_owned(),
         source: Some(source),
     })
 }
@@ -193,6 +194,8 @@ mod tests {
             let error = version_set_aside(dir.path()).unwrap_err();
             assert!(error.to_string().contains("signed-version: cannot be read"), "{error}");
         }
+        std::fs::write(dir.path().join("signed-version"), "format 2\n").unwrap();
+        assert!(check(dir.path()).unwrap_err().to_string().contains("signed-version: has format version 2"));
         assert!(set_version_aside(&dir.path().join("missing"), 1, 1).is_err());
     }
 

@@ -285,6 +285,15 @@ impl Rules<'_> {
     /// Checks that listeners of one transport use different ports. Warns if `ops_listen` is not on loopback.
     fn ports(&mut self) {
         let port = |key| self.table.integer::<u16>(key).filter(|port| *port != 0);
+        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port"]
+            .into_iter()
+            .filter_map(|key| Some((key, port(key)?)))
+            .collect();
+        for (index, (key, number)) in tcp.iter().enumerate() {
+            if let Some((other, _)) = tcp.iter().take(index).find(|(_, earlier)| earlier == number) {
+                self.report(key, format!("{number} is {other}, too; both are TCP"));
+            }
+        }
         if let (Some(quic), Some(bridge)) = (port("quic_port"), port("bridge_port"))
             && quic == bridge
         {
@@ -296,11 +305,12 @@ impl Rules<'_> {
             self.report(key, format!("{quic} is {other}, too; both are UDP"));
         }
         let Some(Some(ops)) = self.table.get::<Option<SocketAddr>>("ops_listen") else { return };
-        if let (Some(native), Some(ip)) = (port("broker_port"), self.table.get::<IpAddr>("listen_address")) {
+        let same_port = tcp.iter().find(|(_, number)| *number == ops.port());
+        if let (Some((other, number)), Some(ip)) = (same_port, self.table.get::<IpAddr>("listen_address")) {
             let overlap = ip.is_unspecified() || ops.ip().is_unspecified() || ip == ops.ip();
-            if overlap && native == ops.port() {
-                let key = if self.table.given("ops_listen").is_some() { "ops_listen" } else { "broker_port" };
-                self.report(key, format!("port {native} is of both ops_listen and broker_port; both are TCP"));
+            if overlap {
+                let key = if self.table.given("ops_listen").is_some() { "ops_listen" } else { other };
+                self.report(key, format!("port {number} is of both ops_listen and {other}; both are TCP"));
             }
         }
         if !ops.ip().is_loopback() {

@@ -153,6 +153,10 @@ fn listeners_do_not_share_ports() {
         errors(with("ops_listen = \"127.0.0.1:32010\"\n")),
         ["node.toml:4: ops_listen: port 32010 is of both ops_listen and broker_port; both are TCP"]
     );
+    assert_eq!(
+        errors(with("nats_port = 32010\n")),
+        ["node.toml:4: nats_port: 32010 is broker_port, too; both are TCP"]
+    );
     assert!(with("broker_port = 0\nquic_port = 0\nbridge_port = 0\nops_listen = \"127.0.0.1:0\"\n").is_ok());
     assert_eq!(with("ops_listen = \"off\"\n").unwrap().config.ops_listen, None);
     assert!(with("ops_listen = \"0.0.0.0:9\"\n").unwrap().notes[0].warning, "metrics for everyone is worth a warning");
