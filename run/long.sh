@@ -27,7 +27,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
-  models     streams keep their guarantees for 2,000 seeds of the simulator and 10,000 random histories
+  models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
   differential
@@ -160,7 +160,8 @@ part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
 
 # shellcheck disable=SC2329
 part_models() {
-    GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
+    GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers &&
+        GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
         PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
 

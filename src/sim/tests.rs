@@ -44,15 +44,20 @@ fn the_oracles_own_matcher_matches() {
     }
 }
 
+/// Returns half of the number of seeds. `run/long.sh models` asks for more of them.
+fn half_of_seeds() -> u64 {
+    std::env::var("GLOCAL_SIM_SEEDS").map_or(40, |seeds| seeds.parse().unwrap()) / 2
+}
+
 // Two tests, so that two cores can run them.
 #[test]
 fn promises_hold_for_many_seeds() {
-    hold(0..60);
+    hold(0..half_of_seeds());
 }
 
 #[test]
 fn promises_hold_for_as_many_more() {
-    hold(60..120);
+    hold(half_of_seeds()..2 * half_of_seeds());
 }
 
 #[test]
