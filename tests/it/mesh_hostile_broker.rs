@@ -224,7 +224,7 @@ async fn attack_3_and_18_frames_that_are_not_a_bridges_close_it() {
         ("another edge", wrong(|h| h.edge = "global-region-b".to_owned()), "handshake"),
         ("no edge", wrong(|h| h.edge = "none".to_owned()), "handshake"),
         ("another fabric", wrong(|h| h.fabric = "other".to_owned()), "handshake"),
-        ("another version", wrong(|h| h.versions = vec![99]), "handshake"),
+        ("another version", wrong(|h| h.versions = vec![99]), "version"),
         ("opaque ids", wrong(|h| h.tenant_id_form = 1), "handshake"),
     ] {
         let connection = connect(&fabric, REGION_A, GLOBAL, global.at().bridge).await;

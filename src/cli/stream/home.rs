@@ -125,12 +125,12 @@ fn advice(error: &StreamError) -> Option<&'static str> {
             }
             10003 if description.contains("permission") => RULES,
             10008 => "try again later; the log and /readyz of the home tell the operator the cause",
-            10047 => "the disk of the home is full; delete messages, or tell the operator",
+            10047 => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
             10052 if description.contains("window") => "set --duplicate-window, from 100ms to --max-age and at most 1h",
             10054 => {
                 "the stream's max_msg_size limits 'put'; a message that is too large for 'get' can still be pulled"
             }
-            10116 => "--deliveries must be greater than the number of times in --lease",
+            10116 => "--deliveries must be at least the number of times in --lease",
             10188 => "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams",
             10189 => "--every needs at least 1s",
             10065 => "'glocal stream list' shows the subjects in use; choose other ones with --subject",
