@@ -143,7 +143,7 @@ impl Work<'_> {
         self.agents(regions, root, &current.bundle)?;
         self.other_leaves(regions, &current.bundle)?;
         let revocations = self.new_revocations(known.last(), &keys);
-        self.report_lifted(&known, &current.bundle, &keys);
+        self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
