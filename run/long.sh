@@ -160,7 +160,7 @@ part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
 
 # shellcheck disable=SC2329
 part_models() {
-    GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers &&
+    GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers bundles_change &&
         GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
         PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }

@@ -137,7 +137,11 @@ tests() {
 }
 
 # Options and needs of the scripts that have any.
-declare -A OPTIONS=([insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short)
+# The workspace's tests have tried 500 cells of the matrix in all naming modes, and 'run/long.sh release' runs each script in full.
+declare -A OPTIONS=(
+    [insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short
+    [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+)
 declare -A NEEDS=(
     [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]=python
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
@@ -147,7 +151,7 @@ declare -A NEEDS=(
 )
 
 scripts() {
-    local script name
+    local script name options
     export MESH_BIN=$TARGET_DIR/debug/glocal GUARDS_BIN=$TARGET_DIR/debug/glocal
     export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
     # Its build uses the cores while the other scripts wait for their brokers.
@@ -156,7 +160,8 @@ scripts() {
         name=$(basename "$script" .sh)
         # It repeats five tests of the workspace with more messages, in 'run/long.sh release'.
         [ "$name" != edge_filter_test ] || continue
-        start_if_possible "${NEEDS[$name]:-}" "$script" ${OPTIONS[$name]:+"${OPTIONS[$name]}"}
+        read -ra options <<<"${OPTIONS[$name]:-}"
+        start_if_possible "${NEEDS[$name]:-}" "$script" "${options[@]}"
     done
     finish_jobs
 }

@@ -44,26 +44,27 @@ fn the_oracles_own_matcher_matches() {
     }
 }
 
-/// Returns half of the number of seeds. `run/long.sh models` asks for more of them.
-fn half_of_seeds() -> u64 {
-    std::env::var("GLOCAL_SIM_SEEDS").map_or(40, |seeds| seeds.parse().unwrap()) / 2
+/// Returns the number of seeds. `run/long.sh models` asks for more of them.
+fn seeds() -> u64 {
+    std::env::var("GLOCAL_SIM_SEEDS").map_or(24, |seeds| seeds.parse().unwrap())
 }
 
 // Two tests, so that two cores can run them.
 #[test]
 fn promises_hold_for_many_seeds() {
-    hold(0..half_of_seeds());
+    hold(0..seeds() / 2);
 }
 
 #[test]
 fn promises_hold_for_as_many_more() {
-    hold(half_of_seeds()..2 * half_of_seeds());
+    hold(seeds() / 2..seeds());
 }
 
 #[test]
 fn bundles_change_under_delays_and_lies_for_many_seeds() {
     let mut total = crate::bundles::Tale::default();
-    for seed in 0..200 {
+    let count = 2 * seeds();
+    for seed in 0..count {
         match crate::bundles::run(seed) {
             Ok(tale) => {
                 total.signed += tale.signed;
@@ -74,5 +75,6 @@ fn bundles_change_under_delays_and_lies_for_many_seeds() {
             Err(violation) => panic!("seed {seed} of bundles: {violation}"),
         }
     }
-    assert!(total.signed > 200 && total.sections > 200 && total.tokens > 1000 && total.lies > 200, "{total:?}");
+    assert!(total.signed > count && total.sections > count, "{total:?}");
+    assert!(total.tokens > 5 * count && total.lies > count, "{total:?}");
 }

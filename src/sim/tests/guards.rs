@@ -11,7 +11,7 @@ const SEEDS_TO_FAIL: &str = "30";
 
 /// Returns the number of seeds that must run to their end. `run/long.sh models` asks for more of them.
 fn seeds_to_hold() -> String {
-    std::env::var("GLOCAL_SIM_SEEDS").unwrap_or_else(|_| "8".to_owned())
+    std::env::var("GLOCAL_SIM_SEEDS").unwrap_or_else(|_| "4".to_owned())
 }
 
 /// Runs seeds with some guards off. Returns true if all invariants held, and the output.
