@@ -150,6 +150,8 @@ def fields_of_command(mesh, binary, command):
     # Refusals have fields, too.
     done = mesh.run(binary, *words, "--json", check=False)
     assert done.stdout, f"{command}: {done.stderr}"
+    # A failure of these commands has fields that a later, successful run lacks.
+    assert done.returncode == 0 or command not in SLOW_COMMANDS, f"{command}: {done.stdout}{done.stderr}"
     return fields_of_output(title, done.stdout)
 
 
