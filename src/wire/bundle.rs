@@ -2,7 +2,7 @@
 //!
 //! Decoding returns checked names or an error. It consumes every byte, and its memory is limited in advance. Signatures
 //! and digests cover the stored bytes, so nothing is encoded again for a comparison. This module verifies no signature
-//! and no digest; its callers do so before decoding.
+//! and no digest; its callers do so before they use a decoded part.
 
 use bincode::config::{Config, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
@@ -219,7 +219,8 @@ impl Envelope {
         let config = limit::<{ BUNDLE_BYTES_MAX * 2 }>();
         let (signed, rest): (SignedParts, _) = decode(body, part, BUNDLE_BYTES_MAX, config)?;
         let mut envelope = Self::new(signed.bundle_key_cert, signed.head, signed.signature, signed.sections);
-        if !rest.is_empty() {
+        // A file of the second layout that is cut off here would lose its earlier sections in silence.
+        if !rest.is_empty() || !has_first_layout(&envelope.head) {
             let ((node, earlier), rest) = decode(rest, part, BUNDLE_BYTES_MAX, config)?;
             check_end(part, rest)?;
             envelope.node = node;
@@ -234,6 +235,11 @@ impl Envelope {
         let check = |of: &EarlierSections| check_parts(&of.bundle_key_cert, &of.head, &of.signature, &of.sections);
         self.earlier.iter().try_for_each(check)
     }
+}
+
+fn has_first_layout(head: &[u8]) -> bool {
+    let config = limit::<{ HEAD_BYTES_MAX * MEMORY_FACTOR }>();
+    read::<FirstHead>(head, "head", HEAD_BYTES_MAX, config).is_ok()
 }
 
 fn check_parts(

@@ -220,10 +220,7 @@ fn every_truncation_is_refused() {
         (encode_head(&full_head()).unwrap(), encode_section(&full_section()).unwrap(), envelope().encode().unwrap());
     assert!((0..head.len()).all(|n| decode_head(&head[..n]).is_err()));
     assert!((0..section.len()).all(|n| decode_section(&section[..n]).is_err()));
-    // A file that ends exactly after its sections is a whole file of the first layout.
-    let signed = Envelope { node: None, earlier: Vec::new(), ..envelope() };
-    let accepted: Vec<_> = (0..file.len()).filter_map(|n| Envelope::decode(&file[..n]).ok()).collect();
-    assert_eq!(accepted, [signed]);
+    assert!((0..file.len()).all(|n| Envelope::decode(&file[..n]).is_err()));
 }
 
 #[test]

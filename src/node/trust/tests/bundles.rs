@@ -137,6 +137,16 @@ fn files_are_named() {
     assert!(matches!(error.source, BundleFileError::Unreadable(_)));
 }
 
+#[test]
+fn a_file_that_is_cut_after_its_sections_is_not_taken_for_the_first_layout() {
+    let fabric = Fabric::new();
+    let file = fabric.envelope(|_, _| ()).encode().unwrap();
+    for missing in 1..=3 {
+        let cut = load_bundle(&file[..file.len() - missing], &fabric.roots(), 0, unix_now());
+        assert!(matches!(cut, Err(BundleFileError::Codec(_))), "{missing}");
+    }
+}
+
 proptest::proptest! {
     #[test]
     fn damaged_files_never_panic(at in proptest::prelude::any::<proptest::sample::Index>(), byte: u8, cut: bool) {
