@@ -466,6 +466,9 @@ pub const DIAL_HEAD_START_MS: u64 = 250;
 /// Time-out of each step of a dial, in milliseconds: the connection, the peer's hello, and its allowed set. A link that has died
 /// in between must not delay the next attempt.
 pub const DIAL_MS_MAX: u64 = 3_000;
+/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet after 0.3,
+/// 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
+pub const BRIDGE_RTT_MS_INITIAL: u64 = 100;
 /// Maximum number of unfinished bridge handshakes on one node. Clients have a separate limit.
 pub const BRIDGE_HANDSHAKES_MAX: usize = 256;
 /// Longest path of a Unix socket, in bytes: Linux has 108 with the zero at the end, BSD and macOS have 104.

@@ -1,6 +1,6 @@
 //! Pauses before an edge is dialled again (DESIGN section 6: back-off with jitter).
 
-use glocal_core::limits::{DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN};
 
 /// Back-off between attempts to dial one edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,12 +21,13 @@ impl Redial {
         (self.pause_ms, self.duplicate) = (REDIAL_MS_MIN, false);
     }
 
-    /// Sets the next pause after a failed attempt or a closed bridge, which lasted for `lived_ms`. The pause starts
-    /// again from the minimum after a long-lived bridge and doubles after a short one. It is longest if another broker
-    /// uses the same name (`duplicate`).
+    /// Sets the next pause after a failed attempt or a closed bridge, which lasted for `lived_ms`. The pause
+    /// doubles after a quick failure. It starts again from the minimum after a long-lived bridge, and after a dial
+    /// without an answer, which has waited long enough. It is longest if another broker uses the same name
+    /// (`duplicate`).
     pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
         self.duplicate = duplicate;
-        self.pause_ms = if lived_ms > REDIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
+        self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
     }
 
     /// Returns the next pause in milliseconds. `random` sets it between half and all of the back-off, so that brokers
@@ -61,6 +62,15 @@ mod tests {
         assert_eq!(before, REDIAL_MS_MAX);
         redial.ended(false, REDIAL_MS_MAX + 1);
         assert_eq!(redial, Redial::default(), "one that lived starts afresh");
+    }
+
+    #[test]
+    fn a_silent_peer_is_dialled_without_back_off() {
+        let mut redial = Redial::default();
+        for _ in 0..20 {
+            redial.ended(false, DIAL_MS_MAX);
+            assert!((0..1000).all(|random| redial.pause_ms(random) <= REDIAL_MS_MIN));
+        }
     }
 
     /// RB-38: if two brokers have the same name, the second one waits for at least 30 s.

@@ -11,9 +11,9 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
-    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS, BRIDGE_WINDOW_BYTES,
-    HANDSHAKES_MAX, INCOMING_BYTES_MAX, KEEP_ALIVE_MS, NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES,
-    NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_INITIAL, SESSION_PING_MS, SESSION_PINGS_MAX,
+    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
+    BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, KEEP_ALIVE_MS, NATIVE_SEND_WINDOW_BYTES_MIN,
+    NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_INITIAL, SESSION_PING_MS, SESSION_PINGS_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -241,6 +241,7 @@ fn bridge_transport() -> Result<TransportConfig, TlsError> {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(BRIDGE_DATAGRAM_BYTES_MAX);
     transport
+        .initial_rtt(Duration::from_millis(BRIDGE_RTT_MS_INITIAL))
         .keep_alive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .mtu_discovery_config(Some(discovery))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
