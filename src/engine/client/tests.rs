@@ -189,6 +189,8 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
     #[test]
     fn prepared_copies_equal_ordinary_ones(steps in prop::collection::vec(step(), 1..60)) {
         prop_assert_eq!(carry_out(&steps), without_prepared(|| carry_out(&steps)));

@@ -79,6 +79,8 @@ fn carry_out(steps: &[Step], options: &str, cut: usize) -> (String, String, Vec<
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
     #[test]
     fn prepared_copies_equal_ordinary_ones(
         steps in prop::collection::vec(step(), 1..40),

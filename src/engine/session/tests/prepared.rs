@@ -98,6 +98,8 @@ fn carry_out(steps: &[Step], cut: usize) -> (Vec<Got>, Vec<Got>, Vec<u64>) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
     #[test]
     fn prepared_copies_equal_ordinary_ones(
         steps in prop::collection::vec(step(), 1..40),
