@@ -11,7 +11,7 @@ usage: run/long.sh [PART…]
 Runs the named parts, or all of them, and ends with a line for each. The exit code is the number of parts that failed.
 
   release    all bounds on latency, speed and memory hold, and the mesh scripts pass in full with the release build
-             (run/tests/*.sh, the demo, run/bench/hop.sh, and the workspace's tests with bounds; needs root and a quiet machine)
+             (run/tests/*.sh, the demo, run/bench/{hop,smoke}.sh, and the workspace's tests with bounds; needs root and a quiet machine)
   clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium
              (run/tests/nats_*.sh)
   upgrade    builds each released commit, upgrades its brokers under traffic, and compares flags, keys, fields, metrics and
@@ -21,6 +21,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 3,000 simulated power cuts (2 min)
+  flips      none of 1,000 flipped bits in the store's pages gives wrong data, or deletes anything without a report
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
@@ -38,7 +39,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
 END
 }
 
-PARTS=(release clients upgrade failover turns power kills timing modes matrix models soak differential)
+PARTS=(release clients upgrade failover turns power flips kills timing modes matrix models soak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -92,7 +93,7 @@ release_scripts() {
 part_release() {
     local -x CHECK_BOUNDS=1
     local filters failed=0
-    prepare prlimit kill python node ip namespaces || return 1
+    prepare prlimit kill python node valgrind ip namespaces || return 1
     choose_lean_build
     if build_tests; then
         release_scripts || failed=1
@@ -104,6 +105,7 @@ part_release() {
     fi
     # Later parts make release builds.
     unset "${LEAN_BUILD[@]%%=*}"
+    run/bench/smoke.sh || failed=1
     return "$failed"
 }
 
@@ -135,6 +137,9 @@ part_turns() { run/bench/turns.sh 600; }
 part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- --nocapture; }
 
 # shellcheck disable=SC2329
+part_flips() { GLOCAL_FLIPS=1000 cargo test -p glocal-store --lib no_flipped_bit -- --nocapture; }
+
+# shellcheck disable=SC2329
 part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture; }
 
 # shellcheck disable=SC2329
@@ -161,6 +166,8 @@ part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
 # shellcheck disable=SC2329
 part_models() {
     GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers bundles_change &&
+        GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
+        PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
         GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
         PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }

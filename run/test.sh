@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The tests for every commit: form, lints, the workspace's tests, the documents' commands, the mesh scripts, instruction counts.
+# The tests for every commit: form, lints, the workspace's tests, the documents' commands, the mesh scripts.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -15,12 +15,12 @@ Runs these steps, and stops after the first that fails:
   beside       ran during the builds: shellcheck, ruff, mypy, eslint, and the downloads of NATS clients
   tests        every test of the workspace
   doc-tests    the examples in the documentation
-  scripts      run/tests/*.sh with meshes of real processes, and run/bench/smoke.sh; four at a time
+  scripts      run/tests/*.sh with meshes of real processes; four at a time
 
   --quick      leaves out the scripts
   --complete   fails at once if the machine lacks something. Without it, the tests that need it are left out and listed.
 
-No step has a bound on latency, speed or memory. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
+No step has a bound on latency, speed, memory or instructions. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
 in Rust, Go, C and Chromium.
 END
 }
@@ -94,7 +94,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo rustfmt clippy cc flock prlimit kill) others=(git shellcheck systemd-analyze python node)
-    $QUICK || others+=(node_20 openssl nats_server valgrind ip namespaces)
+    $QUICK || others+=(node_20 openssl nats_server ip namespaces)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -147,15 +147,13 @@ declare -A NEEDS=(
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
-    [streams_differential_test]='python openssl'
+    [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
 )
 
 scripts() {
     local script name options
     export MESH_BIN=$TARGET_DIR/debug/glocal GUARDS_BIN=$TARGET_DIR/debug/glocal
     export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
-    # Its build uses the cores while the other scripts wait for their brokers.
-    start_if_possible valgrind run/bench/smoke.sh
     for script in run/tests/*.sh; do
         name=$(basename "$script" .sh)
         # It repeats five tests of the workspace with more messages, in 'run/long.sh release'.

@@ -18,6 +18,8 @@ usage: run/bench/streams.sh [--part NAME]… [OPTION…]
 Parts; without --part, all of them:
   speed      a work queue with 36 workers, at a steady rate and as fast as possible
   fairness   eleven tenants alone, and while a twelfth publishes 200 times as much as each of them
+  long       a tenant's work queue alone, and during long work on another of its streams: METRICS, new consumers, an export, a purge,
+             and a slow replay
   idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
 
@@ -25,6 +27,7 @@ Parts; without --part, all of them:
   --seconds N     length of a measurement (default 4); half of it in each round of fairness
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
   --rounds N      fairness: rounds (default 10)
+  --messages N    long: messages in the other stream (default 2000000)
   --tenants N     idle: tenants, each with a stream (default 100000)
   --subjects N    idle: subjects, each with a message (default 1000000)
   --streams N     memory: streams in each of three steps (default 50000); below 25000 the store's cache distorts the result
@@ -34,14 +37,15 @@ by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the se
 END
 }
 
-PARTS=() SERVERS=() LENGTH_S=4 RATE=2400 ROUNDS=10 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+PARTS=() SERVERS=() LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES=2000000 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
-        --part=speed | --part=fairness | --part=idle | --part=memory) PARTS+=("$2") ;;
+        --part=speed | --part=fairness | --part=long | --part=idle | --part=memory) PARTS+=("$2") ;;
         --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --seconds=[1-9]*) LENGTH_S=$2 ;;
         --rate=[1-9]*) RATE=$2 ;;
         --rounds=[1-9]*) ROUNDS=$2 ;;
+        --messages=[1-9]*) MESSAGES=$2 ;;
         --tenants=[1-9]*) TENANTS=$2 ;;
         --subjects=[1-9]*) SUBJECTS=$2 ;;
         --streams=[1-9]*) STREAMS=$2 ;;
@@ -50,7 +54,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(speed fairness idle memory)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(speed fairness long idle memory)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
@@ -252,6 +256,46 @@ part_fairness() {
         say "$run: $(result $run per_s 0) messages/s, finished p50 $(result $run finished_p50_ms) ms, p99 $(result $run finished_p99_ms) ms"
     done
     judge fairness.p99_ratio "$(calculate "$(result flooded finished_p99_ms) / $(result alone finished_p99_ms)")" most 2
+}
+
+# beside NAME COMMAND…: measures the queue until the command ends. The load fails if a message is lost, refused or repeated.
+beside() {
+    local run=$1 measuring
+    shift
+    load_exec glocal "$run" queue --workers 3 --batch 10 --rate "$((RATE / 12))" --until "$WORK/end.$run" &
+    measuring=$!
+    # The work must not meet the creation of the queue.
+    sleep 1
+    "$@"
+    touch "$WORK/end.$run"
+    wait "$measuring" || die "the queue has failed beside '$run'"
+    say "$run: $(result "$run" seconds) s, finished p50 $(result "$run" finished_p50_ms) ms, p99 $(result "$run" finished_p99_ms) ms"
+    [ "$run" = quiet ] ||
+        judge "long.$run.p99_ratio" "$(calculate "$(result "$run" finished_p99_ms) / $(result quiet finished_p99_ms)")" most 3
+}
+
+# repeat WORK: repeats work on the large stream for a fixed time.
+repeat() {
+    (sleep "$((3 * LENGTH_S))" && touch "$WORK/end.work.$1") &
+    load glocal "work.$1" background "$1" --until "$WORK/end.work.$1"
+}
+
+export_streams() { "$MESH_BIN" stream export tenant000000 "$WORK/export" --state-dir "$NODE/state" >/dev/null; }
+
+part_long() {
+    new_fabric 1
+    serve_glocal
+    load glocal fill background fill --count "$MESSAGES"
+    say "$MESSAGES messages stored in $(result fill seconds) s; the queue has $((RATE / 12)) messages/s"
+    beside quiet sleep "$((3 * LENGTH_S))"
+    beside metrics repeat metrics
+    beside consumers repeat consumers
+    beside export export_streams
+    beside purge load glocal work.purge background purge
+    [ "$(result work.purge count 0)" = "$MESSAGES" ] || die 'the purge has missed messages'
+    load glocal fill.large background fill --count 2000 --size 65536
+    beside replay repeat replay
+    judge long.lost "$(metric $HOME_NODE glocal_stream_lost_total)" most 0
 }
 
 resident() { awk '/^RssAnon:/ { printf "%.0f", $2 * 1024 }' "/proc/${PID[glocal]}/status"; }

@@ -4,6 +4,7 @@
 
 use std::process::ExitCode;
 
+mod check;
 mod consumer;
 mod create;
 mod dead;
@@ -15,6 +16,7 @@ mod pull;
 mod put;
 mod report;
 mod units;
+mod worker;
 
 use home::Remote;
 
@@ -66,6 +68,8 @@ enum Command {
     Usage(Remote<report::Usage>),
     /// Shows the backlog of every stream and consumer of your tenant.
     Metrics(Remote<report::Metrics>),
+    /// For operators: verifies the store of a home, and names damaged rows.
+    Check(check::Args),
     /// For operators: writes the streams of a tenant to an encrypted file.
     Export(operate::Export),
     /// For operators: restores the streams of a tenant from such a file.
@@ -82,7 +86,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Create(remote) => remote.run(create::run),
         Command::Put(remote) => remote.run(put::run),
         Command::Get(remote) => remote.run(get::run),
-        Command::Pull(remote) => remote.run(pull::run),
+        Command::Pull(remote) => remote.reconnecting(pull::Args::follows).run(pull::run),
         Command::List(remote) => remote.run(report::list),
         Command::Info(remote) => remote.run(report::info),
         Command::Dead(remote) => remote.run(dead::list),
@@ -93,6 +97,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Delete(remote) => remote.run(delete::delete),
         Command::Usage(remote) => remote.run(report::usage),
         Command::Metrics(remote) => remote.run(report::metrics),
+        Command::Check(args) => check::run(args),
         Command::Export(args) => operate::export(args),
         Command::Import(args) => operate::import(args),
         Command::Rotate(args) => operate::rotate(args),

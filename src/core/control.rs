@@ -83,6 +83,8 @@ pub struct Control {
     version: (u64, u64),
     /// Tenants whose edges this bundle has changed. Their lists are sent again to peers that take the bundle later.
     recarried: BTreeSet<TenantKey>,
+    /// Tenants whose routes have changed since the last call of [`Self::take_rerouted`].
+    rerouted: BTreeSet<TenantKey>,
 }
 
 impl Control {
@@ -111,6 +113,7 @@ impl Control {
             routing: Routing::default(),
             version: (head.epoch, head.version),
             recarried: BTreeSet::new(),
+            rerouted: BTreeSet::new(),
         })
     }
 
@@ -476,7 +479,13 @@ impl Control {
     fn rerouted(&mut self, tenants: Vec<TenantKey>) {
         for tenant in tenants {
             self.interest.rerouted(&mut self.mesh, &self.presence, tenant);
+            self.rerouted.insert(tenant);
         }
+    }
+
+    /// Returns the tenants whose routes have changed since the last call.
+    pub fn take_rerouted(&mut self) -> Vec<TenantKey> {
+        std::mem::take(&mut self.rerouted).into_iter().collect()
     }
 
     /// Counts a drop for a tenant and class.

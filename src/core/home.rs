@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use crate::limits::HOME_MESSAGE_OVERHEAD_BYTES;
 use crate::name::{INBOX_TOKEN, QueueGroup, REPLY_TOKEN, RawName};
 
 /// Beginning of all names of the JetStream protocol.
@@ -12,6 +13,27 @@ pub const STREAMS_PREFIX: &str = "$JS.";
 
 /// Beginning of the names to which clients send acknowledgements.
 pub const ACK_PREFIX: &str = "$JS.ACK.";
+
+/// Beginning of the names of pulls. `<stream>.<consumer>` follows.
+pub const PULL_PREFIX: &str = "$JS.API.CONSUMER.MSG.NEXT.";
+
+/// Beginning of the names under which a session's broker speaks to the home about the session's pulls.
+pub const FLOW_PREFIX: &str = "$JS.FC.";
+
+/// Name of a credit. Its payload is the number of bytes that have left the session's window.
+pub const CREDIT_SUBJECT: &str = "$JS.FC.CREDIT";
+
+/// Beginning of the names that end the pulls with the same reply subject. `<stream>.<consumer>` follows.
+pub const END_PREFIX: &str = "$JS.FC.END.";
+
+/// Header of a pull with the number of bytes that the home may send to its session without credit.
+pub const WINDOW_HEADER: &str = "Glocal-Window";
+
+/// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and payload.
+#[must_use]
+pub const fn window_bytes(bytes: u64) -> u64 {
+    bytes + HOME_MESSAGE_OVERHEAD_BYTES as u64
+}
 
 /// Returns true if only the home reads a name, or all names of a filter: requests, acknowledgements and flow control.
 #[must_use]

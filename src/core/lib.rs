@@ -30,6 +30,7 @@ pub mod pem;
 pub mod places;
 pub mod policy;
 pub mod port;
+pub mod pulls;
 pub mod rate;
 pub mod reliable;
 pub mod replies;

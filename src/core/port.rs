@@ -1,8 +1,8 @@
 //! Sessions as routing sees them: queues for frames, and the subscriptions that lead to them.
 
 use core::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -12,6 +12,7 @@ use crate::inbox::Inbox;
 use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
 use crate::memory::Account;
 use crate::name::{ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
+use crate::pulls::SessionPulls;
 use crate::sched::SessionLanes;
 
 /// Format of the frames for a session.
@@ -44,6 +45,8 @@ pub struct SessionHandle {
     /// Subscriptions that the broker has ended, and that the session has yet to remove.
     ended: Mutex<Vec<Arc<Subscription>>>,
     has_ended: AtomicBool,
+    /// Set by its first pull.
+    pulls: OnceLock<Arc<Mutex<SessionPulls>>>,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
 }
@@ -64,6 +67,7 @@ impl SessionHandle {
             retries: AtomicBool::new(false),
             ended: Mutex::default(),
             has_ended: AtomicBool::new(false),
+            pulls: OnceLock::new(),
             lost: Counter::default(),
         }
     }
@@ -147,6 +151,26 @@ impl SessionHandle {
     #[must_use]
     pub fn take_retry(&self) -> bool {
         self.retries.load(Ordering::Acquire) && self.retries.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns the session's pulls. The first call begins to count them, with memory from `account`.
+    pub fn open_pulls(&self, account: &Arc<Account>) -> &Arc<Mutex<SessionPulls>> {
+        self.pulls.get_or_init(|| Arc::new(Mutex::new(SessionPulls::new(Arc::clone(account)))))
+    }
+
+    /// Returns the session's pulls, or `None` if it has never pulled.
+    #[must_use]
+    pub fn pulls(&self) -> Option<&Mutex<SessionPulls>> {
+        self.pulls.get().map(Arc::as_ref)
+    }
+
+    /// Returns the credit that is due to the home, in bytes.
+    #[must_use]
+    #[inline]
+    pub fn credit(&self) -> Option<u64> {
+        let pulls = self.pulls()?;
+        let queued_bytes = self.inbox.with(|lanes| lanes.bulk_bytes());
+        pulls.lock().credit(queued_bytes as u64)
     }
 
     /// Returns the outgoing queue.

@@ -4,18 +4,16 @@
 //! principal is fixed before the first byte, and the client cannot change it. Policy decides about each publish and
 //! subscription. A refusal is counted and logged here, once, and the session continues.
 
-use core::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::deny::{Access, Deny};
 use glocal_core::home::HomeGroup;
-use glocal_core::identity::Principal;
 use glocal_core::inbox::Inbox;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH};
 use glocal_core::name::{Class, QueueGroup};
-use glocal_core::policy::{DenyLine, Read, Rule};
+use glocal_core::policy::{Read, Rule};
 use glocal_core::port::{Dialect, SessionHandle};
 use glocal_core::sched::SessionLanes;
 use glocal_core::tenant::Tenant;
@@ -27,6 +25,7 @@ use crate::advisory::Event;
 use crate::batch::{Batch, Prepared};
 use crate::delivery::Stop;
 use crate::driver::Command;
+use crate::home::Puller;
 use crate::matches::{MatchCache, Pause};
 use crate::message::{Body, Message, Plain};
 use crate::reliable::{self, Publisher};
@@ -35,11 +34,14 @@ use crate::shared::Shared;
 
 mod accepted;
 mod cache;
+mod identity;
+mod pulls;
 mod quota;
 mod route;
 
 use accepted::Accepted;
 use cache::{Route, Unrouted};
+pub(crate) use identity::Identity;
 use quota::PublishQuota;
 use route::{Begun, Reached};
 
@@ -178,65 +180,6 @@ pub(crate) struct Published {
     pub(crate) pending: bool,
 }
 
-/// Principal and connection of a session.
-#[derive(Debug)]
-pub(crate) struct Identity {
-    /// Shared state of the node.
-    pub(crate) shared: Arc<Shared>,
-    /// Principal of the session.
-    pub(crate) principal: Arc<Principal>,
-    /// Number of the session.
-    pub(crate) id: u64,
-    /// Address of the client, for log lines.
-    remote: Option<SocketAddr>,
-}
-
-impl Identity {
-    /// Returns the identity of a new session of `principal`. `remote` is the client's address.
-    pub(crate) fn new(shared: Arc<Shared>, principal: Arc<Principal>, remote: Option<SocketAddr>) -> Self {
-        let id = shared.numbers.session();
-        Self { shared, principal, id, remote }
-    }
-
-    /// Returns the tenant, or `None` if it is not in the fabric.
-    pub(crate) fn tenant(&self) -> Option<Arc<Tenant>> {
-        self.shared.tenant(self.principal.tenant().as_str())
-    }
-
-    /// Returns the prefix of the session's reply subjects. It has the session's own name if only owners may read
-    /// replies, and `random` otherwise.
-    pub(crate) fn inbox_prefix(&self, random: u64) -> String {
-        let owner_only = self.tenant().is_some_and(|tenant| tenant.section().owner_only_replies);
-        match self.principal.named().filter(|_| owner_only) {
-            Some((region, agent)) => format!("_INBOX.{region}.{agent}."),
-            None => format!("_INBOX.{random:016x}."),
-        }
-    }
-
-    /// Counts and logs a refusal, and returns its text for the client.
-    pub(crate) fn refuse(&self, access: Access, name: &[u8], reason: Deny, now: Time, effects: &mut Effects) -> String {
-        let tenant = self.shared.tenants().ever(self.principal.tenant().as_str()).cloned();
-        if let Some(tenant) = &tenant {
-            tenant.counters().deny(access, reason);
-        }
-        if tenant.is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let line = DenyLine { access, destination: name, principal: &self.principal, reason };
-            effects.denials.push(line.to_string());
-            let access = if access == Access::Read { "read" } else { "write" };
-            effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });
-        }
-        reason.text(self.principal.tenant().as_str())
-    }
-
-    fn log_allowance(&self, access: Access, name: &[u8], rule: &Rule, effects: &mut Effects) {
-        // Access across tenants is always logged, all other access only if the operator wants it.
-        if self.shared.log_allow() || rule.is_observer() {
-            let (access, name) = (access.as_str(), Escaped(name));
-            effects.allowances.push(format!("ALLOW {access} '{name}' for {} : {rule}", self.principal));
-        }
-    }
-}
-
 /// Session that may subscribe and publish.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -258,6 +201,10 @@ pub(crate) struct Client {
     announced: HashSet<TenantKey>,
     /// Tenant of the last announced publish.
     announced_last: Option<TenantKey>,
+    /// Made for the session's first pull.
+    puller: Option<Box<Puller>>,
+    /// True once the puller knows that the session has ended.
+    is_closed: bool,
 }
 
 impl Client {
@@ -292,6 +239,8 @@ impl Client {
             accepted,
             announced: HashSet::new(),
             announced_last: None,
+            puller: None,
+            is_closed: false,
         }
     }
 
@@ -403,7 +352,11 @@ impl Client {
         {
             return Err(Unpublished::Wait(Some(until)));
         }
-        let published = self.publish(identity, outgoing, true, now, effects);
+        let published = if Self::may_be_pull(outgoing) {
+            self.publish_request(identity, outgoing, now, effects)
+        } else {
+            self.publish(identity, outgoing, true, now, effects)
+        };
         if !matches!(published, Err(Unpublished::Wait(_) | Unpublished::Later)) {
             self.done();
         }

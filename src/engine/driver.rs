@@ -363,6 +363,12 @@ impl Driver {
             loss_report::incarnations(&self.shared, broker, incarnation);
         }
         let outgoing = self.control.commit();
+        let rerouted = self.control.take_rerouted();
+        if !rerouted.is_empty() {
+            // Both ends of a pull must see the published routes.
+            self.shared.reliable.pullers.wake(&rerouted);
+            self.shared.reliable.home.note_rerouted();
+        }
         for (port, answer) in self.answers.drain(..) {
             encoder::answer(&port, &answer);
         }

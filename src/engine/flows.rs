@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 
 use crate::delivery::LocalDelivery;
 use crate::encoder::Scratch;
-use crate::home::Queues;
+use crate::home::{Pullers, Queues};
 use crate::matches::MatchCache;
 use crate::message::Message;
 use crate::sender::Sender;
@@ -254,6 +254,8 @@ pub struct Reliable {
     pub(crate) active: RwLock<BTreeMap<TenantKey, Arc<Flows>>>,
     /// Messages for the home on this broker.
     pub home: Queues,
+    /// Sessions that wait for news of their tenant's home.
+    pub(crate) pullers: Pullers,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
     pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
     /// The node's memory, in which each tenant has its account.
@@ -276,6 +278,7 @@ impl Reliable {
             tenants: RwLock::default(),
             active: RwLock::default(),
             home: Queues::default(),
+            pullers: Pullers::default(),
             incarnations: RwLock::default(),
             memory,
             kept: Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes })),

@@ -12,6 +12,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::name::{Class, RawName};
+use glocal_core::port::SessionHandle;
 use glocal_core::routes::BrokerIndex;
 use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
@@ -26,11 +27,16 @@ use crate::shared::Shared;
 
 mod caller;
 mod port;
+mod pull;
+mod puller;
 mod queues;
 
 pub use caller::Caller;
 pub use port::{Answer, Port, Report};
-pub use queues::{Arrival, Queues, Request};
+pub(crate) use pull::{Pull, with_window};
+use pull::{Status, timeout};
+pub(crate) use puller::{Puller, Pullers};
+pub use queues::{Arrival, News, Queues, Request, Taken};
 
 /// Session that waits for answers of the home.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,11 +124,33 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
     }
+    let replaced = in_place_of_moved(port, message);
+    let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
     batch.begin();
     if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(port), message, now) {
         return Err(Full);
     }
+    count_answer(port, message);
     Ok(subs.iter().filter(|sub| batch.deliver_to(sub, message)).count() > 0)
+}
+
+/// Returns the status for a client whose pulls the home has lost count of. Only the session's broker still knows their rest.
+fn in_place_of_moved(port: &SessionHandle, message: &Message<'_>) -> Option<String> {
+    let is_moved = message.shown == Some("") && Status::parse(message.headers) == Some(Status::Moved);
+    let pulls = port.pulls().filter(|_| is_moved)?;
+    Some(timeout(pulls.lock().rest(message.destination.raw().as_str())))
+}
+
+/// Counts an answer against the pulls of its inbox.
+fn count_answer(port: &SessionHandle, message: &Message<'_>) {
+    let Some(pulls) = port.pulls() else { return };
+    let inbox = message.destination.raw().as_str();
+    if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
+        let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
+        pulls.lock().served(inbox, bytes as u64);
+    } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
+        pulls.lock().ended(inbox, unfilled);
+    }
 }
 
 /// Tells the home on another broker that no session has received a message or status of a consumer.

@@ -52,6 +52,10 @@ pub trait Machine: Send {
     /// The reason to end the session. `effects` holds the results of earlier operations.
     fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, Self::End>;
 
+    /// Does the work for the session's pulls, and returns the time of the next call. The caller must also call it when commands
+    /// have taken effect, when the session is woken or has credit, and after it has closed the session's inbox.
+    fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time>;
+
     /// Frees the caches of a session that has ended. Returns true if this needs another turn.
     fn forget(&mut self, work: &mut Work) -> bool;
 

@@ -193,6 +193,9 @@ impl NatsSession {
             if max.is_none() {
                 self.subscriptions.remove(sid);
             }
+            if let Some(client) = &mut self.client {
+                client.unsubscribes();
+            }
         }
         self.ok(effects);
     }
@@ -370,6 +373,10 @@ impl Machine for NatsSession {
             client.finish_input(effects);
         }
         used
+    }
+
+    fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        self.client.as_mut()?.tend(now, effects)
     }
 
     fn forget(&mut self, work: &mut Work) -> bool {

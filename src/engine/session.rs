@@ -109,6 +109,10 @@ impl Machine for NativeSession {
         used
     }
 
+    fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        self.client.as_mut()?.tend(now, effects)
+    }
+
     fn forget(&mut self, work: &mut Work) -> bool {
         self.client.as_mut().is_some_and(|client| client.forget(work))
     }
@@ -227,13 +231,14 @@ impl NativeSession {
     }
 
     fn on_control(&mut self, control: Control, now: Time, effects: &mut Effects) -> Result<(), SessionEnd> {
-        match (control, &self.client) {
+        match (control, &mut self.client) {
             (Control::Hello(hello), None) => self.on_hello(&hello, now, effects)?,
             (Control::Subscribe(subscribe), Some(_)) => {
                 effects.batch.work.add(WORK_SUBSCRIPTION);
                 self.on_subscribe(&subscribe, now, effects);
             }
-            (Control::Unsubscribe(body), Some(_)) => {
+            (Control::Unsubscribe(body), Some(client)) => {
+                client.unsubscribes();
                 effects.batch.work.add(WORK_SUBSCRIPTION);
                 effects.commands.push(Command::Unsubscribe { session: self.id(), sid: body.sid, max: body.max });
             }

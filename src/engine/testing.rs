@@ -360,6 +360,7 @@ impl<M: Machine> Client<M> {
                 node.driver.apply(command);
             }
             node.driver.commit(now);
+            self.session.tend(now, &mut self.effects);
             self.effects.flush(&node.shared, now);
             if !self.effects.more && (!waiting || self.buffer.is_empty()) {
                 return Ok(());

@@ -12,7 +12,6 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::link::EdgeLanes;
-use glocal_stream::keeper::Totals;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -22,13 +21,14 @@ use crate::bridge::AttachRefusal;
 use crate::context::Context;
 use crate::edge_status::{EdgeStatus, Failure};
 use crate::reload::{BundleRefusal, awaited};
+use crate::streams::Figures;
 use crate::telemetry;
 
 /// Renders all metrics of the node.
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context, streams: Totals) -> Result<String, fmt::Error> {
+pub(crate) fn render(context: &Context, streams: Figures) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
     registry.register_collector(Box::new(NodeCollector(context.clone(), streams)));
     let mut out = String::new();
@@ -37,7 +37,7 @@ pub(crate) fn render(context: &Context, streams: Totals) -> Result<String, fmt::
 }
 
 #[derive(Debug)]
-struct NodeCollector(Context, Totals);
+struct NodeCollector(Context, Figures);
 
 type Labels = Vec<(&'static str, String)>;
 type Samples = Vec<(Labels, u64)>;
@@ -126,7 +126,8 @@ impl NodeCollector {
 
     /// Adds the sums over all tenants whose home this broker is.
     fn streams(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (streams, totals) = (&self.0.streams, &self.1);
+        let streams = &self.0.streams;
+        let Figures { totals, faults } = self.1;
         gauges(e, "streams", "Stored streams", one(totals.streams))?;
         gauges(e, "stream_consumers", "Consumers of streams", one(totals.consumers))?;
         gauges(e, "stream_messages", "Stored messages", one(totals.messages))?;
@@ -143,6 +144,10 @@ impl NodeCollector {
         counters(e, "stream_acknowledged", "Stored messages that were acknowledged", one(totals.acknowledged))?;
         counters(e, "stream_dead", "Stored messages that were given up", one(totals.dead))?;
         counters(e, "stream_stale_acknowledgements", "Invalid acknowledgements", one(totals.stale_acknowledgements))?;
+        let lost = [("refused", faults.lost.refused), ("unavailable", faults.lost.unavailable)];
+        let lost = lost.map(|(reason, count)| (vec![("reason", reason.to_owned())], count)).to_vec();
+        counters(e, "stream_lost", "Publishes and acknowledgements that were dropped without an answer", lost)?;
+        counters(e, "stream_damaged", "Damaged rows that the home has met", one(faults.damaged))?;
         counters(e, "stream_commits", "Commits of the store", one(streams.commits.value()))?;
         counters(e, "stream_commits_failed", "Commits that failed", one(streams.failed_commits.value()))
     }

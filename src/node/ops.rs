@@ -58,9 +58,10 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 /// Renders one page at a time, outside the threads of sessions: the work grows with the number of tenants.
 async fn metrics_page(State(context): State<Context>) -> Response {
     static RENDERING: Semaphore = Semaphore::const_new(1);
-    let (permit, totals) = (RENDERING.acquire().await, context.streams.totals().await);
+    let permit = RENDERING.acquire().await;
+    let figures = context.streams.figures().await;
     // The job holds the permit, because it continues if the client disconnects.
-    match tokio::task::spawn_blocking(move || (metrics::render(&context, totals), permit)).await {
+    match tokio::task::spawn_blocking(move || (metrics::render(&context, figures), permit)).await {
         Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }

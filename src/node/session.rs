@@ -96,6 +96,7 @@ where
         looks_at: began,
         leaving: None,
         waits: None,
+        tends_at: None,
         spent: 0,
         rest: Rest::default(),
         chain,
@@ -179,6 +180,8 @@ struct Session<S, M> {
     chain: PeerChain,
     /// Time of the next attempt, while the session waits for room or for its rate. Until then, no input is read.
     waits: Option<Time>,
+    /// Time of the next work for the session's pulls.
+    tends_at: Option<Time>,
     /// Units of work since the task last let other tasks run.
     spent: u32,
     /// Pauses after batches for which no target had room.
@@ -206,7 +209,7 @@ where
         let mut changed = pin!(next_change(changes));
         loop {
             let port = self.machine.port().map(Arc::clone);
-            let due = [self.leaving, self.waits].into_iter().flatten().fold(self.looks_at, Time::min);
+            let due = [self.leaving, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
             if std::mem::replace(&mut armed, due) != due {
                 timer.as_mut().reset(self.context.clock.instant(due));
             }
@@ -234,6 +237,7 @@ where
             if let Err(end) = ended {
                 return end;
             }
+            self.tend(now);
             self.advise(now);
             if port.is_some_and(|port| self.is_given_up(&port, now)) {
                 return End::NotReading;
@@ -264,6 +268,14 @@ where
                 Ok(())
             }
             Event::Retry | Event::Blocked => Ok(()),
+        }
+    }
+
+    /// Does the work for the session's pulls.
+    fn tend(&mut self, now: Time) {
+        if self.machine.port().is_some_and(|port| port.pulls().is_some()) {
+            self.tends_at = self.machine.tend(now, &mut self.effects);
+            self.effects.flush(&self.context.shared, now);
         }
     }
 
@@ -322,6 +334,10 @@ where
             self.spent = self.spent.saturating_add(self.effects.batch.work.units());
             self.buffer.consume(*used.as_ref().unwrap_or(&0), self.effects.needs);
             used.map_err(End::Protocol)?;
+            if had_commands {
+                // The home must learn of an ended subscription before the client's next pull.
+                self.tend(now);
+            }
             let until = self.effects.until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS));
             self.waits = self.effects.waits.then_some(until);
             if self.waits.is_some() {
@@ -438,6 +454,16 @@ where
         probe.min(now.plus_millis(left.saturating_mul(1000).saturating_add(1000)))
     }
 
+    /// Tells the home that the session's pulls have ended.
+    async fn end_pulls(&mut self) {
+        let now = self.context.clock.now();
+        self.tend(now);
+        while self.tends_at.is_some_and(|time| time <= now) {
+            turns::pause().await;
+            self.tend(now);
+        }
+    }
+
     async fn close(&mut self, end: &End<M::End>) {
         let mut last = BytesMut::new();
         match end {
@@ -462,6 +488,7 @@ where
             let close = Command::CloseSession { session: port.id() };
             self.context.control_for(self.machine.principal(), vec![close]).await;
             port.inbox().close();
+            self.end_pulls().await;
         }
         self.pump.finish(port.as_deref(), last.freeze(), self.context.clock).await;
         if let Some(port) = &port {

@@ -16,9 +16,10 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS, HOME_START_MS_MAX};
 use glocal_core::time::Time;
 use glocal_engine::batch::Batch;
+use glocal_engine::home::News;
 use glocal_store::Local;
 use glocal_stream::Now;
-use glocal_stream::home::Home;
+use glocal_stream::home::{Faults, Home};
 use glocal_stream::keeper::Totals;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -47,7 +48,14 @@ pub struct Streams {
     /// Commits that have failed, or whose outcome is unknown.
     pub(crate) failed_commits: Counter,
     /// Usage at the last request that the task has answered.
-    totals: Mutex<Totals>,
+    figures: Mutex<Figures>,
+}
+
+/// Sums over all tenants of the home.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) totals: Totals,
+    pub(crate) faults: Faults,
 }
 
 #[derive(Debug)]
@@ -55,8 +63,8 @@ pub(crate) enum Request {
     /// Answered when the subjects of all stored streams have their subscriptions.
     Started(oneshot::Sender<()>),
     Reopen(TenantKey, oneshot::Sender<()>),
-    /// Answered when [`Streams::totals`] is up to date.
-    Totals(oneshot::Sender<()>),
+    /// Answered when [`Streams::figures`] is up to date.
+    Figures(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<String>>),
 }
 
@@ -70,7 +78,7 @@ impl Streams {
             requests,
             commits: Counter::default(),
             failed_commits: Counter::default(),
-            totals: Mutex::default(),
+            figures: Mutex::default(),
         };
         (Arc::new(streams), received)
     }
@@ -93,9 +101,9 @@ impl Streams {
     }
 
     /// Returns the usage of all tenants together. If the task does not answer in time, it is the last known one.
-    pub(crate) async fn totals(&self) -> Totals {
-        self.ask(Request::Totals).await;
-        *self.totals.lock()
+    pub(crate) async fn figures(&self) -> Figures {
+        self.ask(Request::Figures).await;
+        *self.figures.lock()
     }
 
     /// Returns a line for each tenant whose streams are not available.
@@ -126,6 +134,8 @@ struct Task {
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
     backlog: BTreeSet<TenantKey>,
+    /// Tenants with pulls from other brokers.
+    pulled: BTreeSet<TenantKey>,
     /// Tenants with answers that wait for room.
     congested: BTreeSet<TenantKey>,
     /// Time of the next attempt to send these answers.
@@ -178,16 +188,16 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
             }
             Some(request) = requests.recv() => task.on_request(request),
             Some(done) = task.jobs.join_next() => task.on_joined(done),
-            tenants = arrived(&context) => task.backlog.extend(tenants),
+            news = arrived(&context) => task.on_news(news),
             () = timer => {}
             () = context.stop.cancelled(), if !is_stopping => {}
         }
     }
 }
 
-/// Waits for tenants that have new messages for the home.
-async fn arrived(context: &Context) -> Vec<TenantKey> {
-    poll_fn(|cx| context.shared.reliable.home.poll_tenants(cx)).await
+/// Waits for new messages for the home, and for changes of routes.
+async fn arrived(context: &Context) -> News {
+    poll_fn(|cx| context.shared.reliable.home.poll_news(cx)).await
 }
 
 impl Task {
@@ -198,6 +208,7 @@ impl Task {
             ledger: Ledger::default(),
             served: BTreeMap::new(),
             backlog: BTreeSet::new(),
+            pulled: BTreeSet::new(),
             congested: BTreeSet::new(),
             retry_at: Time::default(),
             opening: BTreeSet::new(),
@@ -220,7 +231,7 @@ impl Task {
             self.on_joined(done);
         }
         let now = self.now();
-        self.backlog.extend(arrived(&self.context).now_or_never().unwrap_or_default());
+        self.on_news(arrived(&self.context).now_or_never().unwrap_or_default());
         if !self.backlog.is_empty() {
             // An operation may wait for its turn before its change waits for a commit.
             self.settles_at = now.time.plus_millis(2 * COMMIT_DELAY_MS_MAX);
@@ -271,9 +282,10 @@ impl Task {
                 self.reopen(tenant);
                 self.waiters.push(done);
             }
-            Request::Totals(done) => {
+            Request::Figures(done) => {
                 self.count_all();
-                *self.context.streams.totals.lock() = self.ledger.complete(self.home.totals());
+                let totals = self.ledger.complete(self.home.totals());
+                *self.context.streams.figures.lock() = Figures { totals, faults: self.home.faults() };
                 _ = done.send(());
             }
             Request::Refusals(done) => {

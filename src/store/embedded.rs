@@ -1,7 +1,7 @@
 //! Tables in `state_dir/streams.redb`. This module sees only encrypted values.
 //!
 //! Each tenant has a [`Head`], which names the *space* of its rows: a number in front of their keys. One small commit can therefore
-//! replace or drop all rows of a tenant. A space that no head names is garbage.
+//! replace or drop all rows of a tenant.
 //!
 //! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe all the same,
 //! because every commit has two phases. If the first sync fails, the header does not refer to the lost pages. If the second one
@@ -14,56 +14,35 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::key::Key;
-use glocal_stream::store::{KeyRange, Row, Rows};
+use glocal_stream::store::{KeyRange, Row};
 use parking_lot::Mutex;
-use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use crate::disk::{self, Backend, Reserve};
+use crate::heads::{Head, HeadsMut};
 use crate::ordered::Ordered;
+use crate::snapshot::{ADDRESS_BYTES, ROWS, Snapshot, Tables, address, damaged};
 use crate::{StoreError, version};
 
-const ADDRESS_BYTES: usize = 8 + Key::BYTES;
-type Address = [u8; ADDRESS_BYTES];
-type StoredHead<'a> = (u64, u32, bool, bool, &'a [u8]);
-
-const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
-const HEADS: TableDefinition<&str, StoredHead> = TableDefinition::new("heads");
 /// One [`Sizes`]. The statistics of redb would read the whole file.
-const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes");
-
-/// State of one tenant in the store.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Head {
-    pub(crate) space: u64,
-    /// Generation of the home for which the rows were created or imported.
-    pub(crate) generation: u32,
-    /// True after an export for a move.
-    pub(crate) is_closed: bool,
-    /// True while rows may be encrypted with an old data key.
-    pub(crate) is_rotating: bool,
-    /// Data keys, encrypted with the master key. Empty after an erasure.
-    pub(crate) keys: Bytes,
-}
-
-impl Head {
-    pub(crate) fn has_rows(&self) -> bool {
-        !self.keys.is_empty()
-    }
-
-    fn from_stored((space, generation, is_closed, is_rotating, keys): StoredHead) -> Self {
-        Self { space, generation, is_closed, is_rotating, keys: Bytes::copy_from_slice(keys) }
-    }
-}
+pub(crate) const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-2");
 
 /// Changes of rows. Ranges are deleted before rows are written.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Edit {
     pub(crate) deleted: Vec<KeyRange>,
     pub(crate) written: Vec<Row>,
+}
+
+/// Contents of one transaction.
+#[derive(Clone, Copy, Debug, Default)]
+struct Changes<'a> {
+    heads: &'a [(TenantId, Head)],
+    edits: &'a [(u64, Edit)],
+    /// Space that becomes garbage (true), or is swept (false).
+    mark: Option<(u64, bool)>,
 }
 
 /// Bytes of all rows, and bytes of deleted rows that new rows have not replaced yet.
@@ -143,22 +122,37 @@ impl Embedded {
             disk::sync_name(&self.path)?;
             self.attach(disk::options().open(&self.path)?)
         })?;
-        version::check(&self.path, self.attempt(|| version::of_database(&database))?)?;
+        let version = self.attempt(|| version::of_database(&database))?;
+        version::check(&self.path, version)?;
+        if version < version::CURRENT {
+            self.attempt(|| version::upgrade(&database))?;
+            tracing::info!(
+                "{} has format version {} now; older releases refuse it",
+                self.path.display(),
+                version::CURRENT
+            );
+        }
         self.attempt(|| self.adopt(database))
     }
 
     /// Compacts a database if that is due, and puts it to use.
     fn adopt(&self, mut database: Database) -> Result<Arc<Database>, redb::Error> {
-        let (live, free) = database.begin_read()?.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
+        let transaction = database.begin_read()?;
+        let (live, free) = transaction.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
+        // One bit says if a table has any rows.
+        if live > 0 && transaction.open_table(ROWS)?.first()?.is_none() {
+            return Err(damaged("the table of rows"));
+        }
+        drop(transaction);
         *self.sizes.lock() = Sizes { live, free };
         if self.needs_compaction(self.lacks_room()) {
             tracing::info!("compacting {}", self.path.display());
             // The count is reset first, so that a compaction that fails is not repeated for ever.
             *self.sizes.lock() = Sizes { live, free: 0 };
-            self.prepare(&database, &[], &[])?.0.commit()?;
+            self.prepare(&database, Changes::default())?.0.commit()?;
             database.compact(redb::CompactionMode::Balanced)?;
             // The commits of a compaction do not allow a quick start after a crash.
-            self.prepare(&database, &[], &[])?.0.commit()?;
+            self.prepare(&database, Changes::default())?.0.commit()?;
         }
         self.publish(&database)?;
         Ok(Arc::clone(self.database.lock().insert(Arc::new(database))))
@@ -169,7 +163,10 @@ impl Embedded {
             self.reserve.fill()?;
             disk::create_whole(&self.path, |file| {
                 let database = self.attach(file)?;
-                self.prepare(&database, &[], &[])?.0.commit()?;
+                let (transaction, _) = self.prepare(&database, Changes::default())?;
+                drop(HeadsMut::open(&transaction)?);
+                version::write(&transaction)?;
+                transaction.commit()?;
                 Ok(database.close()?)
             })
         })?;
@@ -187,10 +184,19 @@ impl Embedded {
 
     /// Stores heads and changes of spaces in one durable transaction.
     pub(crate) fn write(&self, heads: &[(TenantId, Head)], edits: &[(u64, Edit)]) -> Result<(), StoreError> {
+        self.commit(Changes { heads, edits, mark: None })
+    }
+
+    /// Stores changes of a space, and notes whether the space is garbage afterwards.
+    pub(crate) fn write_marked(&self, space: u64, edits: &[(u64, Edit)], is_garbage: bool) -> Result<(), StoreError> {
+        self.commit(Changes { heads: &[], edits, mark: Some((space, is_garbage)) })
+    }
+
+    fn commit(&self, changes: Changes<'_>) -> Result<(), StoreError> {
         self.health()?;
         let database = self.database.lock().clone();
         let written = database.map_or_else(|| self.create_file(), Ok).and_then(|database| {
-            let (transaction, sizes) = self.attempt(|| self.prepare(&database, heads, edits))?;
+            let (transaction, sizes) = self.attempt(|| self.prepare(&database, changes))?;
             self.has_two_phases.store(true, Ordering::Relaxed);
             let committed = self.attempt(|| {
                 transaction.commit()?;
@@ -208,28 +214,31 @@ impl Embedded {
         written
     }
 
-    fn prepare(
-        &self,
-        database: &Database,
-        heads: &[(TenantId, Head)],
-        edits: &[(u64, Edit)],
-    ) -> Result<(WriteTransaction, Sizes), redb::Error> {
+    fn prepare(&self, database: &Database, changes: Changes<'_>) -> Result<(WriteTransaction, Sizes), redb::Error> {
+        let Changes { heads, edits, mark } = changes;
         let mut transaction = database.begin_write()?;
         // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
         transaction.set_quick_repair(true);
-        let mut table = transaction.open_table(HEADS)?;
-        for (tenant, head) in heads {
-            let stored = (head.space, head.generation, head.is_closed, head.is_rotating, &*head.keys);
-            table.insert(tenant.as_str(), stored)?;
+        if !heads.is_empty() || mark.is_some() {
+            let mut table = HeadsMut::open(&transaction)?;
+            for (tenant, head) in heads {
+                table.put(tenant, head)?;
+            }
+            if let Some((space, is_garbage)) = mark {
+                table.mark(space, is_garbage)?;
+            }
         }
         let mut rows = transaction.open_table(ROWS)?;
         let size = |value: &[u8]| (ADDRESS_BYTES + value.len()) as u64;
         let (mut added, mut removed) = (0, 0);
         for (space, edit) in edits {
             for range in edit.deleted.iter().filter(|range| range.start < range.end) {
-                rows.retain_in(&address(*space, range.start)..&address(*space, range.end), |_, value| {
-                    removed += size(value);
-                    false
+                let doomed = address(*space, range.start)..address(*space, range.end);
+                rows.retain_in(&doomed.start..&doomed.end, |address, value| {
+                    // A damaged key can lead the search to other rows.
+                    let is_doomed = doomed.contains(address);
+                    removed += if is_doomed { size(value) } else { 0 };
+                    !is_doomed
                 })?;
             }
             for row in &edit.written {
@@ -237,7 +246,7 @@ impl Embedded {
                 removed += rows.insert(&address(*space, row.key), &*row.value)?.map_or(0, |old| size(old.value()));
             }
         }
-        drop((table, rows));
+        drop(rows);
         let Sizes { live, free } = *self.sizes.lock();
         let (live, free) = ((live + added).saturating_sub(removed), (free + removed).saturating_sub(added));
         transaction.open_table(SIZES)?.insert((), (live, free))?;
@@ -289,18 +298,18 @@ impl Embedded {
 
     /// Shows the last commit to readers.
     fn publish(&self, database: &Database) -> Result<(), redb::Error> {
-        let transaction = database.begin_read()?;
-        let tables = Tables { heads: transaction.open_table(HEADS)?, rows: transaction.open_table(ROWS)? };
+        let tables = Tables::open(&database.begin_read()?)?;
         *self.latest.lock() = Some(Arc::new(tables));
         Ok(())
     }
 
     /// Calls redb. It can panic on a damaged file, and refuses all work after an I/O error until it is opened again.
-    fn attempt<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
+    pub(crate) fn attempt<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
         let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("a page")));
         result.map_err(|cause| {
             let error = match &cause {
                 redb::Error::Io(cause) if disk::is_no_space(cause) => StoreError::Full,
+                redb::Error::Corrupted(cause) => StoreError::Corrupted(format!("{}: {cause}", self.path.display())),
                 _ => StoreError::Unavailable(format!("{}: {cause}", self.path.display())),
             };
             if matches!(cause, redb::Error::Io(_)) {
@@ -309,97 +318,4 @@ impl Embedded {
             error
         })
     }
-}
-
-#[derive(Debug)]
-struct Tables {
-    heads: ReadOnlyTable<&'static str, StoredHead<'static>>,
-    rows: ReadOnlyTable<&'static Address, &'static [u8]>,
-}
-
-/// Consistent view of the database. It never waits for a commit.
-pub(crate) struct Snapshot<'a> {
-    store: &'a Embedded,
-    tables: Option<Arc<Tables>>,
-}
-
-impl Snapshot<'_> {
-    pub(crate) fn head(&self, tenant: &TenantId) -> Result<Option<Head>, StoreError> {
-        self.look(|tables| Ok(tables.heads.get(tenant.as_str())?.map(|head| Head::from_stored(head.value()))))
-    }
-
-    /// Visits heads until `is_wanted` returns true.
-    pub(crate) fn any_head(&self, mut is_wanted: impl FnMut(TenantId, Head) -> bool) -> Result<bool, StoreError> {
-        self.look(|tables| {
-            for entry in tables.heads.iter()? {
-                let (tenant, head) = entry?;
-                let tenant = TenantId::parse_namespace(tenant.value()).map_err(|_| damaged("a tenant id"))?;
-                if is_wanted(tenant, Head::from_stored(head.value())) {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        })
-    }
-
-    pub(crate) fn heads(&self) -> Result<Vec<(TenantId, Head)>, StoreError> {
-        let mut heads = Vec::new();
-        self.any_head(|tenant, head| {
-            heads.push((tenant, head));
-            false
-        })?;
-        Ok(heads)
-    }
-
-    /// Returns the first space above `space` that has rows.
-    pub(crate) fn space_after(&self, space: u64) -> Result<Option<u64>, StoreError> {
-        let Some(next) = space.checked_add(1) else { return Ok(None) };
-        self.look(|tables| {
-            let first = tables.rows.range(&address(next, KeyRange::ALL.start)..)?.next().transpose()?;
-            Ok(first.and_then(|(address, _)| address.value().first_chunk().copied().map(u64::from_be_bytes)))
-        })
-    }
-
-    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
-    pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
-        self.look(|tables| {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
-            let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
-            while let Some(mut range) = ranges.next() {
-                let mut entries = tables.rows.range(&address(space, range.start)..&address(space, range.end))?;
-                while let Some(entry) = if range.is_backward { entries.next_back() } else { entries.next() } {
-                    let (address, value) = entry?;
-                    let key = Key::decode(address.value().split_at(8).1).ok_or_else(|| damaged("a key"))?;
-                    if !range.is_backward {
-                        range.start = key;
-                    }
-                    if bytes >= bytes_max && !rows.is_empty() {
-                        return Ok(Rows { rows, rest: std::iter::once(range).chain(ranges).collect() });
-                    }
-                    if range.is_backward {
-                        range.end = key;
-                    }
-                    bytes += value.value().len();
-                    rows.push(Row { key, value: Bytes::copy_from_slice(value.value()) });
-                }
-            }
-            Ok(Rows { rows, rest: Vec::new() })
-        })
-    }
-
-    fn look<T: Default>(&self, work: impl FnOnce(&Tables) -> Result<T, redb::Error>) -> Result<T, StoreError> {
-        self.tables.as_ref().map_or_else(|| Ok(T::default()), |tables| self.store.attempt(|| work(tables)))
-    }
-}
-
-fn address(space: u64, key: Key) -> Address {
-    let mut address = [0; ADDRESS_BYTES];
-    let (front, back) = address.split_at_mut(8);
-    front.copy_from_slice(&space.to_be_bytes());
-    back.copy_from_slice(&key.encode());
-    address
-}
-
-fn damaged(part: &str) -> redb::Error {
-    redb::Error::Corrupted(format!("{part} is damaged; move the file away and import backups"))
 }

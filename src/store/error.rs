@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, OwnError, ReadError};
 
@@ -15,8 +16,17 @@ pub enum StoreError {
     #[error("{0}")]
     Moved(String),
     /// The value of a row does not decrypt.
-    #[error("the row {0:?} is damaged; delete its stream, or import a backup")]
+    #[error("the row {0} is damaged; import a backup")]
     Damaged(Key),
+    /// The head of a tenant does not match its checksum.
+    #[error(
+        "the head of '{0}' in streams.redb is damaged; its rows are kept; restore a backup with 'glocal stream import --replace', \
+         or start without streams with 'glocal stream erase'"
+    )]
+    DamagedHead(TenantId),
+    /// The structure of the database is damaged.
+    #[error("{0}")]
+    Corrupted(String),
     /// The disk is full. Nothing was stored.
     #[error("the disk is full; make room in state_dir")]
     Full,
@@ -36,6 +46,7 @@ impl From<StoreError> for OwnError {
         match error {
             StoreError::Key(..) => Self::NoKey(error.to_string()),
             StoreError::Moved(reason) => Self::Moved(reason),
+            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Damaged(error.to_string()),
             _ => Self::Unavailable(error.to_string()),
         }
     }
@@ -45,6 +56,7 @@ impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged(key) => Self::Damaged(key),
+            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Corrupted(error.to_string()),
             _ => Self::Unavailable(error.to_string()),
         }
     }

@@ -6,18 +6,21 @@
 //! | `sealed` | tenants: terms, generations, encryption of each value, and the operator's commands |
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
-//! | `embedded`, `version` | tables in redb, which see only encrypted values, and their version |
+//! | `embedded`, `snapshot` | commits and reads in redb, which see only encrypted values |
+//! | `heads`, `version` | the owners of rows, and the version of the file |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
 mod disk;
 mod embedded;
 mod error;
+mod heads;
 mod keys;
 mod local;
 mod master;
 mod ordered;
 mod sealed;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -25,4 +28,4 @@ mod version;
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;
-pub use sealed::{Import, Sealed};
+pub use sealed::{Import, Inspection, Sealed};

@@ -14,7 +14,8 @@ use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
-use crate::embedded::{Embedded, Head};
+use crate::embedded::Embedded;
+use crate::heads::Head;
 use crate::{Keys, StoreError, disk};
 
 #[derive(Debug)]
@@ -100,12 +101,12 @@ impl Master {
     fn load(&self, tables: &Embedded) -> Result<Option<Arc<Keys>>, StoreError> {
         let _loading = self.loading.lock();
         let snapshot = tables.snapshot()?;
-        let is_needed = snapshot.any_head(|_, head| head.has_rows())?;
+        let is_needed = snapshot.any_head(Head::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
         };
         // New tenants must not begin under a wrong key: they would lose their rows when the right file is back.
-        if is_needed && !snapshot.any_head(|_, head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
+        if is_needed && !snapshot.any_head(|head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
             return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
         }
         Ok(Some(Arc::clone(self.keys.lock().insert(Arc::new(keys)))))

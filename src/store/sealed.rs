@@ -4,6 +4,7 @@
 //! rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads never do. The other
 //! locks of this module are never held during I/O.
 
+mod check;
 mod chores;
 mod transfer;
 
@@ -19,11 +20,15 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{CommitError, KeyRange, Row, Rows, TenantChanges, Term};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
+pub use self::check::Inspection;
+use self::check::Space;
 use self::chores::Chore;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
-use crate::embedded::{Edit, Embedded, Head, Snapshot};
+use crate::embedded::{Edit, Embedded};
+use crate::heads::Head;
 use crate::master::Master;
+use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
 /// Encrypted database. Its public methods are the operator's commands; they block their thread.
@@ -115,8 +120,8 @@ impl Sealed {
     }
 
     pub(crate) fn tenants(&self) -> Result<Vec<TenantId>, StoreError> {
-        let heads = self.snapshot()?.heads()?;
-        Ok(heads.into_iter().filter(|(_, head)| head.has_rows()).map(|(tenant, _)| tenant).collect())
+        let entries = self.snapshot()?.entries()?;
+        Ok(entries.into_iter().filter(|(_, entry)| entry.may_have_rows()).map(|(tenant, _)| tenant).collect())
     }
 
     /// Returns true if a tenant certainly has no rows, without I/O.
@@ -155,7 +160,13 @@ impl Sealed {
             return Err(StoreError::Unavailable(format!("the term of '{tenant}' is over")));
         }
         let Some(head) = admit(tenant, snapshot.head(tenant)?, state.generation)? else { return Ok(Rows::default()) };
-        open_rows(&self.master.open(tenant, &head)?, tenant, snapshot.rows(head.space, ranges, bytes_max)?)
+        let keys = self.master.open(tenant, &head)?;
+        let rows = snapshot.rows(head.space, ranges, bytes_max)?;
+        let space = Space { tenant, head: &head, keys: &keys };
+        for range in ranges {
+            space.check_bounds(&snapshot, *range, &rows)?;
+        }
+        open_rows(&keys, tenant, rows)
     }
 
     pub(crate) fn commit(&self, changes: &[TenantChanges]) -> Result<(), CommitError> {
@@ -177,7 +188,13 @@ impl Sealed {
         let mut master: Option<Result<Arc<Keys>, StoreError>> = None;
         for TenantChanges { tenant, term, deleted, written } in changes {
             let state = *self.tenants.lock().begin_write(tenant);
-            let stored = snapshot.head(tenant)?.filter(|_| !heads.contains_key(tenant));
+            let stored = match snapshot.head(tenant) {
+                Err(StoreError::DamagedHead(_)) => {
+                    deposed.push(tenant.clone());
+                    continue;
+                }
+                stored => stored?.filter(|_| !heads.contains_key(tenant)),
+            };
             let mut seal = |stored: Option<Head>| -> Result<_, StoreError> {
                 let head = match admit(tenant, stored.or_else(|| heads.get(tenant).cloned()), state.generation)? {
                     Some(head) => head,
@@ -244,17 +261,16 @@ impl Sealed {
         let snapshot = self.tables.snapshot()?;
         let mut named = writer.imports.clone();
         writer.chores.clear();
-        for (tenant, head) in snapshot.heads()? {
+        for (tenant, entry) in snapshot.entries()? {
             self.tenants.lock().entry(&tenant).may_have_head = true;
+            let Some(head) = entry.sound() else { continue };
             named.insert(head.space);
             writer.chores.extend(head.is_rotating.then_some(Chore::Reseal(tenant, KeyRange::ALL)));
         }
-        let mut last = 0;
-        while let Some(space) = snapshot.space_after(last)? {
-            writer.chores.extend((!named.contains(&space)).then_some(Chore::Sweep(space)));
-            last = space;
-        }
-        writer.last_space = named.into_iter().fold(writer.last_space.max(last), u64::max);
+        let garbage = snapshot.garbage()?;
+        writer.chores.extend(garbage.iter().filter(|space| !named.contains(space)).map(|space| Chore::Sweep(*space)));
+        let used = named.into_iter().chain(garbage).chain(snapshot.spaces()?);
+        writer.last_space = used.fold(writer.last_space, u64::max);
         self.tenants.lock().are_listed = true;
         Ok(())
     }
@@ -262,8 +278,12 @@ impl Sealed {
     /// Returns the head of a tenant that must have rows.
     fn stored(&self, tenant: &TenantId) -> Result<Head, StoreError> {
         let head = self.tables.snapshot()?.head(tenant)?.filter(Head::has_rows);
-        head.ok_or_else(|| StoreError::Command(format!("this broker stores no streams of '{tenant}'; ask its home")))
+        head.ok_or_else(|| not_stored(tenant))
     }
+}
+
+fn not_stored(tenant: &TenantId) -> StoreError {
+    StoreError::Command(format!("this broker stores no streams of '{tenant}'; ask its home"))
 }
 
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.

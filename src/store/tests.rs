@@ -2,6 +2,7 @@
 
 mod commands;
 mod conformance;
+mod damage;
 mod keys;
 mod power;
 mod recorder;
@@ -95,7 +96,7 @@ impl Site {
     fn settle(&self) -> usize {
         while self.store.tend() {}
         let snapshot = self.store.tables.snapshot().unwrap();
-        std::iter::successors(Some(0), |space| snapshot.space_after(*space).unwrap()).count() - 1
+        snapshot.spaces().unwrap().len()
     }
 }
 

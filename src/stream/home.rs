@@ -22,8 +22,8 @@ use glocal_core::time::{Time, Timers};
 use glocal_core::turns::Turns;
 
 use crate::Now;
-pub use crate::keeper::Totals;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
+pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
 
 mod member;
@@ -60,6 +60,22 @@ pub struct Changes {
     pub written: Vec<Row>,
 }
 
+/// Numbers of faults in all tenants since the start of a home.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Faults {
+    /// Operations that were dropped without an answer.
+    pub lost: Lost,
+    /// Damaged rows, and tenants that are refused because of damage.
+    pub damaged: u64,
+}
+
+impl Faults {
+    const fn add_lost(&mut self, lost: Lost) {
+        self.lost.refused += lost.refused;
+        self.lost.unavailable += lost.unavailable;
+    }
+}
+
 /// Streams of all tenants of one home.
 #[derive(Debug)]
 pub struct Home {
@@ -79,6 +95,8 @@ pub struct Home {
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
     is_full: bool,
+    /// Faults without the losses of present members.
+    faults: Faults,
     actions: Vec<Action>,
 }
 
@@ -118,6 +136,7 @@ impl Default for Home {
             commit_began,
             polled_at: Time::default(),
             is_full: false,
+            faults: Faults::default(),
             actions,
         }
     }
@@ -137,8 +156,9 @@ impl Home {
     /// Removes a tenant. Its pulls end, and operations that are in no commit yet are refused.
     pub fn remove(&mut self, tenant: TenantKey) {
         self.reopen(tenant);
-        let refusals = self.members.remove(&tenant).map(|mut member| member.shed(|_| true));
-        send(&mut self.actions, tenant, refusals.unwrap_or_default());
+        let Some(mut member) = self.members.remove(&tenant) else { return };
+        send(&mut self.actions, tenant, member.shed(|_| true));
+        self.faults.add_lost(member.keeper.lost);
     }
 
     /// Reads a tenant's rows again under a new term, because they were changed from outside. Its pulls end.
@@ -157,9 +177,17 @@ impl Home {
 
     /// Adds an operation to the queue of its tenant.
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
-        let arrival = self.polled_at;
+        let polled_at = self.polled_at;
         if let Some(member) = self.member(tenant) {
+            let arrival = member.backlog_since.map_or(polled_at, |since| since.min(polled_at));
             member.push(arrival, operation);
+        }
+    }
+
+    /// Notes the arrival of a tenant's oldest request or acknowledgement that is not offered yet. No lease ends after this time.
+    pub fn set_backlog(&mut self, tenant: TenantKey, since: Option<Time>) {
+        if let Some(member) = self.member(tenant) {
+            member.backlog_since = since;
         }
     }
 
@@ -184,29 +212,44 @@ impl Home {
         }
     }
 
+    /// Ends a tenant's pulls from a broker that has lost its route or has restarted.
+    pub fn lose_origin(&mut self, tenant: TenantKey, origin: u32) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.lose_origin(origin);
+        }
+    }
+
     /// Takes the result of [`Action::Own`].
     pub fn owned(&mut self, tenant: TenantKey, result: Result<Term, OwnError>, now: Now) {
         self.asked.remove(&tenant);
         let Some(member) = self.member(tenant).filter(|member| member.access == Access::Asked) else { return };
         match result {
             Ok(term) => member.access = Access::Owned(term),
-            Err(error) => self.refuse(tenant, error.to_string(), now),
+            Err(error) => {
+                let is_new_damage = matches!(error, OwnError::Damaged(_)) && member.refusal.is_none();
+                self.faults.damaged += u64::from(is_new_damage);
+                self.refuse(tenant, error.to_string(), now);
+            }
         }
     }
 
     /// Takes the result of [`Action::Read`].
     pub fn read(&mut self, tenant: TenantKey, result: Result<Rows, ReadError>, now: Now) {
         self.asked.remove(&tenant);
-        if let Err(error @ ReadError::Damaged(_)) = &result {
-            self.actions.push(Action::Report(Some(tenant), error.to_string()));
-        }
         let Some(member) = self.member(tenant) else { return };
         let Access::Reading(term, range) = member.access else { return };
         member.access = Access::Owned(term);
         match member.keeper.give(range, result) {
             Ok(()) if member.keeper.is_open() => member.refusal = None,
             Ok(()) => {}
-            Err(error) => self.refuse(tenant, error.to_string(), now),
+            Err(error) => {
+                match error {
+                    ReadError::Damaged(key) => member.keeper.output.damaged.push(key),
+                    ReadError::Corrupted(_) if member.refusal.is_none() => self.faults.damaged += 1,
+                    ReadError::Corrupted(_) | ReadError::Unavailable(_) => {}
+                }
+                self.refuse(tenant, error.to_string(), now);
+            }
         }
     }
 
@@ -269,6 +312,16 @@ impl Home {
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.members.values().fold(Totals::default(), |sum, member| member.keeper.add_to(sum))
+    }
+
+    /// Returns the faults of all tenants together.
+    #[must_use]
+    pub fn faults(&self) -> Faults {
+        let mut faults = self.faults;
+        for member in self.members.values() {
+            faults.add_lost(member.keeper.lost);
+        }
+        faults
     }
 
     /// Returns the usage of one tenant, or `None` while its rows are not read.
@@ -356,6 +409,10 @@ impl Home {
             send(&mut self.actions, tenant, member.refuse(Operation::is_publish));
         }
         self.actions.extend(member.report_lost(now).map(|line| Action::Report(Some(tenant), line)));
+        for key in member.take_damaged() {
+            self.faults.damaged += 1;
+            self.actions.push(Action::Report(Some(tenant), ReadError::Damaged(key).to_string()));
+        }
         member.account();
         let keeper = &mut member.keeper;
         send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.heartbeats));

@@ -9,11 +9,12 @@
 //! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its position in a
 //! `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant continue, see `aside`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, PULL_PREFIX};
 use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
@@ -21,6 +22,7 @@ use glocal_core::time::Time;
 use crate::Now;
 use crate::clock::Clock;
 use crate::error::ApiError;
+use crate::key::Key;
 use crate::store::KeyRange;
 
 mod acknowledge;
@@ -32,8 +34,11 @@ mod cache;
 mod catalog;
 mod consumer;
 mod consumers;
+mod count;
+mod damage;
 mod dead;
 mod deliver;
+mod flow;
 mod headers;
 mod ids;
 mod jumps;
@@ -55,10 +60,12 @@ use agenda::Agenda;
 use aside::{ASIDE, Aside};
 use cache::Cache;
 use catalog::{Catalog, Place};
+use damage::Rebuild;
+use flow::Flow;
 use ids::Ids;
 use jumps::Rescheduling;
 use search::Job;
-pub use usage::Totals;
+pub use usage::{Lost, Totals};
 
 /// Place of the work that belongs to no stream.
 const TENANT: Place = (0, 0);
@@ -118,9 +125,15 @@ impl Operation {
     }
 
     /// Returns true if the operation asks for deliveries.
-    pub(crate) fn is_pull(&self) -> bool {
-        self.subject.starts_with("$JS.API.CONSUMER.MSG.NEXT.")
-            || (self.subject.starts_with("$JS.ACK.") && self.payload.starts_with(b"+NXT"))
+    #[must_use]
+    pub fn is_pull(&self) -> bool {
+        self.subject.starts_with(PULL_PREFIX)
+            || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))
+    }
+
+    /// Returns true if a session's broker has sent the operation about the session's pulls.
+    pub(crate) fn is_flow(&self) -> bool {
+        self.subject.starts_with(FLOW_PREFIX)
     }
 
     /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
@@ -194,6 +207,8 @@ pub(crate) struct Output {
     pub(crate) filters_changed: bool,
     /// Line for the log about the latest jump of the clock.
     pub(crate) jump: Option<String>,
+    /// Damaged rows that steps have met. A row can occur again and again.
+    pub(crate) damaged: Vec<Key>,
 }
 
 /// Limits of a tenant, from its section of the bundle.
@@ -235,8 +250,8 @@ pub(crate) struct Keeper {
     pub(crate) is_full: bool,
     /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement may wait too.
     pub(crate) undecided_since: Option<Time>,
-    /// Number of publishes and acknowledgements that were dropped without an answer, since the start.
-    pub(crate) lost: u64,
+    /// Losses since the start.
+    pub(crate) lost: Lost,
     pub(crate) output: Output,
     catalog: Catalog,
     cache: Cache,
@@ -252,10 +267,8 @@ pub(crate) struct Keeper {
     aside: Aside,
     /// Acknowledged deliveries by number, with their consumer and the time until which a repetition is answered.
     finished: BTreeMap<u64, (Place, Time)>,
-    /// Brokers that cannot take deliveries now.
-    congested: BTreeSet<u32>,
-    /// Requesters that have gone. The next step removes their pulls.
-    gone: BTreeSet<Address>,
+    flow: Flow,
+    rebuilds: VecDeque<Rebuild>,
     /// Numbers of all requests and of refused requests since the start.
     requests: (u64, u64),
 }
@@ -268,7 +281,7 @@ impl Keeper {
             memory_bytes_max: u64::MAX,
             is_full: false,
             undecided_since: None,
-            lost: 0,
+            lost: Lost::default(),
             output: Output::default(),
             catalog: Catalog::new(secret),
             cache: Cache::default(),
@@ -281,8 +294,8 @@ impl Keeper {
             job: None,
             aside: Aside::default(),
             finished: BTreeMap::new(),
-            congested: BTreeSet::new(),
-            gone: BTreeSet::new(),
+            flow: Flow::default(),
+            rebuilds: VecDeque::new(),
             requests: (0, 0),
         }
     }
@@ -294,12 +307,19 @@ impl Keeper {
         if let Some(opening) = &self.opening {
             return Step::Missing(opening.rest);
         }
-        self.remove_gone_pulls();
+        if let Some(range) = self.rebuilds.front().and_then(Rebuild::missing) {
+            return Step::Missing(range);
+        }
+        self.end_dead_pulls();
         let due = if self.job.is_some() { None } else { self.agenda.next(now.time, operation.is_some()) };
         let cost = self.cache.cost;
         let result = match (due, operation) {
             (Some(place), _) => self.maintain(place).map(|()| Step::Worked),
-            (None, Some(operation)) => self.decide(operation).map(|()| Step::Decided),
+            (None, Some(operation)) => match self.held_stream(operation) {
+                None => self.decide(operation).map(|()| Step::Decided),
+                Some(stream) if self.hold(stream, operation) => Ok(Step::SetAside),
+                Some(_) => self.maintain(ASIDE).map(|()| Step::Worked),
+            },
             (None, None) => return Step::Idle,
         };
         self.cache.cost += STEP_COST;
@@ -310,7 +330,9 @@ impl Keeper {
         if self.cache.added_bytes > (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX) {
             self.cache.evict();
         }
-        if !self.cache.is_empty() {
+        if self.cache.has_garbage() {
+            self.agenda.wake(TENANT, now.time);
+        } else if !self.cache.is_empty() {
             self.agenda.wake(TENANT, now.time.plus_millis(ROW_CACHE_MS));
         }
         match (result, operation) {
@@ -322,7 +344,8 @@ impl Keeper {
 
     /// Returns the time of the next work that needs no operation.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
-        if self.opening.is_some() || !self.gone.is_empty() { Some(Time::default()) } else { self.agenda.wakes_at() }
+        let has_work = self.opening.is_some() || !self.rebuilds.is_empty() || self.flow.ends_pulls();
+        if has_work { Some(Time::default()) } else { self.agenda.wakes_at() }
     }
 
     /// Returns the cost of all work since the last call. The unit is one written byte, or about 10 ns of the processor.
@@ -349,6 +372,10 @@ impl Keeper {
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             Some(("$JS.API.", request)) => self.request(request, operation),
             Some(("$JS.ACK.", _)) => self.acknowledge(operation),
+            _ if operation.is_flow() => {
+                self.control_flow(operation);
+                Ok(())
+            }
             _ => self.publish(operation),
         };
         let is_request = u64::from(!operation.is_publish() && operation.can_be_refused());
@@ -356,7 +383,7 @@ impl Keeper {
             Ok(()) => {}
             Err(Stop::Refused(error)) => {
                 self.requests.1 += is_request;
-                self.lost += u64::from(operation.is_publish() && operation.reply.is_none());
+                self.lost.refused += u64::from(operation.is_publish() && operation.reply.is_none());
                 self.output.answers.extend(self.refusal(operation, &error));
             }
             Err(stop) => {
@@ -380,10 +407,7 @@ impl Keeper {
         let next = match result {
             Ok(next) => next,
             Err(Stop::More) => Some(self.now),
-            Err(Stop::Refused(_)) => {
-                self.agenda.unsettled.remove(&place);
-                Some(self.now.plus_millis(STREAM_RETRY_MS))
-            }
+            Err(Stop::Refused(_)) => Some(self.now.plus_millis(STREAM_RETRY_MS)),
             Err(missing) => {
                 self.agenda.wake(place, self.now);
                 return Err(missing);
@@ -393,13 +417,19 @@ impl Keeper {
         Ok(())
     }
 
-    /// Forgets cached rows and old acknowledgements. Returns the time for the next call.
+    /// Forgets cached rows, old acknowledgements and idle windows. Returns the time for the next call.
     fn free_memory(&mut self) -> Option<Time> {
+        if self.cache.has_garbage() {
+            self.cache.free_garbage();
+            return Some(self.now);
+        }
         self.cache.evict();
         while let Some(first) = self.finished.first_entry().filter(|first| first.get().1 <= self.now) {
             first.remove();
         }
-        self.finished.first_key_value().map(|(_, (_, until))| until.plus_millis(ROW_CACHE_MS))
+        let finished_at = self.finished.first_key_value().map(|(_, (_, until))| *until);
+        let next = finished_at.into_iter().chain(self.forget_idle_windows()).min();
+        next.map(|time| time.plus_millis(ROW_CACHE_MS))
     }
 
     fn job(&mut self) -> &mut Job {

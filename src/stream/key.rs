@@ -48,6 +48,31 @@ impl Kind {
         Self::Message,
         Self::Schedule,
     ];
+
+    /// Returns the word for operators.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Keys => "keys",
+            Self::Tenant => "usage",
+            Self::Stream => "stream",
+            Self::Consumer => "consumer",
+            Self::State => "state",
+            Self::Position => "position",
+            Self::Open => "leases",
+            Self::Ids => "ids",
+            Self::Index => "index",
+            Self::Subject => "subject",
+            Self::Message => "message",
+            Self::Schedule => "schedule",
+        }
+    }
+
+    /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.
+    #[must_use]
+    pub const fn is_catalog(self) -> bool {
+        (self as u8) < Self::Index as u8
+    }
 }
 
 /// Key of a row among those of its tenant. Keys contain only numbers: names, subjects and payloads are in encrypted values.
@@ -103,6 +128,12 @@ impl Key {
         let kind = *Kind::ALL.get(usize::from(kind))?;
         let (stream, a, b) = (u32::from_be_bytes(*stream), u64::from_be_bytes(*a), u64::from_be_bytes(b));
         Some(Self { kind, stream, a, b })
+    }
+}
+
+impl std::fmt::Display for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "'{}' {}/{}/{}", self.kind.name(), self.stream, self.a, self.b)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The *home* of a tenant is the broker that stores its streams. It keeps rows of encrypted values in a [`store::Store`].
 
+pub mod check;
 mod clock;
 mod codec;
 pub mod config;

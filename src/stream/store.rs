@@ -113,6 +113,9 @@ pub enum OwnError {
     /// The tenant's rows were closed for a move, or belong to another generation of its home.
     #[error("{0}")]
     Moved(String),
+    /// The entry that leads to the tenant's rows is damaged.
+    #[error("{0}")]
+    Damaged(String),
     /// The database does not answer.
     #[error("the store is not available: {0}")]
     Unavailable(String),
@@ -122,8 +125,11 @@ pub enum OwnError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The value of a row does not decrypt.
-    #[error("the row {0:?} is damaged")]
+    #[error("the row {0} is damaged; run 'glocal stream check'")]
     Damaged(Key),
+    /// The structure that leads to the rows is damaged.
+    #[error("{0}")]
+    Corrupted(String),
     /// The database does not answer.
     #[error("the store is not available: {0}")]
     Unavailable(String),

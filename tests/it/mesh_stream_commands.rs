@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Mesh, REGION_B};
-use crate::support::{PATIENCE, soon};
+use crate::support::{PATIENCE, eventually, soon};
 
 /// Mesh in which tenantA has a home and tenantB has none. `andy` may not read `jobs.secret`.
 struct Shell {
@@ -22,8 +22,12 @@ struct Shell {
 
 impl Shell {
     async fn start() -> Self {
+        Self::with_quota("1 MiB").await
+    }
+
+    async fn with_quota(stream_bytes: &str) -> Self {
         let fabric = Fabric::new();
-        let home = format!("id = \"tenantA\"\nhome = \"{REGION_B}\"\nstream_bytes = \"1 MiB\"");
+        let home = format!("id = \"tenantA\"\nhome = \"{REGION_B}\"\nstream_bytes = \"{stream_bytes}\"");
         let rule = "\n[[rule]]\ntenant = 'tenantA'\nagent = 'andy'\neffect = 'deny'\naccess = 'read'\nfilter = 'jobs.secret'\n";
         fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &home) + rule);
         let mesh = Mesh::start(&fabric).await;
@@ -199,4 +203,55 @@ async fn the_library_reports_stale_leases_and_reads_all_pages() {
     futures_util::future::try_join_all((0..260).map(create)).await.unwrap();
     let all = streams.list("CONSUMER.LIST.jobs-dead", "consumers").await.unwrap();
     assert_eq!((all.len(), &all[259]["name"]), (260, &json!("c259")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_create_leaves_nothing_and_changes_nothing() {
+    let shell = Shell::start().await;
+    shell.fails("create jobs --queue --lease 1,2,3 --deliveries 2", b"", "backoff", "--deliveries").await;
+    assert!(shell.json("list").await.is_empty());
+    shell.ok("create jobs --queue --lease 1s,10s,1m --deliveries 3 --max-messages 5").await;
+    shell.fails("create jobs --max-messages 9 --deliveries 2 --update", b"", "backoff", "--deliveries").await;
+    assert_eq!(shell.json("list").await[0]["config"]["max_msgs"], 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_largest_messages_are_shown_by_every_command() {
+    let shell = Shell::with_quota("10 MiB").await;
+    shell.ok("create jobs --queue").await;
+    // The first one moves to the dead letters. The second one has no room for their headers, and stays in place.
+    for (seq, bytes) in [(1, 900_000), (2, 1024 * 1024)] {
+        let payload: String = (b'a'..=b'w').map(char::from).cycle().take(bytes).collect();
+        shell.run("put jobs.large", payload.as_bytes(), 0).await;
+        assert!(shell.ok(&format!("get jobs {seq} --raw")).await == payload);
+        assert!(shell.ok("pull jobs --raw --term large --wait 30s").await == payload);
+        let dead = shell.json("dead jobs").await;
+        assert!(dead.iter().any(|dead| dead["seq"] == seq && dead["payload"] == *payload));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_keeps_its_leases_while_its_reader_waits() {
+    const JOBS: usize = 40;
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue --lease 3s").await;
+    // Eight of these lines fill a pipe.
+    let lines: String = (0..JOBS).map(|number| format!("{number:08000}\n")).collect();
+    shell.run("put jobs --lines", lines.as_bytes(), 0).await;
+    let mut follower = shell.spawn("pull jobs --ack --follow --json");
+    let mut printed = BufReader::new(follower.stdout.take().unwrap()).lines();
+    for seq in 1..=JOBS {
+        let job: Value = serde_json::from_str(&soon("a job", printed.next_line()).await.unwrap().unwrap()).unwrap();
+        assert_eq!((&job["seq"], &job["deliveries"]), (&json!(seq), &json!(1)));
+        if seq == 1 {
+            // The reader stops for longer than a lease.
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            let info = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
+            let info = info.api("CONSUMER.INFO.jobs.workers", json!({})).await.unwrap();
+            assert!(info["num_pending"].as_u64() > Some(0), "it has taken more than it can finish: {info}");
+        }
+    }
+    let is_empty = async || (shell.json("usage").await[0]["messages"] == 0).then_some(());
+    eventually("all acknowledgements", is_empty).await;
+    assert_eq!(shell.json("usage").await[0]["delivered"], JOBS);
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Mode, Process, REGION_A, REGION_B, http};
-use crate::support::peer::{NATIVE, Peer, tls_of};
+use crate::support::peer::{Heard, NATIVE, Peer, tls_of};
 use crate::support::{PATIENCE, arrived, eventually, message};
 
 const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.jobs.workers";
@@ -216,44 +216,60 @@ async fn a_starting_home_opens_every_stored_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delivery_to_a_vanished_puller_does_not_count() {
+async fn a_pull_ends_with_its_worker() {
     let fabric = homed(REGION_B, "");
     let mesh = Mesh::start(&fabric).await;
     let (_, anna) = connect(&fabric, &mesh.b, "anna").await;
     let _reached = connect(&fabric, &mesh.a, "alice").await;
     create(&anna, "jobs.>").await;
     for node in [&mesh.a, &mesh.b] {
-        let subscriptions = async || node.0.context().control.inspect().await.subscriptions;
-        let before = subscriptions().await;
         let peer = raw_pull(&fabric, node).await;
         shows(&anna, "num_waiting", |pulls| pulls == 1).await;
         drop(peer);
-        eventually("the session ends", async || (subscriptions().await == before).then_some(())).await;
-        let seq = put(&anna, "jobs.new", "job").await.unwrap();
-        let job = pull(&anna, "workers").await.unwrap();
-        assert_eq!((job.seq, job.deliveries), (seq, 1));
         shows(&anna, "num_waiting", |pulls| pulls == 0).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_puller_that_stops_reading_is_closed_and_its_messages_go_to_others() {
+async fn no_job_is_leased_to_a_broker_that_is_gone() {
+    let fabric = homed(GLOBAL, "");
+    let home = Local::start(&fabric, GLOBAL).await;
+    fabric.point(REGION_B, home.at().bridge);
+    let mut far = Process::start(&fabric, REGION_B);
+    let (_, alice) = connect(&fabric, &home, "alice").await;
+    create(&alice, "jobs.>").await;
+    let anna = fabric.client(&far.at, "anna").await;
+    let probe = anna.streams(Duration::from_secs(1));
+    eventually("the home answers", async || probe.api("INFO", json!({})).await.ok()).await;
+    let _waiting = probe.pull("jobs", "workers", 10, 10 * PATIENCE).await.unwrap();
+    shows(&alice, "num_waiting", |pulls| pulls == 1).await;
+    far.kill();
+    shows(&alice, "num_waiting", |pulls| pulls == 0).await;
+    put(&alice, "jobs.new", "job").await.unwrap();
+    assert_eq!(pull(&alice, "workers").await.unwrap().deliveries, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_puller_that_stops_reading_delays_no_other_and_gets_the_rest_later() {
+    // This is more than the session's lane and its sockets hold.
+    const JOBS: u64 = 24;
     let fabric = homed(REGION_A, "");
     let node = Local::start(&fabric, REGION_A).await;
-    let ((_, alice), (_, bob)) = (connect(&fabric, &node, "alice").await, connect(&fabric, &node, "bob").await);
+    let (_, alice) = connect(&fabric, &node, "alice").await;
     create(&alice, "jobs.>").await;
-    create(&bob, "jobs.>").await;
-    let _peer = raw_pull(&fabric, &node).await;
+    let mut peer = raw_pull(&fabric, &node).await;
     shows(&alice, "num_waiting", |pulls| pulls == 1).await;
-    // This is more than the session's lane and its sockets hold.
-    for _ in 0..24 {
+    for _ in 0..JOBS {
         put(&alice, "jobs.new", &"x".repeat(1_000_000)).await.unwrap();
     }
     shows(&alice, "num_pending", |messages| messages > 0).await;
-    put(&bob, "jobs.new", "job").await.unwrap();
-    pull(&bob, "workers").await.unwrap();
+    // Without a window, this job would come only after the broker has closed the full session.
     assert_eq!(pull(&alice, "workers").await.unwrap().deliveries, 1);
-    eventually("the session is closed", async || (node.0.context().counters.sessions.value() == 2).then_some(())).await;
+    let mut read = 1;
+    while read < JOBS {
+        let heard = peer.next().await.unwrap().expect("the session is open");
+        read += u64::from(!matches!(heard, Heard::Control(_)));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -294,7 +310,7 @@ async fn the_home_follows_the_bundle() {
     shows(&alice, "num_waiting", |pulls| pulls == 1).await;
     fabric.edit_plan(|plan| plan.replace(&format!("home = \"{REGION_A}\""), &format!("home = \"{REGION_B}\"")));
     reload(&node).await;
-    assert!(matches!(waiting.next().await, Err(StreamError::Status { code: 409, .. })));
+    assert!(waiting.next().await.unwrap().is_none(), "the pull ends, so that its worker pulls again");
     assert!(has_no_responders(&alice.api("INFO", json!({})).await));
     assert_eq!(readiness(&Local::start(&fabric, REGION_B).await).await.0, 503, "the new home needs an import");
 }

@@ -3,6 +3,7 @@
 mod at_rest;
 mod commands;
 mod crashes;
+mod damage;
 mod failures;
 
 use std::path::PathBuf;

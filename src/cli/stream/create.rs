@@ -1,4 +1,6 @@
 //! `glocal stream create`: makes the missing parts of a stream or work queue. Repeating the command changes nothing.
+//!
+//! A queue takes three requests. If one fails, the command takes back the earlier ones.
 
 use std::process::ExitCode;
 
@@ -77,9 +79,61 @@ struct Reader {
     ordered: bool,
 }
 
+/// Stream or consumer that the command has dealt with.
+struct Part {
+    stream: String,
+    /// Answer of the home.
+    info: Value,
+    /// Line for the user.
+    line: String,
+    change: Change,
+}
+
+enum Change {
+    None,
+    Created,
+    /// The configuration before the update.
+    Updated(Value),
+}
+
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    let Args { stream, reader, .. } = &args;
+    let mut parts = Vec::new();
+    if let Err(error) = make(home, &args, &mut parts).await {
+        // The consumer is the last part, so all of these are streams.
+        for part in parts.iter().rev() {
+            if let Err(cause) = take_back(home, part).await {
+                complain("warning", &format!("{}, and that could not be taken back: {cause}", part.line));
+            }
+        }
+        return Err(error);
+    }
+    for part in parts {
+        home.say(&part.info, &part.line)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Deletes a new stream, or restores the settings of an old one.
+async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
+    match change {
+        Change::None => {}
+        Change::Created => {
+            let info = home.ask(stream, &format!("STREAM.INFO.{stream}"), Value::Null).await?;
+            let is_used = number(&info, "/state/messages") + number(&info, "/state/consumer_count") > 0;
+            anyhow::ensure!(!is_used, "it is in use already");
+            home.ask(stream, &format!("STREAM.DELETE.{stream}"), Value::Null).await?;
+        }
+        Change::Updated(config) => {
+            home.ask(stream, &format!("STREAM.UPDATE.{stream}"), config.clone()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the parts one after the other, and adds each to `parts`.
+async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+    let Args { stream, reader, .. } = args;
     let schedules = [format!("{}.>", schedules_of(stream))];
     let defaults = json!({
         "name": stream,
@@ -95,14 +149,16 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         "max_bytes": args.max_bytes,
         "duplicate_window": args.duplicate_window,
     });
-    let config = ensure(home, (stream, None), defaults, &given, args.update).await?;
+    let part = ensure(home, (stream, None), defaults, &given, args.update).await?;
+    let config = at(&part.info, "/config").clone();
+    parts.push(part);
     if !args.queue && *reader == Reader::default() {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
     let dead = (at(&config, "/retention") == "workqueue").then(|| format!("{stream}-dead"));
     if let Some(dead) = &dead {
-        ensure(home, (dead, None), json!({ "name": dead }), &Value::Null, false).await?;
+        parts.push(ensure(home, (dead, None), json!({ "name": dead }), &Value::Null, false).await?);
     }
     let consumer = reader.consumer.as_deref().unwrap_or("workers");
     let defaults = json!({
@@ -119,18 +175,18 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         "max_deliver": reader.deliveries,
         "max_ack_pending_per_subject": reader.ordered.then_some(1),
     });
-    ensure(home, (stream, Some(consumer)), defaults, &given, args.update).await?;
-    Ok(ExitCode::SUCCESS)
+    parts.push(ensure(home, (stream, Some(consumer)), defaults, &given, args.update).await?);
+    Ok(())
 }
 
-/// Creates a stream or consumer, or compares the existing one with the given settings. Returns its configuration.
+/// Creates a stream or consumer, or compares the existing one with the given settings.
 async fn ensure(
     home: &Home,
     (stream, consumer): (&str, Option<&str>),
     defaults: Value,
     given: &Value,
     may_update: bool,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Part> {
     let (about, request, missing) = match consumer {
         None => (format!("stream {stream}"), format!("STREAM.INFO.{stream}"), NO_STREAM),
         Some(name) => (format!("consumer {name}"), format!("CONSUMER.INFO.{stream}.{name}"), NO_CONSUMER),
@@ -138,14 +194,16 @@ async fn ensure(
     let old = home.find(&about, &request, Value::Null, missing).await?;
     let mut config = old.as_ref().map_or(defaults, |info| at(info, "/config").clone());
     let changed = merge(&mut config, given);
-    let (action, done) = match old {
-        Some(info) if changed.is_empty() => return home.say(&info, &format!("{about} exists")).map(|_| config),
-        Some(_) if may_update => ("update", "updated"),
+    let (action, change) = match old {
+        Some(info) if changed.is_empty() => {
+            return Ok(Part { stream: stream.to_owned(), info, line: format!("{about} exists"), change: Change::None });
+        }
+        Some(info) if may_update => ("update", Change::Updated(at(&info, "/config").clone())),
         Some(_) => {
             let error = anyhow!("{about} exists with other settings: {}", changed.join(", "));
             return Err(with_hint(error, "add --update to change them, or choose another name"));
         }
-        None => ("create", "created"),
+        None => ("create", Change::Created),
     };
     let (request, body) = match consumer {
         None => (format!("STREAM.{}.{stream}", action.to_uppercase()), config),
@@ -161,8 +219,8 @@ async fn ensure(
             "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
         );
     }
-    home.say(&info, &format!("{done} {about} for {}", subjects(&info)))?;
-    Ok(at(&info, "/config").clone())
+    let line = format!("{action}d {about} for {}", subjects(&info));
+    Ok(Part { stream: stream.to_owned(), info, line, change })
 }
 
 /// Copies all settings that are not null into a configuration. Returns the keys that have changed.

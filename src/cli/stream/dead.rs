@@ -36,7 +36,12 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     let mut found = Vec::new();
     let in_place = home.list(title, &format!("CONSUMER.DEAD.{stream}.{name}"), "messages").await?;
     for dead in in_place.iter().take(args.count.saturating_add(1)) {
-        let mut entry = Entry::read(home, stream, json!({ "seq": at(dead, "/seq") })).await?;
+        let seq = number(dead, "/seq");
+        let Some(mut entry) = Entry::read_if_sound(home, stream, seq).await? else {
+            found
+                .push(json!({ "seq": seq, "deliveries": at(dead, "/deliveries"), "reason": "damaged", "payload": "" }));
+            continue;
+        };
         entry.facts.push(("deliveries", at(dead, "/deliveries").clone()));
         found.push(entry.json());
     }

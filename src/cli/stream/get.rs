@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use glocal_client::Headers;
+use glocal_client::{Headers, StreamError};
 use serde_json::{Value, json};
 
 use super::home::{Home, NO_MESSAGE, at, name, number};
@@ -74,25 +74,48 @@ pub(super) struct Entry {
 impl Entry {
     /// Reads the message that `which` selects.
     pub(super) async fn read(home: &Home, stream: &str, which: Value) -> anyhow::Result<Self> {
-        Self::parse(&home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), which).await?)
+        let first = home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), from_byte(which, 0)).await?;
+        Self::complete(home, stream, first).await
+    }
+
+    /// Reads one message. Returns `None` if it is damaged.
+    pub(super) async fn read_if_sound(home: &Home, stream: &str, seq: u64) -> anyhow::Result<Option<Self>> {
+        match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), from_byte(json!({ "seq": seq }), 0)).await {
+            Ok(first) => Self::complete(home, stream, first).await.map(Some),
+            Err(StreamError::Refused { description, .. }) if description.contains("damaged") => Ok(None),
+            Err(error) => Err(home.advised(stream, error)),
+        }
     }
 
     /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
     pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
-        let which = json!({ "seq": from, "next_by_subj": filter });
-        let answer = home.find(stream, &format!("STREAM.MSG.GET.{stream}"), which, NO_MESSAGE).await?;
-        Ok(answer.as_ref().map(Self::parse).transpose()?.inspect(|entry| *from = entry.seq.saturating_add(1)))
+        let which = from_byte(json!({ "seq": from, "next_by_subj": filter }), 0);
+        let Some(first) = home.find(stream, &format!("STREAM.MSG.GET.{stream}"), which, NO_MESSAGE).await? else {
+            return Ok(None);
+        };
+        let entry = Self::complete(home, stream, first).await?;
+        *from = entry.seq.saturating_add(1);
+        Ok(Some(entry))
     }
 
-    fn parse(answer: &Value) -> anyhow::Result<Self> {
-        let text = |pointer| at(answer, pointer).as_str().unwrap_or_default();
-        Ok(Self {
-            seq: number(answer, "/message/seq"),
-            subject: text("/message/subject").to_owned(),
-            headers: Headers::decode(&STANDARD.decode(text("/message/hdrs"))?),
-            payload: STANDARD.decode(text("/message/data"))?,
-            facts: vec![("time", text("/message/time").into())],
-        })
+    /// Reads the rest of a message. In base64, a large one does not fit into one answer.
+    async fn complete(home: &Home, stream: &str, mut answer: Value) -> anyhow::Result<Self> {
+        let text =
+            |answer: &Value, key: &str| at(answer, &format!("/message/{key}")).as_str().unwrap_or_default().to_owned();
+        let seq = number(&answer, "/message/seq");
+        let mut headers = Vec::new();
+        let mut payload = Vec::new();
+        loop {
+            STANDARD.decode_vec(text(&answer, "hdrs"), &mut headers)?;
+            STANDARD.decode_vec(text(&answer, "data"), &mut payload)?;
+            if number(&answer, "/message/glocal_bytes_left") == 0 {
+                break;
+            }
+            let which = from_byte(json!({ "seq": seq }), headers.len() + payload.len());
+            answer = home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), which).await?;
+        }
+        let facts = vec![("time", text(&answer, "time").into())];
+        Ok(Self { seq, subject: text(&answer, "subject"), headers: Headers::decode(&headers), payload, facts })
     }
 
     /// Returns the message as a JSON object.
@@ -110,4 +133,12 @@ impl Entry {
         }?;
         out.flush()
     }
+}
+
+/// Asks for the part of a message that begins at a byte of its headers and payload.
+fn from_byte(mut which: Value, byte: usize) -> Value {
+    if let Some(keys) = which.as_object_mut() {
+        keys.insert("glocal_from_byte".to_owned(), byte.into());
+    }
+    which
 }

@@ -30,16 +30,24 @@ pub(super) struct Remote<A: clap::Args> {
     args: Box<A>,
     #[command(flatten)]
     connect: ConnectArgs,
+    /// True if the command survives a restart of its broker.
+    #[arg(skip)]
+    reconnects: bool,
 }
 
 impl<A: clap::Args> Remote<A> {
+    /// Lets the command survive a restart of its broker, if its arguments ask for that.
+    pub(super) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
+        Self { reconnects: is_wanted(&self.args), ..self }
+    }
+
     /// Connects, runs the command and closes the connection.
     pub(super) fn run(
         self,
         command: impl AsyncFnOnce(&Home, A) -> anyhow::Result<ExitCode>,
     ) -> anyhow::Result<ExitCode> {
         block_on(async move {
-            let client = self.connect.connect(false).await?;
+            let client = self.connect.connect(self.reconnects).await?;
             let home = Home { streams: client.streams(self.timeout), client, json: self.json };
             let result = command(&home, *self.args).await;
             home.client.close().await;
@@ -124,12 +132,11 @@ fn advice(error: &StreamError) -> Option<&'static str> {
                 "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
             }
             10003 if description.contains("permission") => RULES,
+            10008 if description.contains("damaged") => "the operator finds the cause with 'glocal stream check'",
             10008 => "try again later; the log and /readyz of the home tell the operator the cause",
             10047 => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
             10052 if description.contains("window") => "set --duplicate-window, from 100ms to --max-age and at most 1h",
-            10054 => {
-                "the stream's max_msg_size limits 'put'; a message that is too large for 'get' can still be pulled"
-            }
+            10054 => "raise the stream's max_msg_size, or send a smaller message",
             10116 => "--deliveries must be at least the number of times in --lease",
             10188 => "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams",
             10189 => "--every needs at least 1s",

@@ -16,14 +16,14 @@ use crate::cli::output::{self, counted};
 use crate::cli::status::Broker;
 use crate::cli::{WithHint, usage};
 
-/// Arguments of all four commands.
+/// Arguments of all commands for operators.
 #[derive(Debug, clap::Args)]
-struct Common {
+pub(super) struct Common {
     #[command(flatten)]
-    broker: Broker,
+    pub(super) broker: Broker,
     /// Prints the answer as JSON.
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// Arguments of `glocal stream rotate`.
@@ -48,7 +48,7 @@ pub(super) struct Rotate {
 
 /// Runs `glocal stream rotate`.
 pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<ExitCode> {
-    let answer = receive(send(common.broker, Action::Rotate, tenant.as_ref(), None)?, &mut io::sink())?;
+    let answer = receive(send(common.broker, Action::Rotate, tenant.as_ref(), None)?, &mut io::sink(), |_| ())?;
     let text = match tenant {
         Some(tenant) => format!("the streams of {tenant} have a new key"),
         None => format!("the new master key protects {}", counted(number(&answer, "/tenants"), "tenant")),
@@ -79,7 +79,7 @@ pub(super) fn erase(Erase { tenant, yes, common }: Erase) -> anyhow::Result<Exit
     if !yes {
         return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
     }
-    let answer = receive(send(common.broker, Action::Erase, Some(&tenant), None)?, &mut io::sink())?;
+    let answer = receive(send(common.broker, Action::Erase, Some(&tenant), None)?, &mut io::sink(), |_| ())?;
     output::print(common.json, &answer, |out| out.line(&format!("erased the streams of {tenant}")))
 }
 
@@ -114,13 +114,14 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     let directory = file.with_file_name(".");
     let mut draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
-    let answer = receive(send(common.broker, action, Some(&tenant), key)?, &mut draft)?;
+    let answer = receive(send(common.broker, action, Some(&tenant), key)?, &mut draft, |_| ())?;
     let keep = || {
         draft.as_file().sync_all()?;
         draft.persist_noclobber(&file)?;
         File::open(directory)?.sync_all()
     };
     keep().with_context(|| name(&file))?;
+    super::check::warn(&answer);
     output::print(common.json, &answer, |out| out.line(&format!("{done} the streams of {tenant} to {}", name(&file))))
 }
 
@@ -159,11 +160,17 @@ pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import)
         bail!("{}: {error}", name(&file));
     }
     let _ = socket.shutdown(std::net::Shutdown::Write);
-    let answer = receive(socket, &mut io::sink())?;
+    let answer = receive(socket, &mut io::sink(), |_| ())?;
     output::print(common.json, &answer, |out| out.line(&format!("imported the streams of {tenant}")))
 }
 
-fn send(broker: Broker, action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> anyhow::Result<UnixStream> {
+/// Sends a request over the operators' socket.
+pub(super) fn send(
+    broker: Broker,
+    action: Action,
+    tenant: Option<&TenantId>,
+    key: Option<Keys>,
+) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
     let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
     let mut socket = connected.hint("is the broker running, and is this its state_dir?")?;
@@ -172,8 +179,8 @@ fn send(broker: Broker, action: Action, tenant: Option<&TenantId>, key: Option<K
     Ok(socket)
 }
 
-/// Returns the broker's answer, and writes the pieces of an export to `out`.
-fn receive(socket: UnixStream, out: &mut impl Write) -> anyhow::Result<Value> {
+/// Returns the broker's answer, and writes the pieces of an export to `out`. `progress` gets the rows of a check.
+pub(super) fn receive(socket: UnixStream, out: &mut impl Write, progress: impl Fn(u64)) -> anyhow::Result<Value> {
     let mut socket = BufReader::new(socket);
     loop {
         let mut line = Vec::new();
@@ -182,6 +189,10 @@ fn receive(socket: UnixStream, out: &mut impl Write) -> anyhow::Result<Value> {
             .context("the broker did not answer, so the outcome is unknown; read its log, and repeat the command")?;
         if let Some(error) = answer.get("error").and_then(Value::as_str) {
             bail!("{error}");
+        }
+        if let Some(rows) = answer.get("progress").and_then(Value::as_u64) {
+            progress(rows);
+            continue;
         }
         let Some(bytes) = answer.get("bytes").and_then(Value::as_u64) else { return Ok(answer) };
         io::copy(&mut (&mut socket).take(bytes), out).context("the export cannot be written")?;

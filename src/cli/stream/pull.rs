@@ -1,10 +1,11 @@
 //! `glocal stream pull`: takes messages from a consumer. A message is acknowledged only after it is printed.
 
+use std::cell::Cell;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use glocal_client::{Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
@@ -13,6 +14,7 @@ use super::consumer::{Choice, Consumer, state};
 use super::get::Entry;
 use super::home::{Home, at, number};
 use super::units::{duration, show_duration};
+use super::worker::Worker;
 use crate::cli::failure::with_hint;
 use crate::cli::output::{Out, complain, stderr_is_terminal};
 
@@ -25,7 +27,13 @@ Examples:
   glocal stream pull orders --term 'no such table'  makes it a dead letter
 
 Without --ack, --nak or --term, the message is delivered again when its lease is over, and the
-delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.";
+delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.
+
+Leases last while the output waits for a slow reader. --follow also waits for a home or a broker
+that restarts.";
+
+/// Longest time in which a batch must be printed for the next one to be larger.
+const QUICK_BATCH: Duration = Duration::from_millis(20);
 
 /// Arguments of `glocal stream pull`.
 #[derive(Debug, clap::Args)]
@@ -59,32 +67,32 @@ pub(super) struct Args {
     raw: bool,
 }
 
+impl Args {
+    pub(super) const fn follows(&self) -> bool {
+        self.follow
+    }
+}
+
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
-    let advised = |error| home.advised(&consumer.title, error);
+    let worker = Worker::new(home, &consumer, args.follow);
     let retry = Acknowledgement::Retry(Duration::from_nanos(args.delay.unwrap_or(0)));
     let answer = args.term.as_deref().map(Acknowledgement::Terminate);
     let answer = answer.or(args.ack.then_some(Acknowledgement::Done)).or(args.nak.then_some(retry));
     let has_leases = at(&consumer.info, "/config/ack_policy") != "none";
     let wanted = if args.follow { usize::MAX } else { args.count as usize };
-    let raw_end = args.raw.then_some(if wanted == 1 { "" } else { "\n" });
-    let (mut out, mut taken) = (Out::new(), 0);
+    let form = Form { is_json: home.json, raw_end: args.raw.then_some(if wanted == 1 { "" } else { "\n" }) };
+    let mut size = if args.follow { 1 } else { COMMAND_BATCH_MAX };
+    let mut taken = 0;
     while taken < wanted {
-        let (size, wait) = ((wanted - taken).min(COMMAND_BATCH_MAX), Duration::from_nanos(args.wait));
-        let mut pull = home.streams.pull(&consumer.stream, &consumer.name, size, wait).await.map_err(advised)?;
-        let mut batch = Vec::new();
-        while let Some(pulled) = pull.next().await.map_err(advised)? {
-            entry(&pulled).print(&mut out, home.json, raw_end)?;
-            batch.push(pulled);
-        }
-        if let Some(answer) = answer.filter(|_| has_leases) {
-            let results = join_all(batch.iter().map(|pulled| home.streams.acknowledge(pulled, answer))).await;
-            results.into_iter().try_for_each(|result| result.map_err(advised))?;
-        }
+        let batch = worker.take(size.min(wanted - taken), Duration::from_nanos(args.wait)).await?;
+        let printing = process(&worker, &batch, form, answer.filter(|_| has_leases)).await?;
         taken += batch.len();
-        // Another pull would get the messages that were just given back, and use up their deliveries.
-        if !args.follow && (batch.is_empty() || args.nak) {
+        if args.follow {
+            size = next_size(size, batch.len(), printing);
+        } else if batch.is_empty() || args.nak {
+            // Another pull would get the messages that were just given back, and use up their deliveries.
             break;
         }
     }
@@ -94,7 +102,57 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     if answer.is_none() && has_leases && stderr_is_terminal() {
         complain("note", "without --ack, a message is delivered again when its lease is over");
     }
-    out.finish()
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Form of the printed messages, as for [`Entry::print`].
+#[derive(Clone, Copy)]
+struct Form {
+    is_json: bool,
+    raw_end: Option<&'static str>,
+}
+
+/// Prints messages, and answers each as soon as it is printed. Returns the time that printing has taken.
+async fn process(
+    worker: &Worker<'_>,
+    batch: &[Pulled],
+    form: Form,
+    answer: Option<Acknowledgement<'_>>,
+) -> anyhow::Result<Duration> {
+    // A slow reader blocks the output, so another thread prints.
+    let entries: Vec<_> = batch.iter().map(entry).collect();
+    let (progress, mut results) = tokio::sync::mpsc::channel(COMMAND_BATCH_MAX);
+    let printer = tokio::task::spawn_blocking(move || {
+        let began = Instant::now();
+        let mut out = Out::new();
+        for entry in entries {
+            entry.print(&mut out, form.is_json, form.raw_end)?;
+            progress.blocking_send(())?;
+        }
+        anyhow::Ok(began.elapsed())
+    });
+    let Some(answer) = answer else { return printer.await? };
+    let printed = Cell::new(0);
+    let answers = stream::poll_fn(|cx| results.poll_recv(cx)).zip(stream::iter(batch)).map(|((), pulled)| {
+        printed.set(printed.get() + 1);
+        worker.answer(pulled, answer)
+    });
+    tokio::select! {
+        answered = answers.buffer_unordered(COMMAND_BATCH_MAX).try_collect::<()>() => answered?,
+        never = worker.prolong(batch, &printed) => match never {},
+    }
+    printer.await?
+}
+
+/// Returns the size of the next batch of a follower. It takes only what its reader keeps up with, and leaves the rest to others.
+fn next_size(size: usize, taken: usize, printing: Duration) -> usize {
+    if printing > QUICK_BATCH {
+        1
+    } else if taken == size {
+        (2 * size).min(COMMAND_BATCH_MAX)
+    } else {
+        size
+    }
 }
 
 fn entry(Pulled { message, seq, deliveries }: &Pulled) -> Entry {

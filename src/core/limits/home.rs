@@ -23,3 +23,19 @@ pub const HOME_START_MS_MAX: u64 = 5_000;
 pub const HOME_OPENING_MAX: usize = 16;
 /// Maximum number of subscriptions of one session that get the same answer of a home. A client needs one.
 pub const HOME_COPIES_MAX: usize = 8;
+/// Maximum number of reply subjects whose pulls a broker counts for one session. Further pulls end only at the home.
+pub const SESSION_INBOXES_MAX: usize = 4096;
+/// Memory of the pulls of one reply subject besides the subject, in bytes. It includes the names of stream and consumer.
+pub const PULL_RESERVED_BYTES: usize = 768;
+/// Largest body of a pull that the session's broker reads, in bytes. Clients send a tenth of it.
+pub const PULL_BODY_BYTES_MAX: usize = 1024;
+/// Time after its expiry at which the session's broker ends a pull that the home has not ended, in milliseconds.
+pub const PULL_OVERDUE_MS: u64 = 5_000;
+/// Shortest time between two searches for such pulls in one session, in milliseconds.
+pub const PULL_REVIEW_MS_MIN: u64 = 1_000;
+/// Maximum number of reply subjects that this search visits in one turn.
+pub const PULL_REVIEW_INBOXES_MAX: usize = 32;
+/// Size of the deliveries after which a session's broker gives the home credit, in bytes. It is lower for a small window.
+pub const CREDIT_BYTES_MAX: u64 = 256 * 1024;
+/// Time without delivery or credit after which a home forgets a session's window, in milliseconds. So lost credit heals.
+pub const WINDOW_IDLE_MS: u64 = 30_000;

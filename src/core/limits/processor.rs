@@ -33,6 +33,8 @@ pub const WORK_SUBSCRIPTION: u32 = 200;
 pub const WORK_PING: u32 = 30;
 /// Work of a request of a NATS client for its own account, in units.
 pub const WORK_USER_INFO: u32 = 700;
+/// Work for one byte of the JSON in a pull.
+pub const WORK_PULL_BYTE: u32 = 2;
 /// Maximum number of copies that are prepared together for the messages of one route: work on all of them at once fits
 /// into a turn.
 pub const PREPARED_COPIES_MAX: usize = 4_096;

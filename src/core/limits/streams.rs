@@ -66,6 +66,14 @@ pub const COMMIT_QUANTUM_BYTES: u64 = 4 * 1024;
 pub const LONG_REQUESTS_MAX: usize = 64;
 /// Number of these requests that run in turns: each may hold [`SUBJECT_LIST_BYTES_MAX`].
 pub const LONG_REQUESTS_RUNNING_MAX: usize = 4;
+/// Maximum size of a tenant's publishes that are held behind a long one, in bytes. Above it, the tenant's queue waits.
+pub const HELD_PUBLISHES_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Number of steps for which deletions by a stream's own rules precede the tenant's operations. The rest runs beside them.
+pub const SETTLING_STEPS_MAX: u64 = 1024;
+/// Number of such steps for each publish to a stream that is behind, so that it catches up.
+pub const SETTLING_STEPS_MIN: u64 = 8;
+/// Maximum number of damaged rows that the home logs for one tenant, and that a check names.
+pub const DAMAGED_ROWS_MAX: usize = 1000;
 /// Shortest time between two lines in the log about the lost messages of a tenant, in milliseconds.
 pub const LOST_LOG_MS: u64 = 60_000;
 /// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.

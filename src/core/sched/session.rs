@@ -107,6 +107,18 @@ impl SessionLanes {
         self.room
     }
 
+    /// Returns the bytes that the `bulk` lane holds.
+    #[must_use]
+    pub fn bulk_bytes(&self) -> usize {
+        self.classes.lane(Class::Bulk).held()
+    }
+
+    /// Returns the bytes that the `bulk` lane may hold now.
+    pub fn bulk_bytes_max(&mut self) -> usize {
+        self.begin();
+        self.config.lane_max(Class::Bulk).min(self.room)
+    }
+
     /// Charges the memory that the lanes hold now.
     pub fn charge_memory(&mut self) {
         let held = self.held();

@@ -64,8 +64,10 @@ impl Answer {
 pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
     Undelivered(Address, String),
-    /// Deliveries for a broker have begun to wait for room (true), or are all sent (false).
+    /// A broker has no route or no room for deliveries (true), or has both again (false).
     Congested(BrokerIndex, bool),
+    /// A broker has lost its route or has restarted. Its pulls must end.
+    Lost(BrokerIndex),
 }
 
 /// Session of the home in one tenant, with the role INTERNAL.
@@ -84,6 +86,8 @@ pub struct Port {
     charge: Charge,
     /// Size of the answers that the caller holds back, in bytes.
     held_bytes: usize,
+    /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
+    origins: BTreeMap<BrokerIndex, Option<u64>>,
     reports: Vec<Report>,
 }
 
@@ -104,6 +108,7 @@ impl Port {
             bytes: 0,
             held_bytes: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
+            origins: BTreeMap::new(),
             reports: Vec::new(),
             tenant,
         }
@@ -174,6 +179,37 @@ impl Port {
         self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
     }
 
+    /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.
+    pub fn watch(&mut self, origin: BrokerIndex) {
+        let reach = self.reach(origin);
+        let old = self.origins.insert(origin, reach);
+        if old.flatten().is_some() && old != Some(reach) {
+            self.reports.push(Report::Lost(origin));
+        }
+        if old != Some(reach) {
+            self.report_congestion(origin);
+        }
+    }
+
+    /// Reports the brokers with pulls whose routes have changed.
+    pub fn follow_routes(&mut self) {
+        for origin in self.origins.keys().copied().collect::<Vec<_>>() {
+            self.watch(origin);
+        }
+    }
+
+    /// Returns the incarnation of a broker, if a route leads to it.
+    fn reach(&self, origin: BrokerIndex) -> Option<u64> {
+        let table = self.tenant.table();
+        table.routes().hop(origin).map(|_| table.routes().incarnation(origin))
+    }
+
+    fn report_congestion(&mut self, origin: BrokerIndex) {
+        let is_unreached = self.origins.get(&origin) == Some(&None);
+        let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Class::Bulk));
+        self.reports.push(Report::Congested(origin, is_congested));
+    }
+
     /// Returns true if answers wait for room. Then [`Self::retry`] must be called soon.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
@@ -198,7 +234,7 @@ impl Port {
             if !outbox.is_empty() {
                 self.outboxes.insert((origin, class), outbox);
             } else if class == Class::Bulk {
-                self.reports.push(Report::Congested(origin, false));
+                self.report_congestion(origin);
             }
         }
         self.charge.set_held(self.bytes);

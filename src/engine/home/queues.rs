@@ -48,6 +48,28 @@ pub struct Request {
     pub caller: Caller,
 }
 
+/// Events since the home last looked.
+#[derive(Debug, Default)]
+pub struct News {
+    /// Tenants that have arrivals now and had none before. Call [`Queues::take`] for each until nothing is left.
+    pub tenants: Vec<TenantKey>,
+    /// True if routes have changed.
+    pub is_rerouted: bool,
+}
+
+/// Arrivals of one tenant.
+#[derive(Debug, Default)]
+pub struct Taken {
+    /// Arrivals in their order.
+    pub arrivals: Vec<Arrival>,
+    /// Time of the oldest request or acknowledgement among them.
+    pub since: Option<Time>,
+    /// Time of the oldest request or acknowledgement that is left.
+    pub left_since: Option<Time>,
+    /// True if any arrival is left.
+    pub is_left: bool,
+}
+
 /// Queues of all tenants. Sessions and bridges fill them, and the task of the home takes from them.
 #[derive(Debug)]
 pub struct Queues(Inbox<Tenants>);
@@ -55,13 +77,12 @@ pub struct Queues(Inbox<Tenants>);
 #[derive(Debug, Default)]
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
-    /// Tenants whose queues have begun since the home last looked.
-    new: Vec<TenantKey>,
+    news: News,
 }
 
 impl Lanes for Tenants {
     fn is_empty(&self) -> bool {
-        self.new.is_empty()
+        self.news.tenants.is_empty() && !self.news.is_rerouted
     }
 }
 
@@ -80,9 +101,23 @@ struct Queue {
 
 #[derive(Debug, Default)]
 struct Lane {
-    /// Arrivals, each with its number and its size in bytes.
-    arrivals: VecDeque<(u64, usize, Arrival)>,
+    arrivals: VecDeque<Queued>,
     bytes: usize,
+}
+
+impl Lane {
+    fn since(&self) -> Option<Time> {
+        self.arrivals.front().map(|first| first.time)
+    }
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// Position among the arrivals of both lanes.
+    number: u64,
+    bytes: usize,
+    time: Time,
+    arrival: Arrival,
 }
 
 impl Default for Queues {
@@ -92,36 +127,48 @@ impl Default for Queues {
 }
 
 impl Queues {
-    /// Returns the tenants that have arrivals now and had none before. Call [`Self::take`] for each until nothing is left.
-    pub fn poll_tenants(&self, cx: &Context<'_>) -> Poll<Vec<TenantKey>> {
-        self.0.poll_drain(cx, |tenants| Some(std::mem::take(&mut tenants.new))).map(Option::unwrap_or_default)
+    /// Waits for events.
+    pub fn poll_news(&self, cx: &Context<'_>) -> Poll<News> {
+        self.0.poll_drain(cx, |tenants| Some(std::mem::take(&mut tenants.news))).map(Option::unwrap_or_default)
     }
 
-    /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class, in the order of their arrival. Also returns true if more is left.
-    pub fn take(&self, tenant: TenantKey) -> (impl Iterator<Item = Arrival> + use<>, bool) {
-        let (mut taken, mut waiters) = (Vec::new(), Vec::new());
-        let is_left = self.0.with(|tenants| {
-            let Some(queue) = tenants.queues.get_mut(&tenant) else { return false };
+    /// Tells the home that routes have changed.
+    pub(crate) fn note_rerouted(&self) {
+        self.0.push_batch(|tenants| tenants.news.is_rerouted = true);
+    }
+
+    /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.
+    pub fn take(&self, tenant: TenantKey) -> Taken {
+        let mut taken = Taken::default();
+        let mut arrivals = Vec::new();
+        let mut waiters = Vec::new();
+        self.0.with(|tenants| {
+            let Some(queue) = tenants.queues.get_mut(&tenant) else { return };
+            taken.since = queue.ctrl.since();
             for lane in [&mut queue.ctrl, &mut queue.bulk] {
                 let rest = lane.bytes.saturating_sub(HOME_TAKEN_BYTES_MAX);
                 while lane.bytes > rest
-                    && let Some((number, bytes, arrival)) = lane.arrivals.pop_front()
+                    && let Some(queued) = lane.arrivals.pop_front()
                 {
-                    lane.bytes -= bytes;
-                    taken.push((number, arrival));
+                    lane.bytes -= queued.bytes;
+                    arrivals.push(queued);
                 }
             }
-            (waiters, queue.full_since) = (std::mem::take(&mut queue.waiters), None);
+            waiters = std::mem::take(&mut queue.waiters);
+            queue.full_since = None;
             let left = queue.ctrl.bytes + queue.bulk.bytes;
             queue.charge.set_held(left);
+            taken.left_since = queue.ctrl.since();
+            taken.is_left = left > 0;
             if left == 0 {
                 tenants.queues.remove(&tenant);
             }
-            left > 0
         });
-        waiters.iter().for_each(|port| port.retry());
-        taken.sort_by_key(|(number, _)| *number);
-        (taken.into_iter().map(|(_, arrival)| arrival), is_left)
+        for port in waiters {
+            port.retry();
+        }
+        arrivals.sort_by_key(|queued| queued.number);
+        Taken { arrivals: arrivals.into_iter().map(|queued| queued.arrival).collect(), ..taken }
     }
 
     /// Queues a message. Without room, `waiter` is woken when there may be some.
@@ -168,9 +215,9 @@ impl Queues {
         make: impl FnOnce() -> Arrival,
     ) -> Result<(), Full> {
         let (key, bytes) = (tenant.key().own(), bytes + HOME_MESSAGE_OVERHEAD_BYTES);
-        let added = self.0.push_batch(|Tenants { queues, new }| {
+        let added = self.0.push_batch(|Tenants { queues, news }| {
             let queue = queues.entry(key).or_insert_with(|| {
-                new.push(key);
+                news.tenants.push(key);
                 let (ctrl, bulk, charge) = (Lane::default(), Lane::default(), Charge::new(Arc::clone(tenant.memory())));
                 Queue { ctrl, bulk, newest: 0, charge, full_since: None, waiters: Vec::new() }
             });
@@ -178,7 +225,7 @@ impl Queues {
             if lane.bytes == 0 || lane.bytes + bytes <= HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
                 queue.newest += 1;
                 lane.bytes += bytes;
-                lane.arrivals.push_back((queue.newest, bytes, make()));
+                lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });
                 queue.charge.set_held(queue.ctrl.bytes + queue.bulk.bytes);
             } else if now < queue.full_since.get_or_insert(now).plus_millis(SLOW_CONSUMER_MS_MAX) {
                 queue.waiters.extend(waiter.filter(|port| port.wait()).cloned());

@@ -28,6 +28,7 @@ mod largest;
 mod loss_report;
 mod members;
 mod prepared;
+mod pulls;
 mod request;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.

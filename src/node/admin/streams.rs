@@ -1,7 +1,8 @@
 //! Requests of operators about stored streams: `stream <JSON of a Request>`.
 //!
 //! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import follow its request
-//! line. An export comes before its response line, in pieces that each begin with a line `{"bytes":n}`.
+//! line. An export comes before its response line, in pieces that each begin with a line `{"bytes":n}`. A check sends lines
+//! `{"progress":n}` with its number of rows.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::TenantId;
 pub use glocal_store::Keys;
-use glocal_store::{Import, Sealed, StoreError};
+use glocal_store::{Import, Inspection, Sealed, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -26,7 +27,7 @@ use crate::context::Context;
 pub struct Request {
     /// Work to do.
     pub action: Action,
-    /// Tenant, or `None` to rotate the master key.
+    /// Tenant, or `None` to rotate the master key or to check all tenants.
     pub tenant: Option<String>,
     /// Content of the key file for an export or import, or `None` for the master key.
     pub key: Option<String>,
@@ -48,6 +49,8 @@ pub enum Action {
     Import,
     /// Receive an export that replaces the tenant's rows.
     Replace,
+    /// Verify the stored rows.
+    Check,
 }
 
 /// Carries out a request, however long it takes, and answers it.
@@ -70,6 +73,9 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         tracing::info!(tenants, "an operator has rotated the master key of streams");
         return Ok(json!({ "tenants": tenants }));
     }
+    if action == Action::Check && tenant.is_none() {
+        return Ok(describe(&store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?));
+    }
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
     let trust = context.trust();
@@ -89,7 +95,17 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
             if action == Action::Close {
                 subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
             }
-            subject.run(move |store, tenant| store.export(tenant, key.as_ref(), &mut socket)).await?;
+            let export = move |store: &Sealed, tenant: &TenantId| store.export(tenant, key.as_ref(), &mut socket);
+            let inspection = subject.run(export).await?;
+            let findings = findings(&inspection);
+            return Ok(
+                json!({ "tenant": subject.tenant.as_str(), "damaged": inspection.damaged, "findings": findings }),
+            );
+        }
+        Action::Check => {
+            let check =
+                move |store: &Sealed, tenant: &TenantId| store.check(Some(tenant), &mut |rows| socket.report(rows));
+            return Ok(describe(&subject.run(check).await?));
         }
         Action::Import | Action::Replace => {
             let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
@@ -101,6 +117,18 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         }
     }
     Ok(json!({ "tenant": subject.tenant.as_str() }))
+}
+
+fn describe(inspection: &Inspection) -> Value {
+    let Inspection { tenants, rows, damaged, .. } = inspection;
+    json!({ "tenants": tenants, "rows": rows, "damaged": damaged, "findings": findings(inspection) })
+}
+
+fn findings(inspection: &Inspection) -> Vec<Value> {
+    let findings = inspection.findings.iter();
+    findings
+        .map(|(tenant, one)| json!({ "tenant": tenant, "kind": one.kind, "stream": one.stream, "sequence": one.sequence }))
+        .collect()
 }
 
 /// Tenant of a request.
@@ -141,6 +169,15 @@ struct Socket {
 }
 
 impl Socket {
+    /// Sends the progress of a check. It fails if the operator has gone.
+    fn report(&self, rows: u64) -> Result<(), StoreError> {
+        self.send(format!("{}\n", json!({ "progress": rows })).as_bytes()).map_err(refused)
+    }
+
+    fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().write_all(bytes)))
+    }
+
     async fn within_limit<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let limited = async { tokio::time::timeout(Duration::from_millis(EXPORT_STALL_MS_MAX), work).await? };
         self.stop.run_until_cancelled(limited).await.ok_or_else(|| io::Error::other("the broker stops"))?
@@ -156,7 +193,7 @@ impl Read for Socket {
 impl Write for Socket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = [format!("{}\n", json!({ "bytes": bytes.len() })).as_bytes(), bytes].concat();
-        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().write_all(&piece)))?;
+        self.send(&piece)?;
         Ok(bytes.len())
     }
 

@@ -55,7 +55,7 @@ pub(super) enum Event {
     Changed,
     /// The stream has stopped accepting data.
     Blocked,
-    /// An operation that waits for room may be tried again.
+    /// An operation that waits for room may be tried again, or the session's pulls need work.
     Retry,
     /// The session may continue its work.
     More,
@@ -181,7 +181,7 @@ impl<S: Transport> Pump<S> {
             if !std::mem::replace(&mut self.blocked, !self.out.is_empty()) && self.blocked {
                 return Poll::Ready(Ok(Event::Blocked));
             }
-            if port.is_some_and(SessionHandle::take_retry) {
+            if port.is_some_and(|port| port.take_retry() || port.credit().is_some()) {
                 return Poll::Ready(Ok(Event::Retry));
             }
             let owes_answers = |port: &SessionHandle| port.inbox().with(|lanes| lanes.owes_answers(clock.now()));

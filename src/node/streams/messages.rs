@@ -6,7 +6,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::routes::BrokerIndex;
-use glocal_engine::home::{self as mesh, Arrival, Caller, Report, Request};
+use glocal_engine::home::{self as mesh, Arrival, Caller, News, Report, Request, Taken};
 use glocal_stream::keeper::{Address, Answer, Operation, Rights, Target};
 
 use super::{Done, Task};
@@ -18,6 +18,19 @@ impl Task {
         self.home.has_room(tenant) || !self.served.contains_key(&tenant)
     }
 
+    pub(super) fn on_news(&mut self, news: News) {
+        self.backlog.extend(news.tenants);
+        if !news.is_rerouted {
+            return;
+        }
+        for tenant in std::mem::take(&mut self.pulled) {
+            let Some(served) = self.served.get_mut(&tenant) else { continue };
+            served.port.follow_routes();
+            self.pulled.insert(tenant);
+            self.report(tenant);
+        }
+    }
+
     /// Gives the home some messages of each tenant for which it has room.
     pub(super) fn take_messages(&mut self) {
         let mut backlog = std::mem::take(&mut self.backlog);
@@ -25,10 +38,14 @@ impl Task {
             if !self.has_room(tenant) {
                 return true;
             }
-            let (arrivals, is_left) = self.context.shared.reliable.home.take(tenant);
+            let Taken { arrivals, since, left_since, is_left } = self.context.shared.reliable.home.take(tenant);
             // The tenant may have got another home since the messages were queued.
             if self.served.contains_key(&tenant) || self.open(tenant) {
-                arrivals.for_each(|arrival| self.offer(tenant, arrival));
+                self.home.set_backlog(tenant, since);
+                for arrival in arrivals {
+                    self.offer(tenant, arrival);
+                }
+                self.home.set_backlog(tenant, left_since);
             }
             is_left
         });
@@ -40,10 +57,23 @@ impl Task {
             Arrival::Request(Request { subject, headers, payload, reply, caller }) => {
                 let rights =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
-                self.home.offer(tenant, Operation { subject, headers, payload, reply: reply.map(address), rights });
+                let origin = reply.as_ref().map(|to| to.origin).filter(|origin| *origin != self.context.shared.own);
+                let operation = Operation { subject, headers, payload, reply: reply.map(address), rights };
+                if let Some(origin) = origin.filter(|_| operation.is_pull()) {
+                    self.watch(tenant, origin);
+                }
+                self.home.offer(tenant, operation);
             }
             Arrival::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
         }
+    }
+
+    /// Follows the route to a broker with pulls, so that no job is leased to it while it is gone.
+    fn watch(&mut self, tenant: TenantKey, origin: BrokerIndex) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        served.port.watch(origin);
+        self.pulled.insert(tenant);
+        self.report(tenant);
     }
 
     pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
@@ -99,6 +129,7 @@ impl Task {
             match report {
                 Report::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
                 Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin.0, is_congested),
+                Report::Lost(origin) => self.home.lose_origin(tenant, origin.0),
             }
         }
     }

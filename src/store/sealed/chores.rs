@@ -1,6 +1,6 @@
 //! Rotation and erasure. Each takes effect with one commit. The rest is a *chore*: small steps between the commits of the home.
 //!
-//! Chores follow from the stored heads and spaces, so they continue after a restart.
+//! Chores follow from the stored heads and garbage, so they continue after a restart.
 
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
@@ -8,13 +8,14 @@ use glocal_stream::store::{KeyRange, Rows};
 
 use super::{Sealed, open_row, seal_rows, with_keys};
 use crate::StoreError;
-use crate::embedded::{Edit, Head};
+use crate::embedded::Edit;
+use crate::heads::{Entry, Head};
 
 #[derive(Debug)]
 pub(super) enum Chore {
     /// Encrypt these rows with the tenant's newest key, and then delete its old keys.
     Reseal(TenantId, KeyRange),
-    /// Delete the rows of a space that no head names.
+    /// Delete the rows of a space that is garbage.
     Sweep(u64),
 }
 
@@ -54,7 +55,8 @@ impl Sealed {
         if !master.has_old() {
             return Err(self.master.refused("has only one key; append the output of 'openssl rand -hex 32' to it"));
         }
-        let mut heads = self.tables.snapshot()?.heads()?;
+        let entries = self.tables.snapshot()?.entries()?.into_iter();
+        let mut heads: Vec<_> = entries.filter_map(|(tenant, entry)| Some((tenant, entry.sound()?))).collect();
         heads.retain(|(_, head)| head.has_rows());
         for (tenant, head) in &mut heads {
             *head = with_keys(head.clone(), tenant, &self.master.open(tenant, head)?, &master)?;
@@ -70,9 +72,11 @@ impl Sealed {
     /// The tenant is unknown here, or the database is not usable.
     pub fn erase(&self, tenant: &TenantId, generation: Option<u32>) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
+        let entry = self.tables.snapshot()?.entry(tenant)?;
+        // The space of a damaged head is unknown, so its rows stay. They are unreadable without its keys.
         let old = match generation {
-            Some(_) => self.tables.snapshot()?.head(tenant)?.unwrap_or_default(),
-            None => self.stored(tenant)?,
+            None if entry != Entry::Damaged => self.stored(tenant)?,
+            _ => entry.sound().unwrap_or_default(),
         };
         let generation = old.generation.max(generation.unwrap_or_default());
         let is_closed = old.is_closed && generation == old.generation;
@@ -124,9 +128,10 @@ impl Sealed {
 
     fn sweep(&self, space: u64) -> Result<Option<Chore>, StoreError> {
         let Rows { rows, rest } = self.tables.snapshot()?.rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
-        if let Some(first) = rows.first() {
-            let range = KeyRange::new(first.key, rest.first().map_or(KeyRange::ALL.end, |rest| rest.start));
-            self.tables.write(&[], &[(space, Edit { deleted: vec![range], written: Vec::new() })])?;
+        let end = rest.first().map_or(KeyRange::ALL.end, |rest| rest.start);
+        let deleted = Vec::from_iter(rows.first().map(|first| KeyRange::new(first.key, end)));
+        if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
+            self.tables.write_marked(space, &[(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
         }
         Ok((!rest.is_empty()).then_some(Chore::Sweep(space)))
     }

@@ -7,13 +7,17 @@
 
 use std::io::{Read, Write};
 
+use bytes::Bytes;
 use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
+use glocal_stream::check::{Checker, UNREADABLE};
+use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
-use super::{Chore, Sealed, Writer, admit, open_rows, seal_rows, with_keys};
+use super::{Chore, Inspection, Sealed, Space, Writer, admit, open_row, seal_rows, with_keys};
 use crate::archive::Archive;
-use crate::embedded::{Edit, Head};
+use crate::embedded::Edit;
+use crate::heads::{Entry, Head};
+use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
 /// Settings of an import.
@@ -50,6 +54,40 @@ impl Backlog {
     }
 }
 
+/// Progress of an export.
+#[derive(Default)]
+struct Reading {
+    rest: Option<KeyRange>,
+    checker: Checker,
+    inspection: Inspection,
+}
+
+impl Reading {
+    /// Returns the next decrypted rows. A damaged one gets a value that stays damaged after an import.
+    fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
+        let Some(range) = self.rest else { return Ok(Vec::new()) };
+        // The export must gain on the publishers, so a step is larger than the commits that it waits for.
+        let scan = snapshot.scan(space.head.space, &[range], 16 * STORE_STEP_BYTES)?;
+        space.check_bounds(snapshot, range, &scan.rows)?;
+        self.rest = scan.rows.rest.first().copied();
+        for _ in 0..scan.misplaced {
+            self.inspection.note_part(space.tenant.as_str(), "key");
+        }
+        let mut rows = scan.rows.rows;
+        for row in &mut rows {
+            row.value = match open_row(space.keys, space.tenant, row) {
+                Ok(opened) => opened.value,
+                Err(error) if row.key.kind.is_catalog() => return Err(error),
+                Err(_) => Bytes::from_static(UNREADABLE),
+            };
+            if let Some(finding) = self.checker.check(row.key, Some(&row.value)) {
+                self.inspection.note(space.tenant.as_str(), finding);
+            }
+        }
+        Ok(rows)
+    }
+}
+
 impl Sealed {
     /// Ends the term of a tenant for a move. This store refuses the tenant from now on, but can still export it.
     ///
@@ -68,11 +106,11 @@ impl Sealed {
         self.depose(&mut writer, tenant, Head { is_closed: true, ..head })
     }
 
-    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key.
+    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged rows.
     ///
     /// # Errors
-    /// As for [`Self::close`]; a row is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
-    pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<(), StoreError> {
+    /// As for [`Self::close`]; the catalog is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
+    pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<Inspection, StoreError> {
         let mut writer = self.writer()?;
         let (head, master) = (self.stored(tenant)?, self.master.durable(&self.tables)?);
         if writer.exports.contains_key(&head.space) {
@@ -86,15 +124,20 @@ impl Sealed {
         result
     }
 
-    fn copy_out(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Write>) -> Result<(), StoreError> {
+    fn copy_out(
+        &self,
+        tenant: &TenantId,
+        space: u64,
+        mut archive: Archive<&mut dyn Write>,
+    ) -> Result<Inspection, StoreError> {
         let overtaken = |reason| StoreError::Command(format!("the export of '{tenant}' {reason}; repeat it"));
-        let mut ranges = vec![KeyRange::ALL];
-        while !ranges.is_empty() {
+        let mut reading = Reading { rest: Some(KeyRange::ALL), ..Reading::default() };
+        while reading.rest.is_some() {
             let snapshot = self.tables.snapshot()?;
             let head = snapshot.head(tenant)?.filter(|head| head.space == space);
-            let keys = self.master.open(tenant, &head.ok_or_else(|| overtaken("met an erasure or an import"))?)?;
-            // The export must gain on the publishers, so a step is larger than the commits that it waits for.
-            let Rows { rows, rest } = open_rows(&keys, tenant, snapshot.rows(space, &ranges, 16 * STORE_STEP_BYTES)?)?;
+            let head = head.ok_or_else(|| overtaken("met an erasure or an import"))?;
+            let keys = self.master.open(tenant, &head)?;
+            let rows = reading.step(&snapshot, &Space { tenant, head: &head, keys: &keys })?;
             drop(snapshot);
             let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
             let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the disk failed"))?;
@@ -109,9 +152,9 @@ impl Sealed {
                 step.written.push(row);
             }
             std::iter::once(step).chain(backlog.edits).try_for_each(|edit| archive.write(&edit))?;
-            ranges = rest;
         }
-        archive.finish()
+        archive.finish()?;
+        Ok(reading.inspection)
     }
 
     /// Stores all rows of an export under a new data key, or none, and ends the tenant's term.
@@ -143,8 +186,10 @@ impl Sealed {
 
     /// Returns the space that an import replaces.
     fn replaced(&self, _writer: &Writer, tenant: &TenantId, import: Import) -> Result<u64, StoreError> {
-        let head = self.tables.snapshot()?.head(tenant)?.unwrap_or_default();
-        let obstacle = match (head.has_rows(), head.is_closed && head.generation >= import.generation) {
+        let entry = self.tables.snapshot()?.entry(tenant)?;
+        let is_damaged = entry == Entry::Damaged;
+        let head = entry.sound().unwrap_or_default();
+        let obstacle = match (head.has_rows() || is_damaged, head.is_closed && head.generation >= import.generation) {
             (_, true) if !import.replaces => "has closed the",
             (true, _) if !import.replaces => "already stores",
             _ => return Ok(head.space),
@@ -166,7 +211,8 @@ impl Sealed {
             if self.tables.is_full() {
                 return Err(StoreError::Full);
             }
-            self.tables.write(&[], &edits)?;
+            // The space is garbage until a head names it.
+            self.tables.write_marked(space, &edits, true)?;
             if bytes < STORE_STEP_BYTES {
                 return Ok(keys);
             }

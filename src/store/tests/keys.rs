@@ -127,7 +127,7 @@ fn changed_or_moved_values_are_errors_for_their_readers() {
     }
     site.store.rotate(&a).unwrap();
     site.settle();
-    assert_eq!(site.store.export(&a, None, &mut Vec::new()), Err(StoreError::Damaged(key(1))));
+    assert_eq!(site.store.read(&a, &[KeyRange::ALL], usize::MAX).err(), Some(StoreError::Damaged(key(1))));
     let head = site.store.tables.snapshot().unwrap().head(&tenant("b")).unwrap().unwrap();
     site.store.tables.write(&[(a.clone(), head)], &[]).unwrap();
     refused(site.store.own(&a), "does not decrypt the keys of 'a'");

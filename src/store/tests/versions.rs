@@ -3,7 +3,7 @@
 use super::{REPLACE, Site, tenant};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 2; this release reads up to version 1";
+const REFUSAL: &str = "has format version 3; this release reads up to version 2";
 
 /// Returns a closed store with rows, whose database has the next version. `crashes` leaves it in need of a repair.
 fn newer_store(crashes: bool) -> tempfile::TempDir {
@@ -13,7 +13,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 2).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 3).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -52,6 +52,6 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
     site.store.export(&tenant("acme"), None, &mut export).unwrap();
     export[..16].copy_from_slice(b"glocal-streams-2");
     let error = site.store.import(&tenant("acme"), REPLACE, &mut &export[..]).unwrap_err().to_string();
-    assert!(error.starts_with(&format!("the export {REFUSAL}")), "{error}");
+    assert!(error.starts_with("the export has format version 2; this release reads up to version 1"), "{error}");
     assert_eq!(site.rows("acme"), rows);
 }

@@ -1,9 +1,10 @@
 //! One tenant of a home: its keeper, and its operations from their arrival to their commit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, LOST_LOG_MS, UNDECIDED_BYTES_MAX,
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS,
+    UNDECIDED_BYTES_MAX,
 };
 use glocal_core::memory::Reserved;
 use glocal_core::time::Time;
@@ -11,6 +12,7 @@ use glocal_core::time::Time;
 use crate::Now;
 use crate::error::ApiError;
 use crate::keeper::{Answer, Keeper, Operation, Step};
+use crate::key::Key;
 use crate::store::{CommitError, KeyRange, Term};
 
 /// Access to the stored rows of a tenant.
@@ -35,6 +37,8 @@ pub(super) struct Member {
     /// Operations that are not decided yet, each with a lower bound for the time of its arrival.
     queue: VecDeque<(Time, Operation)>,
     queue_bytes: u64,
+    /// Arrival of the oldest request or acknowledgement that the caller has not passed on yet.
+    pub(super) backlog_since: Option<Time>,
     /// Time since which operations wait, and none was decided.
     waits_since: Option<Time>,
     /// Operations that were decided, and are in no commit yet.
@@ -47,6 +51,8 @@ pub(super) struct Member {
     lost_logged: u64,
     /// Earliest time for the next such line.
     logs_lost_at: Time,
+    /// Damaged rows that the log has reported.
+    damaged: BTreeSet<Key>,
 }
 
 impl Member {
@@ -59,12 +65,14 @@ impl Member {
             refusal: None,
             queue: VecDeque::new(),
             queue_bytes: 0,
+            backlog_since: None,
             waits_since: None,
             decided: Vec::new(),
             was_deposed: false,
             has_turn: false,
             lost_logged: 0,
             logs_lost_at: Time(0),
+            damaged: BTreeSet::new(),
         }
     }
 
@@ -90,7 +98,7 @@ impl Member {
 
     pub(super) fn step(&mut self, now: Now) -> Step {
         let first = self.queue.front();
-        self.keeper.undecided_since = first.map(|(arrival, _)| *arrival);
+        self.keeper.undecided_since = first.map(|(arrival, _)| *arrival).or(self.backlog_since);
         let step = self.keeper.step(first.map(|(_, operation)| operation), now);
         self.decided.append(&mut self.keeper.output.completed);
         match step {
@@ -153,23 +161,32 @@ impl Member {
     /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
     fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         let refusal = self.keeper.refusal(operation, error);
-        self.keeper.lost += u64::from(refusal.is_none() && !operation.subject.starts_with("$JS.API."));
+        let is_lost = refusal.is_none() && !operation.subject.starts_with("$JS.API.") && !operation.is_flow();
+        self.keeper.lost.unavailable += u64::from(is_lost);
         refusal
     }
 
     /// Returns the time from which [`Self::report_lost`] has a line.
     pub(super) fn reports_lost_at(&self) -> Option<Time> {
-        (self.keeper.lost > self.lost_logged).then_some(self.logs_lost_at)
+        (self.keeper.lost.total() > self.lost_logged).then_some(self.logs_lost_at)
     }
 
     /// Returns a line for the log about operations that were lost since the last one.
     pub(super) fn report_lost(&mut self, now: Time) -> Option<String> {
         self.reports_lost_at().filter(|time| *time <= now)?;
-        let count = self.keeper.lost - std::mem::replace(&mut self.lost_logged, self.keeper.lost);
+        let count = self.keeper.lost.total() - self.lost_logged;
+        self.lost_logged += count;
         self.logs_lost_at = now.plus_millis(LOST_LOG_MS);
         Some(format!(
             "publishes or acknowledgements were dropped without an answer: {count}; a publisher with a reply subject learns the cause"
         ))
+    }
+
+    /// Returns the damaged rows that the keeper has met for the first time.
+    pub(super) fn take_damaged(&mut self) -> Vec<Key> {
+        let mut keys = std::mem::take(&mut self.keeper.output.damaged);
+        keys.retain(|key| self.damaged.len() < DAMAGED_ROWS_MAX && self.damaged.insert(*key));
+        keys
     }
 
     /// Handles a failed commit with its operations and its lost answers. Returns the answers to send instead.
@@ -202,7 +219,8 @@ impl Member {
         repeated.append(&mut self.decided);
         repeated.extend(self.keeper.take_aside());
         // The keeper still has the pulls, or ends them.
-        for operation in repeated.into_iter().rev().filter(|operation| !operation.is_pull()) {
+        repeated.retain(|operation| !operation.is_pull() && !operation.is_flow());
+        for operation in repeated.into_iter().rev() {
             self.queue_bytes += operation.bytes();
             self.queue.push_front((Time::default(), operation));
         }

@@ -238,7 +238,7 @@ impl Keeper {
         if !self.is_open() {
             return;
         }
-        self.gone.insert(to.clone());
+        self.lose_requester(to);
         if let Some(Delivery { place, seq, latest: Some(open), .. }) = self.delivery(reply)
             && matches!(open.phase, Phase::Leased(_))
         {

@@ -17,6 +17,8 @@ pub(super) enum Event<'r> {
     Terminated { reason: &'r [u8] },
     /// A message was given up, and stays in its stream.
     GivenUp,
+    /// A message cannot be read, and stays in its stream.
+    Damaged,
 }
 
 impl Keeper {
@@ -31,6 +33,10 @@ impl Keeper {
                 ("MSG_TERMINATED", "terminated", json!({ "consumer_seq": open.delivery, "reason": reason }))
             }
             Event::GivenUp => ("MAX_DELIVERIES", "max_deliver", json!({ "id": open.delivery.to_string() })),
+            Event::Damaged => {
+                let id = format!("{}-{}-{seq}-damaged", place.0, place.1);
+                ("MAX_DELIVERIES", "max_deliver", json!({ "id": id, "reason": "damaged" }))
+            }
         };
         let facts = json!({
             "type": format!("io.nats.jetstream.advisory.v1.{kind}"),

@@ -1,8 +1,8 @@
 //! Order of the work of one tenant. Streams and consumers without work have no entry, and cost nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::limits::COMMIT_QUANTUM_BYTES;
+use glocal_core::limits::{COMMIT_QUANTUM_BYTES, SETTLING_STEPS_MAX, SETTLING_STEPS_MIN};
 use glocal_core::time::{Time, Timers};
 
 use super::Place;
@@ -11,9 +11,12 @@ use super::Place;
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     timers: Timers<Place>,
-    /// Streams that may break their retention rules. Their work comes first, so no client sees that state.
-    pub(super) unsettled: BTreeSet<Place>,
-    /// Consumers that wait for a congested broker.
+    /// Streams that may break their retention rules, each with a number of steps. These steps come first, so that no client
+    /// sees that state.
+    unsettled: BTreeMap<u32, u64>,
+    /// Streams for which these steps were not enough. They continue as timed work, so that the tenant's other streams go on.
+    behind: BTreeSet<u32>,
+    /// Consumers that wait for a congested broker, or for credit.
     pub(super) blocked: BTreeSet<Place>,
     /// Cost by which timed work is ahead of operations. While both wait, each gets half of the tenant's share.
     lead: u64,
@@ -26,7 +29,31 @@ impl Agenda {
         if due.is_none() || !has_operation {
             self.lead = 0;
         }
-        self.unsettled.first().copied().or(due.filter(|_| self.lead < COMMIT_QUANTUM_BYTES))
+        let unsettled = self.unsettled.first_key_value().map(|(stream, _)| (*stream, 0));
+        unsettled.or(due.filter(|_| self.lead < COMMIT_QUANTUM_BYTES))
+    }
+
+    /// Notes that a stream may break its retention rules. `more_steps` are those that a large message needs to make its room.
+    pub(super) fn unsettle(&mut self, stream: u32, more_steps: u64) {
+        let steps = if self.behind.contains(&stream) { SETTLING_STEPS_MIN } else { SETTLING_STEPS_MAX };
+        let left = self.unsettled.entry(stream).or_default();
+        *left = steps.max(*left) + more_steps;
+    }
+
+    /// Counts a step after which a stream is still not settled.
+    pub(super) fn note_settling(&mut self, stream: u32) {
+        let Some(left) = self.unsettled.get_mut(&stream) else { return };
+        *left -= 1;
+        if *left == 0 {
+            self.unsettled.remove(&stream);
+            self.behind.insert(stream);
+        }
+    }
+
+    /// Notes that a stream keeps its rules, or cannot make progress.
+    pub(super) fn note_settled(&mut self, stream: u32) {
+        self.unsettled.remove(&stream);
+        self.behind.remove(&stream);
     }
 
     pub(super) const fn charge(&mut self, is_timed: bool, cost: u64) {

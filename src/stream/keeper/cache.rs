@@ -4,6 +4,7 @@
 //! here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 
 use bytes::Bytes;
 
@@ -36,6 +37,10 @@ pub(super) struct Cache {
     written: BTreeMap<Key, u64>,
     /// Rows for the next commit, of all kinds.
     changed: BTreeSet<Key>,
+    /// Ranges of the catalog that the next commit deletes.
+    cleared: Vec<KeyRange>,
+    /// Large values that are freed one in each step, with the number of their items.
+    garbage: Vec<(Box<dyn Debug + Send + Sync>, usize)>,
     commits_begun: u64,
     commits_stored: u64,
     /// Memory that was added since the last eviction, in bytes.
@@ -119,6 +124,34 @@ impl Cache {
         }
     }
 
+    /// Writes a whole row of the index.
+    pub(super) fn put_block(&mut self, key: Key, entries: Vec<Entry>) {
+        self.note_written(key, entries.len() * OVERHEAD_BYTES);
+        self.rows.insert(key, Value::Block(entries));
+    }
+
+    /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and is freed later.
+    pub(super) fn clear(&mut self, range: KeyRange, memory: impl Debug + Send + Sync + 'static, count: usize) {
+        self.cleared.push(range);
+        self.garbage.push((Box::new(memory), count));
+    }
+
+    pub(super) const fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
+    }
+
+    /// Frees one value that [`Self::clear`] has left.
+    pub(super) fn free_garbage(&mut self) {
+        if let Some((_, count)) = self.garbage.pop() {
+            self.visit(2 * count);
+        }
+    }
+
+    /// Returns the ranges that a new commit deletes.
+    pub(super) fn take_cleared(&mut self) -> Vec<KeyRange> {
+        std::mem::take(&mut self.cleared)
+    }
+
     /// Writes a row, or deletes it.
     pub(super) fn put(&mut self, key: Key, value: Option<Vec<u8>>) {
         self.note_written(key, value.as_ref().map_or(0, Vec::len));
@@ -147,8 +180,9 @@ impl Cache {
         self.cost += 4 * count as u64;
     }
 
-    /// Takes all stored rows of a range.
-    pub(super) fn give(&mut self, range: KeyRange, rows: Vec<Row>) {
+    /// Takes all stored rows of a range. Returns the keys of those that do not decode.
+    pub(super) fn give(&mut self, range: KeyRange, rows: Vec<Row>) -> Vec<Key> {
+        let mut damaged = Vec::new();
         for Row { key, value } in rows {
             let (bytes, mut count) = (value.len(), 1);
             if self.row(key, key).is_err() {
@@ -156,6 +190,7 @@ impl Cache {
                     Kind::Index => decode_block(&value).inspect(|block| count = block.len()).map(Value::Block),
                     _ => Some(Value::Encoded(value)),
                 };
+                damaged.extend(value.is_none().then_some(key));
                 self.rows.insert(key, value.unwrap_or(Value::Damaged));
                 self.added_bytes += (bytes + count * OVERHEAD_BYTES) as u64;
             }
@@ -163,6 +198,7 @@ impl Cache {
         }
         self.added_bytes += OVERHEAD_BYTES as u64;
         self.learn(range.start, range.end);
+        damaged
     }
 
     /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has changed.

@@ -92,6 +92,8 @@ pub(super) struct Catalog {
     pub(super) open: usize,
     /// Number of waiting pulls of all consumers, see [`Self::recount`].
     pub(super) pulls: usize,
+    /// Number of times that a consumer was added or replaced.
+    pub(super) consumer_changes: u64,
     /// Number of invalid acknowledgements since the catalog was read.
     pub(super) stale_acknowledgements: u64,
 }
@@ -202,6 +204,7 @@ impl Catalog {
 
     pub(super) fn insert_consumer(&mut self, consumer: Consumer) {
         let place = consumer.place;
+        self.consumer_changes += 1;
         self.consumer_names.insert((place.0, self.hash(&consumer.row.config.name)), place.1);
         self.config_bytes += config_bytes(&consumer.row.config);
         self.consumers.insert(place, Box::new(consumer));

@@ -12,6 +12,7 @@ use super::{Cache, Place};
 use crate::config::AckPolicy;
 use crate::key::{Key, Kind};
 use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, Phase, PositionRow};
+use crate::store::KeyRange;
 
 #[derive(Debug)]
 pub(super) struct Consumer {
@@ -158,11 +159,11 @@ impl Consumer {
 
     /// Closes all open messages, and continues after the sequence `looked`.
     pub(super) fn restart(&mut self, looked: u64, pending: u64, cache: &mut Cache) {
-        cache.visit(self.open.len());
-        for seq in std::mem::take(&mut self.open).into_keys() {
-            cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        let count = self.open.len();
+        if count > 0 {
+            let rows = KeyRange::new(self.key(Kind::Open, 0), self.key(Kind::Open, u64::MAX));
+            cache.clear(rows, (std::mem::take(&mut self.open), std::mem::take(&mut self.phases)), count);
         }
-        self.phases = Phases::default();
         *self.position_mut(cache) = PositionRow { looked, pending, delivered: looked, ..self.position };
     }
 }

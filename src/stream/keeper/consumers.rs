@@ -123,7 +123,12 @@ impl Keeper {
             }
             let taken: Vec<_> = others().flat_map(|other| other.filters.iter()).collect();
             let has_unfiltered = taken.len() < count;
-            if has_unfiltered || self.job.get_or_insert_default().overlap(filters, &taken, &mut self.cache)? {
+            let job = self.job.get_or_insert_default();
+            if job.consumer_changes != self.catalog.consumer_changes {
+                job.consumer_changes = self.catalog.consumer_changes;
+                job.done = 0;
+            }
+            if has_unfiltered || job.overlap(filters, &taken, &mut self.cache)? {
                 return Err(ApiError::queue_filter_not_unique().into());
             }
         }
@@ -136,6 +141,9 @@ impl Keeper {
         }
         self.check_siblings((stream, 0), &filters)?;
         self.check_config(&config, 0)?;
+        let job = self.job();
+        job.turn_to((stream, 0));
+        job.may_step_aside = true;
         let state = self.state(stream)?;
         let first = match config.deliver_policy {
             DeliverPolicy::All | DeliverPolicy::LastPerSubject => Some(state.first),
@@ -199,7 +207,12 @@ impl Keeper {
     /// An idle consumer goes back to the first one, so only that one is returned. A busy one must open them all.
     fn passed_jobs(&mut self, place: Place, filters: &[RawFilter]) -> Result<Vec<Entry>, Stop> {
         if self.catalog.stream(place.0)?.row.config.retention != Retention::WorkQueue {
+            self.job().may_step_aside = true;
             return Ok(Vec::new());
+        }
+        // Other operations would outdate the search. A request is aside here only if it began to create the consumer.
+        if self.job().may_step_aside {
+            return Err(ApiError::consumer_exists().into());
         }
         let consumer = self.catalog.consumer(place)?;
         let looked = consumer.position.looked;
@@ -260,6 +273,7 @@ impl Keeper {
 
     /// Moves a consumer to a sequence. For 0, this is its first message that is not acknowledged.
     fn seek(&mut self, place: Place, seq: u64) -> Result<Value, Stop> {
+        self.job().may_step_aside = true;
         let (state, consumer) = (self.state(place.0)?, self.catalog.consumer(place)?);
         if seq > state.last + 1 || (1..consumer.row.config.opt_start_seq).contains(&seq) {
             return Err(ApiError::bad_reset().into());

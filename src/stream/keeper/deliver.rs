@@ -69,7 +69,7 @@ impl Keeper {
         Err(Stop::More)
     }
 
-    /// Serves one pull and returns [`Stop::More`]. Returns false if there is a message, but all pulls are congested.
+    /// Serves one pull and returns [`Stop::More`]. Returns false if there is a message, but no pull may get it now.
     fn feed(&mut self, place: Place) -> Result<bool, Stop> {
         if self.catalog.consumer(place)?.pulls.queue.is_empty() {
             return Ok(true);
@@ -78,7 +78,7 @@ impl Keeper {
             Ok(None) => return Ok(true),
             Ok(Some((seq, open))) => {
                 let pulls = &mut self.catalog.consumer_mut(place)?.pulls.queue;
-                let first = pulls.iter().position(|pull| !self.congested.contains(&pull.to.origin));
+                let first = pulls.iter().position(|pull| self.flow.admits(pull));
                 self.cache.visit(first.unwrap_or(pulls.len()));
                 let Some(first) = first else { return Ok(false) };
                 pulls.rotate_left(first);
@@ -135,7 +135,10 @@ impl Keeper {
     fn deliver(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
         let consumer = self.catalog.consumer(place)?;
         let (is_new, acknowledges) = (seq > consumer.position.looked, consumer.acknowledges());
-        let mut message = self.message(place.0, seq, if is_new { READ_AHEAD } else { 1 })?;
+        let mut message = match self.message(place.0, seq, if is_new { READ_AHEAD } else { 1 }) {
+            Err(Stop::Refused(_)) => return self.pass_over_damaged(place, seq, open),
+            result => result?,
+        };
         let is_deleted = !acknowledges && self.prepare_finish(place, seq)?;
         let (stream, consumer) = (self.catalog.stream(place.0)?, self.catalog.consumer(place)?);
         let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
@@ -154,6 +157,7 @@ impl Keeper {
         if pull.bytes.is_some_and(|left| bytes > left) {
             return self.end_pull(place, "409 Message Size Exceeds MaxBytes");
         }
+        self.flow.send(pull, bytes, self.now);
         let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) };
         let (headers, payload) = (message.headers, message.payload);
         self.output.answers.push(Answer { target, reply, headers, payload, is_delivery: true, awaits_interest: false });

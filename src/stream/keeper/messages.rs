@@ -13,6 +13,8 @@ use crate::rows::{Entry, INDEX_BLOCK, StateRow, Stored};
 
 /// Number of messages that a reader in sequence asks the store for.
 pub(super) const READ_AHEAD: u64 = 256;
+/// Size for which a new message may need one step to delete older ones. No stored message is smaller.
+const BYTES_PER_TRIM: u64 = 30;
 
 impl Keeper {
     pub(super) fn state(&self, stream: u32) -> Result<StateRow, ApiError> {
@@ -41,7 +43,10 @@ impl Keeper {
     /// Returns a message that is in the index. If it is not in memory, `ahead` messages are read.
     pub(super) fn message(&mut self, stream: u32, seq: u64, ahead: u64) -> Result<Stored, Stop> {
         let [key, end] = [seq, seq + ahead].map(|seq| Key::new(Kind::Message, stream, seq, 0));
-        let message = self.cache.value(key, end)?.and_then(Stored::decode).ok_or_else(ApiError::damaged)?;
+        let Some(message) = self.cache.value(key, end)?.and_then(Stored::decode) else {
+            self.note_damaged(key);
+            return Err(ApiError::damaged().into());
+        };
         self.cache.cost += message.size() / READ_BYTES_PER_COST;
         // Stores of earlier releases can hold messages with a status.
         Ok(Stored { headers: without_status(&message.headers), ..message })
@@ -74,7 +79,7 @@ impl Keeper {
         if self.catalog.stream(stream)?.row.config.retention == Retention::Interest {
             self.check_from(stream, seq)?;
         }
-        self.agenda.unsettled.insert((stream, 0));
+        self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
         Ok(seq)
     }
 
@@ -127,6 +132,10 @@ impl Keeper {
             self.unrecord(stream, &entry)?;
         }
         self.erase(stream, &entry);
+        for count in self.aside.counts() {
+            self.cache.visit(1);
+            count.note_removed(stream, &entry);
+        }
         for consumer in self.catalog.consumers_of_mut(stream) {
             self.cache.visit(1 + consumer.filters.len());
             if seq > consumer.position.looked && matches(&consumer.filters, &entry.subject) {
@@ -161,6 +170,9 @@ impl Keeper {
         for consumer in self.catalog.consumers_of_mut(stream) {
             consumer.restart(old.last.max(consumer.position.looked), 0, &mut self.cache);
             self.agenda.wake(consumer.place, self.now);
+        }
+        for count in self.aside.counts() {
+            count.note_cleared(stream);
         }
         self.agenda.wake((stream, 0), self.now);
         Ok(())

@@ -42,12 +42,26 @@ impl Keeper {
     /// Takes the result of reading the range `asked`. After an error the caller must call [`Self::reset`].
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
         let Rows { rows, rest } = match result {
-            Err(ReadError::Damaged(key)) if self.is_open() && self.cache.give_damaged(key) => return Ok(()),
+            Err(ReadError::Damaged(_)) if !self.rebuilds.is_empty() => {
+                self.rebuild(None);
+                return Ok(());
+            }
+            Err(ReadError::Damaged(key)) if self.is_open() && self.cache.give_damaged(key) => {
+                self.note_damaged(key);
+                return Ok(());
+            }
             result => result?,
         };
         self.cache.cost += rows.iter().map(|row| STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST).sum::<u64>();
+        if !self.rebuilds.is_empty() {
+            self.rebuild(Some(Rows { rows, rest }));
+            return Ok(());
+        }
         if self.is_open() {
-            self.cache.give(KeyRange::new(asked.start, rest.first().map_or(asked.end, |rest| rest.start)), rows);
+            let read = KeyRange::new(asked.start, rest.first().map_or(asked.end, |rest| rest.start));
+            for key in self.cache.give(read, rows) {
+                self.note_damaged(key);
+            }
             return Ok(());
         }
         for row in &rows {
@@ -77,7 +91,7 @@ impl Keeper {
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
                 let (filters, row) = (filters.collect::<Option<Vec<_>>>()?.as_slice().into(), row.clone());
                 self.catalog.insert_stream(key.stream, Stream::new(row, filters, StateRow::default()));
-                self.agenda.unsettled.insert((key.stream, 0));
+                self.agenda.unsettle(key.stream, 0);
             }
             Kind::Consumer => {
                 let row: ConsumerRow = serde_json::from_slice(value).ok()?;
@@ -122,7 +136,8 @@ impl Keeper {
     pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
         self.catalog.tenant.clock_ns = self.rescheduling.stored_ns(self.clock.ns);
         self.cache.touch(TENANT_KEY);
-        let (mut deleted, mut written) = (Vec::<KeyRange>::new(), Vec::new());
+        let mut deleted = self.cache.take_cleared();
+        let mut written = Vec::new();
         for key in self.cache.begin_commit() {
             if let Some(value) = self.value(key) {
                 // The step that stored a message has paid for it. The size of other rows is known only now.
@@ -169,7 +184,11 @@ impl Keeper {
     /// status after which clients pull again. Returns these statuses.
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
-        (self.clock, self.congested, self.gone, self.requests) = (old.clock, old.congested, old.gone, old.requests);
+        self.clock = old.clock;
+        self.flow = old.flow;
+        self.flow.forget_windows();
+        self.requests = old.requests;
+        self.output.damaged = old.output.damaged;
         self.lost = old.lost;
         let mut ended = BTreeSet::new();
         for answer in lost.into_iter().chain(old.output.answers).filter(|answer| answer.is_delivery) {

@@ -11,7 +11,7 @@ use super::headers::{raw_value, without_status};
 use super::ids::Id;
 use super::room::Allowance;
 use super::{Answer, Keeper, Operation, Stop};
-use crate::config::literal;
+use crate::config::{Discard, literal};
 use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
 
@@ -41,8 +41,23 @@ impl Keeper {
     /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
     pub(super) fn publish(&mut self, operation: &Operation) -> Result<(), Stop> {
         let Some(stream) = self.route(&operation.subject) else { return Ok(()) };
+        let result = self.store(stream, operation);
+        if matches!(result, Err(Stop::More)) {
+            let job = self.job();
+            job.publishes_to.get_or_insert(stream);
+            job.may_step_aside = !job.has_searched();
+        }
+        result
+    }
+
+    fn store(&mut self, stream: u32, operation: &Operation) -> Result<(), Stop> {
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
+        let config = &self.catalog.stream(stream)?.row.config;
+        if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
+            // A full subject changes the answer, so its row must be complete.
+            self.settle(stream)?;
+        }
         let ns = self.clock.ns;
         let id = raw_value(&operation.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
         if let Some(hash) = id {

@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
+use glocal_core::home::WINDOW_HEADER;
 use glocal_core::limits::{HEARTBEAT_MS_MIN, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
 
+use super::headers::raw_value;
 use super::search::check_filters;
 use super::streams::check_api_level;
 use super::{Address, Answer, Keeper, Operation, Output, Place, Rights, Stop};
@@ -19,7 +21,7 @@ use crate::rows::PositionRow;
 pub(super) const MOVED: &str = "409 Leadership Change";
 pub(super) const FORBIDDEN: &str = "403 Permission Denied";
 pub(super) const API_LEVEL: &str = "412 Required Api Level";
-const TIMEOUT: &str = "408 Request Timeout";
+pub(super) const TIMEOUT: &str = "408 Request Timeout";
 
 /// Body of a pull request. Times are in nanoseconds.
 #[derive(Debug, Default, Deserialize)]
@@ -56,6 +58,8 @@ pub(super) struct Pull {
     pub(super) messages: u64,
     /// Size in bytes that is still wanted.
     pub(super) bytes: Option<u64>,
+    /// Size of the deliveries that its session may have under way, see [`super::flow`].
+    pub(super) window_bytes: Option<u64>,
     expires: Option<Time>,
     no_wait: bool,
     is_served: bool,
@@ -103,6 +107,7 @@ impl Keeper {
             rights: Arc::clone(&operation.rights),
             messages: positive(request.batch).unwrap_or(1),
             bytes: positive(request.max_bytes),
+            window_bytes: window_bytes(operation),
             expires: positive(request.expires).map(|ns| now.plus_micros(ns / 1000)),
             no_wait: request.no_wait,
             is_served: false,
@@ -123,33 +128,12 @@ impl Keeper {
         self.cache.visit(4 * filters.len());
         check_filters(&*operation.rights, filters)
     }
+}
 
-    /// Stops or resumes deliveries to a broker.
-    pub(crate) fn set_congested(&mut self, origin: u32, is_congested: bool) {
-        if is_congested {
-            self.congested.insert(origin);
-        } else if self.congested.remove(&origin) {
-            for place in std::mem::take(&mut self.agenda.blocked) {
-                self.agenda.wake(place, self.now);
-            }
-        }
-    }
-
-    pub(super) fn remove_gone_pulls(&mut self) {
-        if self.gone.is_empty() {
-            return;
-        }
-        let gone = std::mem::take(&mut self.gone);
-        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls);
-        for consumer in self.catalog.consumers.values_mut() {
-            let before = consumer.pulls.queue.len();
-            consumer.pulls.queue.retain(|pull| !gone.contains(&pull.to));
-            if consumer.pulls.queue.len() < before {
-                consumer.used_at = self.now;
-                self.agenda.wake(consumer.place, self.now);
-            }
-        }
-    }
+/// Returns the window that the session's broker has given a pull. Even the smallest one admits one message.
+fn window_bytes(operation: &Operation) -> Option<u64> {
+    let text = std::str::from_utf8(raw_value(&operation.headers, WINDOW_HEADER)?).ok()?;
+    text.parse().ok().map(|bytes: u64| bytes.max(1))
 }
 
 impl Request {

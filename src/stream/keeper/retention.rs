@@ -1,6 +1,5 @@
 //! Deletion of messages by limit, age, acknowledgement and request, and of the rows that they leave behind.
 
-use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,8 +26,17 @@ struct Deletion {
 impl Keeper {
     /// Makes one step of a stream's work and returns [`Stop::More`]. Without work, returns the time of the next work.
     pub(super) fn maintain_stream(&mut self, number: u32) -> Result<Option<Time>, Stop> {
-        self.settle(number)?;
-        self.agenda.unsettled.remove(&(number, 0));
+        match self.settle(number) {
+            Err(Stop::More) => {
+                self.agenda.note_settling(number);
+                return Err(Stop::More);
+            }
+            Err(missing @ Stop::Missing(_)) => return Err(missing),
+            result => {
+                self.agenda.note_settled(number);
+                result?;
+            }
+        }
         self.reschedule_next(number)?;
         let stream = self.catalog.stream(number)?;
         let (state, config, is_deleted) = (stream.state, &stream.row.config, stream.row.is_deleted);
@@ -105,7 +113,7 @@ impl Keeper {
     /// Makes later steps check if the messages from a sequence on may stay.
     pub(super) fn check_from(&mut self, stream: u32, seq: u64) -> Result<(), ApiError> {
         lower(&mut self.state_mut(stream)?.unchecked, seq);
-        self.agenda.unsettled.insert((stream, 0));
+        self.agenda.unsettle(stream, 0);
         Ok(())
     }
 
@@ -196,6 +204,7 @@ impl Keeper {
         if config.deny_purge {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_purge() }.into());
         }
+        self.job().may_step_aside = true;
         match (request.seq, request.keep) {
             (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
@@ -203,15 +212,17 @@ impl Keeper {
             }
             (0, 0) => {}
             (seq, 0) => last = last.min(seq - 1),
-            // The end is found before the purge steps aside. Deletions by others would falsify the count.
-            (0, _) if self.job().may_step_aside => {}
+            // The deletions have begun, so the scope ends before the kept messages.
+            (0, _) if self.job().cursor > 0 => {}
             (0, keep) => {
-                last = self.last_not_kept(stream, &filters, keep)?;
-                self.job().scope = Some((stream, last));
+                last = self.last_not_kept(stream, &filters, last, keep)?;
+                let job = self.job();
+                job.scope = Some((stream, last));
+                job.count = None;
+                job.cursor = 1;
             }
             _ => return Err(ApiError::bad_request().into()),
         }
-        self.job().may_step_aside = true;
         let (cursor, done) = (self.job().cursor, self.job().done);
         let entries = self.entries(stream, cursor)?;
         let found = entries.iter().find(|entry| matches(&filters, &entry.subject));
@@ -223,19 +234,5 @@ impl Keeper {
         self.job().done += usize::from(is_match && self.remove(stream, seq)?);
         self.job().cursor = seq + 1;
         Err(Stop::More)
-    }
-
-    /// Returns the sequence of the matching message before the newest `keep` ones, or 0.
-    fn last_not_kept(&mut self, stream: u32, filters: &[RawFilter], keep: u64) -> Result<u64, Stop> {
-        let doomed = self.count_after(stream, 0, filters)?.saturating_sub(keep);
-        if doomed == 0 {
-            return Ok(0);
-        }
-        let search = self.search((stream, 0), filters, |search, entry| {
-            search.count += 1;
-            search.found = Some(entry.seq);
-            search.count < doomed
-        })?;
-        Ok(search.found.unwrap_or(0))
     }
 }

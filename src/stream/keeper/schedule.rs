@@ -98,7 +98,14 @@ impl Keeper {
             return Ok(());
         };
         let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
-        let message = Stored { ns, ..self.message(stream, key.b, 1)? };
+        let message = match self.message(stream, key.b, 1) {
+            Err(Stop::Refused(_)) => {
+                // A damaged schedule must not hold up the later ones. It stays as an ordinary message.
+                self.cache.put(key, None);
+                return Ok(self.index(stream, Entry { due_ns: 0, ..entry })?);
+            }
+            result => Stored { ns, ..result? },
+        };
         let headers = Headers::decode(&message.headers);
         // Periods in which the home was down are skipped.
         let next_ns = period_ns(&headers).map(|period_ns| ns.saturating_add(period_ns - (ns - key.a) % period_ns));

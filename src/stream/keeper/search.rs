@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::answers::{merged, rewrite};
 use super::catalog::matches;
+use super::count::Count;
 use super::{Answer, Cache, Keeper, Operation, Place, Rights, Stop};
 use crate::clock::{self, text_of};
 use crate::config::read_json;
@@ -18,7 +19,7 @@ use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
 
 /// Number of comparisons in one step of a search.
-const STEP_COMPARISONS: usize = 1024;
+pub(super) const STEP_COMPARISONS: usize = 1024;
 
 /// Progress of an operation that takes several steps.
 ///
@@ -43,9 +44,29 @@ pub(super) struct Job {
     pub(super) may_step_aside: bool,
     /// Cost of the steps so far.
     pub(super) cost: u64,
+    pub(super) count: Option<Count>,
+    /// Stream of a publish.
+    pub(super) publishes_to: Option<u32>,
+    /// Value of [`super::Catalog::consumer_changes`] for which `done` filters were compared.
+    pub(super) consumer_changes: u64,
 }
 
 impl Job {
+    pub(super) fn publishing_to(stream: u32) -> Self {
+        Self { publishes_to: Some(stream), ..Self::default() }
+    }
+
+    /// Returns true if the operation relies on the result of a search, which other operations could outdate.
+    pub(super) const fn has_searched(&self) -> bool {
+        !self.searches.is_empty()
+    }
+
+    /// Makes the next step search again.
+    fn forget_searches(&mut self) {
+        self.searches.clear();
+        self.used = 0;
+    }
+
     pub(super) const fn rewind(&mut self) {
         self.used = 0;
     }
@@ -71,8 +92,7 @@ impl Job {
     pub(super) fn turn_to(&mut self, place: Place) -> bool {
         let is_new = std::mem::replace(&mut self.place, place) != place;
         if is_new {
-            self.searches.clear();
-            self.used = 0;
+            self.forget_searches();
         }
         is_new
     }
@@ -80,7 +100,7 @@ impl Job {
     /// Adds an item to the answer. The next item has searches of its own.
     pub(super) fn push(&mut self, item: Value) {
         self.items.push(item);
-        (self.searches, self.used) = (Vec::new(), 0);
+        self.forget_searches();
     }
 }
 
@@ -107,6 +127,8 @@ struct Which {
     next_by_subj: String,
     start_time: Option<String>,
     no_hdr: bool,
+    /// Asks for a part of a message: as much of its headers and payload as fits into the answer, from this byte on.
+    glocal_from_byte: Option<usize>,
     /// Keys that ask for several messages. One message would be a wrong answer, so they are refused.
     batch: u64,
     multi_last: Vec<String>,
@@ -184,27 +206,19 @@ impl Keeper {
         }
     }
 
-    /// Returns the number of matching messages after the sequence `looked`.
-    pub(super) fn count_after(&mut self, stream: u32, looked: u64, filters: &[RawFilter]) -> Result<u64, Stop> {
-        let state = self.state(stream)?;
-        if filters.is_empty() && looked < state.first {
-            return Ok(state.messages);
-        }
-        let search = self.search((stream, looked + 1), filters, |search, _| {
-            search.count += 1;
-            true
-        })?;
-        Ok(search.count)
-    }
-
     pub(super) fn get_message(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
-        let (seq, message) = self.choose(name, &read_json(&operation.payload)?, operation)?;
+        let which: Which = read_json(&operation.payload)?;
+        let (seq, mut message) = self.choose(name, &which, operation)?;
+        let mut bytes_left = None;
+        if let Some(from) = which.glocal_from_byte {
+            bytes_left = Some(cut(&mut message, from, self.quota.payload_bytes as usize / 2));
+        }
         if (message.headers.len() + message.payload.len()) / 3 * 4 > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
         let encoded = |bytes: &[u8]| (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
         let facts = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
-        let contents = json!({ "data": encoded(&message.payload), "hdrs": encoded(&message.headers) });
+        let contents = json!({ "data": encoded(&message.payload), "hdrs": encoded(&message.headers), "glocal_bytes_left": bytes_left });
         Ok(json!({ "message": merged(facts, contents) }))
     }
 
@@ -241,6 +255,9 @@ impl Keeper {
         if which.batch != 0 || !which.multi_last.is_empty() {
             return Err(ApiError::several_messages().into());
         }
+        let job = self.job();
+        job.turn_to((stream, 0));
+        job.may_step_aside = true;
         let start_ns = which.start_time.as_ref().map(|text| clock::parse(text).ok_or_else(ApiError::bad_request));
         let seq = match (which.seq, start_ns.transpose()?, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
             (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
@@ -250,6 +267,14 @@ impl Keeper {
             _ => return Err(ApiError::bad_request().into()),
         };
         let seq = seq.ok_or_else(ApiError::no_message)?;
+        if self.entry(stream, seq)?.is_none() {
+            if !self.job().has_searched() {
+                return Err(ApiError::damaged().into());
+            }
+            // The message was deleted after the search had found it.
+            self.job().forget_searches();
+            return Err(Stop::More);
+        }
         let mut message = self.message(stream, seq, 1)?;
         check_subject(&*operation.rights, &message.subject)?;
         if which.no_hdr {
@@ -257,6 +282,18 @@ impl Keeper {
         }
         Ok((seq, message))
     }
+}
+
+/// Keeps at most `room` bytes of a message's headers and payload, from the byte `from` on. Returns the number of later bytes.
+fn cut(message: &mut Stored, mut from: usize, mut room: usize) -> usize {
+    let mut left = 0;
+    for part in [&mut message.headers, &mut message.payload] {
+        let skipped = part.split_to(from.min(part.len()));
+        from -= skipped.len();
+        left += part.split_off(room.min(part.len())).len();
+        room -= part.len();
+    }
+    left
 }
 
 /// Parses the filter in a request. An empty text gives no filter, which matches everything.

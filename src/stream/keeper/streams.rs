@@ -130,9 +130,12 @@ impl Keeper {
 
     fn update_stream(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
         let ((config, filters), number) = (read_config(name, operation)?, self.catalog.number(name)?);
+        // Another update may follow while this one waits aside, and must not be undone.
+        let is_applied = self.job().may_step_aside;
         let old = self.catalog.stream(number)?;
         let was = &old.row.config;
-        if *was == config {
+        if is_applied || *was == config {
+            self.job().may_step_aside = true;
             self.settle(number)?;
             return Ok(self.configured(number, operation)?);
         }
@@ -182,7 +185,7 @@ impl Keeper {
         self.catalog.insert_stream(number, stream);
         self.cache.touch(Key::new(Kind::Stream, number, 0, 0));
         self.cache.touch(Key::new(Kind::State, number, 0, 0));
-        self.agenda.unsettled.insert((number, 0));
+        self.agenda.unsettle(number, 0);
         self.output.filters_changed = true;
     }
 

@@ -12,6 +12,8 @@ use crate::store::{ReadError, Row, Rows};
 mod acknowledgements;
 mod api;
 mod aside;
+mod damage;
+mod flow;
 mod hostile;
 mod limits;
 mod log_model;

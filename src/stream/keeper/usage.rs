@@ -15,6 +15,8 @@ const OPEN_BYTES: u64 = 128;
 const FINISHED_BYTES: u64 = 48;
 /// Estimated memory of one waiting pull, in bytes.
 const PULL_BYTES: u64 = 512;
+/// Estimated memory of the window of one session, in bytes.
+const WINDOW_BYTES: u64 = 64;
 /// Number of streams and consumers on a page of metrics.
 const METRICS_PAGE: usize = 256;
 
@@ -45,6 +47,21 @@ pub struct Totals {
     pub memory_bytes: u64,
 }
 
+/// Numbers of publishes and acknowledgements that were dropped without an answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lost {
+    /// Publishes without a reply subject that a limit or a rule has refused.
+    pub refused: u64,
+    /// Operations that met a store that was unusable or full.
+    pub unavailable: u64,
+}
+
+impl Lost {
+    pub(crate) const fn total(self) -> u64 {
+        self.refused + self.unavailable
+    }
+}
+
 impl Keeper {
     /// Adds the tenant's usage to a sum.
     pub(crate) fn add_to(&self, sum: Totals) -> Totals {
@@ -59,14 +76,16 @@ impl Keeper {
             acknowledged: sum.acknowledged + tenant.acknowledged,
             dead: sum.dead + tenant.dead,
             stale_acknowledgements: sum.stale_acknowledgements + catalog.stale_acknowledgements,
-            lost: sum.lost + self.lost,
+            lost: sum.lost + self.lost.total(),
             memory_bytes: sum.memory_bytes + self.memory_bytes(),
         }
     }
 
     /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        self.memory_bytes() + self.finished_bytes() + self.cache.added_bytes.min(self.memory_bytes_max / 4)
+        let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
+        let waiting_bytes = self.aside.held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
+        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes
     }
 
     pub(super) fn finished_bytes(&self) -> u64 {

@@ -54,5 +54,6 @@ fn run(options: Options) -> anyhow::Result<()> {
         Mode::Flood(flood) => beside::run_flood(&flood),
         Mode::Queue(options) => queue::block_on(queue::run(options)),
         Mode::CreateStreams(options) => queue::block_on(queue::create_streams(options)),
+        Mode::Background(options) => queue::block_on(queue::background(options)),
     }
 }

@@ -8,7 +8,7 @@ use glocal_load::cpu::named_process;
 use glocal_load::report::Measured;
 use glocal_load::victim::Trickle;
 
-use crate::queue::{CreateStreams, Queue};
+use crate::queue::{Background, CreateStreams, Queue};
 use crate::wire::Protocol;
 
 /// Raw load for measuring brokers.
@@ -43,6 +43,8 @@ pub(crate) enum Mode {
     Queue(Queue),
     /// Creates streams that stay idle.
     CreateStreams(CreateStreams),
+    /// Long work on a large stream.
+    Background(Background),
 }
 
 /// Broker, and identity of the client.

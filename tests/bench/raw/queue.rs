@@ -3,6 +3,7 @@
 //! A message carries its number. Its latencies count from the moment at which it was due, so a slow server cannot hide a delay.
 //! The run fails if a publish is refused, if a message is lost or delivered twice, or if the queue is not empty at the end.
 
+mod background;
 mod jetstream;
 mod link;
 mod postgres;
@@ -13,6 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+pub(crate) use background::{Background, background};
 use clap::Args;
 use glocal_load::cpu::named_process;
 use glocal_load::latency::{Latency, micros};

@@ -18,13 +18,13 @@ use crate::home::{Address, Answer, Arrival, Port, Report, Request};
 use crate::nats::{Listening, NatsSession, info};
 use crate::testing::{NODES, principal};
 
-const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
+pub(super) const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
 const ACK: &str = "$JS.ACK.S.C.1.1.1.1.0";
-const LARGE: &[u8] = &[0; 60_000];
+pub(super) const LARGE: &[u8] = &[0; 60_000];
 
 impl Line {
     /// Returns a line in which region-b stores `x.>` for tenantA.
-    fn homed() -> (Self, Port) {
+    pub(super) fn homed() -> (Self, Port) {
         let mut line = Self::new();
         line.edit(|section| section.streams = Some(StreamTerms::new(node(NODES[B]))));
         line.nodes.iter_mut().for_each(Node::end_startup);
@@ -58,17 +58,18 @@ impl Line {
     }
 
     /// Publishes in `live`. Returns true if the client learns that there are no responders.
-    fn is_unanswered(&mut self, at: usize, client: &mut Client, name: &str) -> bool {
-        client.feed(&mut self.nodes[at], &publish(None, None, name, "_INBOX.a", b"?")).unwrap();
+    pub(super) fn is_unanswered(&mut self, at: usize, client: &mut Client, name: &str) -> bool {
+        let body = if name == PULL { b"1" } else { b"?" };
+        client.feed(&mut self.nodes[at], &publish(None, None, name, "_INBOX.a", body)).unwrap();
         self.carry();
         has_no_responders(client)
     }
 
     fn arrivals(&self, at: usize) -> Vec<Arrival> {
-        self.nodes[at].shared.reliable.home.take(self.nodes[at].tenant("tenantA").key()).0.collect()
+        self.nodes[at].shared.reliable.home.take(self.nodes[at].tenant("tenantA").key()).arrivals
     }
 
-    fn requests(&self) -> Vec<Request> {
+    pub(super) fn requests(&self) -> Vec<Request> {
         let request = |arrival| if let Arrival::Request(request) = arrival { request } else { panic!("{arrival:?}") };
         self.arrivals(B).into_iter().map(request).collect()
     }
@@ -78,7 +79,7 @@ impl Line {
     }
 
     /// Returns a client that has pulled, with its address.
-    fn puller(&mut self, at: usize) -> (Client, Address) {
+    pub(super) fn puller(&mut self, at: usize) -> (Client, Address) {
         let mut client = self.client(at, "alice");
         self.say(at, &mut client, subscribe(1, "_INBOX.a"));
         assert!(!self.is_unanswered(at, &mut client, PULL));
@@ -86,13 +87,13 @@ impl Line {
     }
 
     /// Sends a stored message of `x.y`, without transferring it.
-    fn deliver(&self, port: &mut Port, to: &Address, payload: &'static [u8]) {
+    pub(super) fn deliver(&self, port: &mut Port, to: &Address, payload: &'static [u8]) {
         let (shown, reply, payload) = (Some("x.y".into()), ACK.to_owned(), Bytes::from_static(payload));
         let answer = Answer { to: to.clone(), shown, reply, headers: Bytes::new(), payload, is_delivery: true };
         self.at_home(|shared, batch| port.send(shared, answer, self.now, batch));
     }
 
-    fn at_home(&self, work: impl FnOnce(&Shared, &mut Batch)) {
+    pub(super) fn at_home(&self, work: impl FnOnce(&Shared, &mut Batch)) {
         let mut batch = Batch::default();
         work(&self.nodes[B].shared, &mut batch);
         flush(&mut batch, &self.nodes[B].shared, self.now);
@@ -206,7 +207,8 @@ fn only_the_bundles_home_gets_its_messages() {
         line.is_unanswered(A, &mut alice, name);
     }
     assert_eq!(messages(&eve.read()), ["x.y=?", "other=?"]);
-    assert_eq!(line.subjects(), [PULL, ACK, "x.y"]);
+    // Nobody subscribes to the pull's inbox, so its broker ends it.
+    assert_eq!(line.subjects(), [PULL, "$JS.FC.END.S.C", ACK, "x.y"]);
     assert!(line.arrivals(G).is_empty());
 }
 

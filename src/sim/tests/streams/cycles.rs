@@ -194,8 +194,9 @@ fn during_a_long_purge_all_streams_of_the_tenant_continue() {
 #[test]
 fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
     let (mut world, job) = with_large_stream();
-    let update = json!({ "name": "B", "subjects": ["b.*"], "retention": "workqueue", "max_msgs": 1 });
-    world.send(FIRST, "$JS.API.STREAM.UPDATE.B", "", &update.to_string());
+    // The home must search all of `B` before it can decide this publish.
+    let condition = "Nats-Expected-Last-Subject-Sequence: 0\r\nNats-Expected-Last-Subject-Sequence-Subject: *.none";
+    world.send(FIRST, "b.a", condition, "");
     for _ in 0..2000 {
         tell(&mut world, "q.a");
     }
@@ -205,7 +206,7 @@ fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
     world.commit_ms = 2;
     world.pass(2000);
     let Totals { messages, acknowledged, dead, lost, .. } = world.home.totals();
-    assert_eq!([messages, acknowledged, dead, lost], [2001, 1, 0, 0]);
+    assert_eq!([messages, acknowledged, dead, lost], [18_001, 1, 0, 0]);
 }
 
 #[test]

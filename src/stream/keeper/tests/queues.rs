@@ -286,16 +286,3 @@ fn metrics_tell_the_state_of_each_stream_and_consumer() {
     assert_eq!(home.ask("METRICS", &json!({}))["metrics"], expected);
     assert_eq!(home.ask("METRICS", &json!({ "offset": 2 }))["metrics"][0], expected[2]);
 }
-
-#[test]
-fn a_damaged_message_is_an_error_for_its_reader_and_is_never_skipped() {
-    let mut home = queue(json!({}));
-    ["one", "two", "three"].into_iter().for_each(|payload| _ = home.publish("q", payload));
-    home.restart();
-    home.damaged = Some(Key::new(Kind::Message, 1, 2, 0));
-    let answers = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "3");
-    assert_eq!(payloads(&answers), ["one", ""]);
-    assert!(answers[1].headers.starts_with(b"NATS/1.0 500 a stored value is damaged"));
-    assert_eq!(home.ask("STREAM.MSG.DELETE.Q", &json!({ "seq": 2 }))["success"], true);
-    assert_eq!(payloads(&home.pull("Q", "w", 3)), ["three"]);
-}

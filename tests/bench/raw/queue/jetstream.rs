@@ -20,7 +20,7 @@ use crate::wire::{NATS_CONNECT, NATS_LIMITS};
 /// Number of tenants that create their streams at the same time.
 const CREATORS_MAX: usize = 64;
 /// Inbox of a tenant's first connection.
-const INBOX: &str = "_INBOX.first";
+pub(super) const INBOX: &str = "_INBOX.first";
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateStreams {
@@ -154,7 +154,7 @@ async fn work(mut link: Link, inbox: String, ledger: Rc<Ledger>) -> Result<()> {
     }
 }
 
-async fn connect(agent: &Agent, inbox: &str) -> Result<Link> {
+pub(super) async fn connect(agent: &Agent, inbox: &str) -> Result<Link> {
     let mut link = agent.connect(b"", b'\n').await?;
     link.output.extend_from_slice(NATS_CONNECT);
     write!(link.output, "SUB {inbox} 1\r\n")?;
@@ -162,7 +162,7 @@ async fn connect(agent: &Agent, inbox: &str) -> Result<Link> {
 }
 
 /// Sends requests at once and returns the last answer. Fails if one is refused.
-async fn ask<T: AsRef<str>>(link: &mut Link, requests: &[(T, T)]) -> Result<Value> {
+pub(super) async fn ask<T: AsRef<str>>(link: &mut Link, requests: &[(T, T)]) -> Result<Value> {
     for (request, body) in requests {
         let subject = format!("$JS.API.{}", request.as_ref());
         encode_pub_into(&mut link.output, subject.as_bytes(), INBOX.as_bytes(), body.as_ref().as_bytes())?;
@@ -180,7 +180,10 @@ async fn ask<T: AsRef<str>>(link: &mut Link, requests: &[(T, T)]) -> Result<Valu
 }
 
 /// Waits for input, and calls `take` with the reply subject and payload of each message, and the output. A status is an error.
-async fn receive(link: &mut Link, mut take: impl FnMut(&[u8], &[u8], &mut BytesMut) -> Result<()>) -> Result<()> {
+pub(super) async fn receive(
+    link: &mut Link,
+    mut take: impl FnMut(&[u8], &[u8], &mut BytesMut) -> Result<()>,
+) -> Result<()> {
     link.exchange().await?;
     while !link.input.is_empty()
         && let ServerNext::Op { op, bytes } = next_server_op(&link.input, &NATS_LIMITS)?

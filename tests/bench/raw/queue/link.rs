@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
@@ -54,6 +55,8 @@ pub(super) struct Link {
     stream: TlsStream<BufReader<TcpStream>>,
     pub(super) input: BytesMut,
     pub(super) output: BytesMut,
+    /// Longest time without input.
+    patience: Duration,
 }
 
 impl Tenants {
@@ -95,11 +98,16 @@ impl Agent {
             anyhow::Ok(TlsConnector::from(Arc::clone(&self.tls)).connect(tls::server_name()?, tcp).await?)
         };
         let stream = timeout(SILENCE, connecting).await?.with_context(|| self.server.clone())?;
-        Ok(Link { stream, input: BytesMut::new(), output: BytesMut::new() })
+        Ok(Link { stream, input: BytesMut::new(), output: BytesMut::new(), patience: SILENCE })
     }
 }
 
 impl Link {
+    /// Lets the link wait for the answer to a long request.
+    pub(super) const fn be_patient(&mut self) {
+        self.patience = Duration::from_secs(600);
+    }
+
     /// Sends `output` until more `input` has arrived. It can be cancelled.
     pub(super) async fn exchange(&mut self) -> Result<()> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
@@ -111,7 +119,7 @@ impl Link {
         let read = tokio::select! {
             biased;
             Err(error) = sending => return Err(error.into()),
-            read = timeout(SILENCE, reader.read_buf(&mut self.input)) => read.context("nothing came from the server")??,
+            read = timeout(self.patience, reader.read_buf(&mut self.input)) => read.context("nothing came from the server")??,
         };
         ensure!(read > 0, "the server has closed the connection");
         Ok(())

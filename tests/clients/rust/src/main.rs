@@ -5,6 +5,7 @@ mod harness;
 mod messages;
 mod roles;
 mod streams;
+mod worker;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -26,6 +27,10 @@ pub(crate) use scenarios;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    if let Some(("worker", rest)) = arguments.split_first().map(|(first, rest)| (first.as_str(), rest)) {
+        return worker::run(rest).await.expect("the worker");
+    }
     let options = Options::parse();
     harness::watchdog(options.watchdog);
     let fine = match options.role.clone() {

@@ -1,0 +1,89 @@
+//! `glocal stream check`: verifies the store of a home, and names damaged rows.
+
+use std::io;
+use std::process::ExitCode;
+
+use glocal_core::name::TenantId;
+use glocal_core::text::shell_word;
+use glocal_node::admin::streams::Action;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::Value;
+
+use super::home::{at, number};
+use super::operate::{Common, receive, send};
+use crate::cli::output::{self, complain, counted, stderr_is_terminal};
+use crate::cli::status::{list, text};
+
+/// Arguments of `glocal stream check`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream check --state-dir state             all tenants
+  glocal stream check acme --state-dir state --json
+
+The command reads and decrypts every stored row, and changes nothing. The streams stay available.
+The exit code is 1 if it finds damage.")]
+pub(super) struct Args {
+    /// Tenant to check; all by default.
+    #[arg(value_parser = TenantId::parse)]
+    tenant: Option<TenantId>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs the command.
+pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
+    let bar = if stderr_is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {human_pos} rows  {per_sec}") {
+        bar.set_style(style);
+    }
+    let socket = send(common.broker, Action::Check, tenant.as_ref(), None)?;
+    let answer = receive(socket, &mut io::sink(), |rows| bar.set_position(rows));
+    bar.finish_and_clear();
+    let answer = answer?;
+    let damaged = number(&answer, "/damaged");
+    let rows = counted(number(&answer, "/rows"), "row");
+    let tenants = counted(number(&answer, "/tenants"), "tenant");
+    let verdict = if damaged == 0 { "no damage".to_owned() } else { counted(damaged, "damaged place") };
+    output::print(common.json, &answer, |out| {
+        out.lines(list(&answer, "findings").iter().map(describe))?;
+        out.line(&format!("checked {rows} of {tenants}: {verdict}"))
+    })?;
+    Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints a warning for each damaged row that an export has met.
+pub(super) fn warn(answer: &Value) {
+    for finding in list(answer, "findings") {
+        complain("warning", &describe(finding));
+    }
+}
+
+/// Returns one line about a damaged row, with the next step.
+fn describe(finding: &Value) -> String {
+    let tenant = text(finding, "tenant");
+    let kind = text(finding, "kind");
+    let stream = at(finding, "/stream").as_str();
+    let sequence = number(finding, "/sequence");
+    let line = match (kind.as_str(), stream) {
+        ("message", Some(stream)) => format!(
+            "message {sequence} of stream {stream} is damaged; workers pass over it, and 'glocal stream delete {} --message \
+             {sequence}' removes it",
+            shell_word(stream)
+        ),
+        ("index", Some(stream)) => {
+            format!(
+                "the index of stream {stream} is damaged from message {sequence} on; the home rebuilds it for its next reader"
+            )
+        }
+        ("subject" | "schedule", Some(stream)) => {
+            format!("a row of a {kind} in stream {stream} is damaged; delete the stream, or import a backup")
+        }
+        ("key", _) => "the key of a message is damaged; workers pass over the message".to_owned(),
+        ("page", _) => "a page of the database is damaged, and later rows were not checked; import a backup".to_owned(),
+        ("head", _) => "its head is damaged, so the home refuses the tenant; import a backup".to_owned(),
+        (_, Some(stream)) => format!("the row '{kind}' of stream {stream} is damaged; import a backup"),
+        (_, None) => format!("a row '{kind}' is damaged; import a backup"),
+    };
+    output::escape(format!("{tenant}: {line}").as_bytes())
+}

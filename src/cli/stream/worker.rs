@@ -1,0 +1,124 @@
+//! Leases of `glocal stream pull`: they last while the output is blocked, and their answers survive a restart of the home.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use glocal_client::{Acknowledgement, PublishError, Pulled, RequestError, StreamError, Streams};
+use serde_json::Value;
+
+use super::consumer::Consumer;
+use super::home::{Home, at, number};
+use crate::cli::output::complain;
+
+/// Pause before a request that found no home is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Worker of one consumer.
+pub(super) struct Worker<'w> {
+    home: &'w Home,
+    consumer: &'w Consumer,
+    /// True if the worker waits for a home that is away.
+    is_lasting: bool,
+    /// True while the user has been told that the home is away.
+    is_away: Cell<bool>,
+}
+
+impl<'w> Worker<'w> {
+    pub(super) const fn new(home: &'w Home, consumer: &'w Consumer, is_lasting: bool) -> Self {
+        Self { home, consumer, is_lasting, is_away: Cell::new(false) }
+    }
+
+    /// Returns the shortest time that a delivery is leased.
+    pub(super) fn lease(&self) -> Duration {
+        let info = &self.consumer.info;
+        let backoff = at(info, "/config/backoff").as_array().into_iter().flatten().filter_map(Value::as_u64);
+        Duration::from_nanos(backoff.min().unwrap_or_else(|| number(info, "/config/ack_wait")))
+    }
+
+    /// Takes up to `size` messages. Returns none if the home is away, or has none within `wait`.
+    pub(super) async fn take(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
+        let mut batch = Vec::new();
+        let pulled = async {
+            let mut pull = self.home.streams.pull(&self.consumer.stream, &self.consumer.name, size, wait).await?;
+            while let Some(pulled) = pull.next().await? {
+                batch.push(pulled);
+            }
+            Ok(())
+        };
+        match pulled.await {
+            Ok(()) => self.note_answer(),
+            // Messages that have arrived are leased, so they are printed first. The next pull meets the error again.
+            Err(_) if !batch.is_empty() => {}
+            Err(error) => self.outlast(error).await?,
+        }
+        Ok(batch)
+    }
+
+    /// Answers a delivery, and waits until the home has stored the answer.
+    pub(super) async fn answer(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> anyhow::Result<()> {
+        let streams = if self.is_lasting { self.impatient() } else { self.home.streams.clone() };
+        loop {
+            match streams.acknowledge(pulled, how).await {
+                Ok(()) => {
+                    self.note_answer();
+                    return Ok(());
+                }
+                Err(StreamError::Stale) if self.is_lasting => {
+                    complain("warning", &format!("message {}: {}", pulled.seq, StreamError::Stale));
+                    return Ok(());
+                }
+                Err(error) => self.outlast(error).await?,
+            }
+        }
+    }
+
+    /// Prolongs the leases of the messages from the index `printed` on, until it is dropped.
+    pub(super) async fn prolong(&self, batch: &[Pulled], printed: &Cell<usize>) -> std::convert::Infallible {
+        let streams = self.impatient();
+        loop {
+            tokio::time::sleep(self.lease() / 4).await;
+            let waiting = batch.iter().skip(printed.get());
+            // The final answer reports a lease that has ended all the same.
+            join_all(waiting.map(|pulled| streams.acknowledge(pulled, Acknowledgement::InProgress))).await;
+        }
+    }
+
+    fn impatient(&self) -> Streams {
+        self.home.client.streams(PATIENCE)
+    }
+
+    /// Pauses if an error may pass and the worker waits for that. Otherwise returns the error.
+    async fn outlast(&self, error: StreamError) -> anyhow::Result<()> {
+        if !self.is_lasting || !may_pass(&error) {
+            return Err(self.home.advised(&self.consumer.title, error));
+        }
+        if !self.is_away.replace(true) {
+            complain("note", "the home of the streams does not answer; waiting for it");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    fn note_answer(&self) {
+        if self.is_away.replace(false) {
+            complain("note", "the home answers again");
+        }
+    }
+}
+
+/// Returns true for the errors that a restart of the home or of the client's own broker causes.
+fn may_pass(error: &StreamError) -> bool {
+    match error {
+        StreamError::Request(RequestError::NoResponders(_) | RequestError::Timeout | RequestError::Disconnected) => {
+            true
+        }
+        StreamError::Request(RequestError::Publish(error)) => {
+            matches!(error, PublishError::Disconnected | PublishError::Timeout)
+        }
+        StreamError::Status { code: 409, text } => text == "Leadership Change",
+        _ => false,
+    }
+}

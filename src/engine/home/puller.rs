@@ -1,0 +1,256 @@
+//! Work of a session's broker for the session's pulls. It runs in the session's task, so the tenant pays for it.
+//!
+//! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull therefore
+//!   names a window, and the home sends more only after the session has written earlier deliveries.
+//! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
+//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets a status and pulls again.
+//!
+//! Both messages for the home travel in order with the pulls. A home of an older release ignores them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, HomeGroup};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{
+    PULL_OVERDUE_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS, WORK_KEPT, WORK_TABLE_NODE,
+};
+use glocal_core::name::{Class, Destination, RawName};
+use glocal_core::port::SessionHandle;
+use glocal_core::pulls::{Amount, Expected, SessionPulls};
+use glocal_core::routes::BrokerIndex;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use super::pull::{Pull, timeout};
+use super::{deliver, token};
+use crate::batch::Batch;
+use crate::message::{Message, TargetGroups};
+use crate::reliable::{self, Awaited, Chosen, Full, Publisher, Targets};
+use crate::sender::Sender;
+use crate::shared::Shared;
+
+/// Sessions of this broker that have pulled, by tenant and number.
+#[derive(Debug, Default)]
+pub(crate) struct Pullers(Mutex<BTreeMap<(TenantKey, u64), Arc<SessionHandle>>>);
+
+impl Pullers {
+    /// Wakes the sessions of tenants whose routes have changed, so that they look for their home.
+    pub(crate) fn wake(&self, tenants: &[TenantKey]) {
+        let sessions = self.0.lock();
+        for tenant in tenants {
+            for (_, port) in sessions.range((*tenant, 0)..=(*tenant, u64::MAX)) {
+                port.retry();
+            }
+        }
+    }
+}
+
+/// Connection to a home. If any part changes, the home has lost the pulls or cannot answer them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reach {
+    home: BrokerIndex,
+    home_incarnation: u64,
+    own_incarnation: u64,
+}
+
+/// Session that has pulled.
+#[derive(Debug)]
+pub(crate) struct Puller {
+    shared: Arc<Shared>,
+    tenant: Arc<Tenant>,
+    port: Arc<SessionHandle>,
+    sender: Arc<Sender>,
+    pulls: Arc<Mutex<SessionPulls>>,
+    /// `None` while no route leads to the home.
+    reach: Option<Reach>,
+    /// Number of changes of `reach`.
+    era: u64,
+    /// Last inbox that the running review has visited.
+    reviewed: Option<Arc<str>>,
+    /// Start of the next review.
+    reviews_at: Option<Time>,
+    /// Credit that has found no room in the mesh yet.
+    credit_bytes: u64,
+    /// A reply subject of the session. The home learns the session of a message only together with one.
+    inbox: String,
+}
+
+impl Puller {
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        tenant: &Arc<Tenant>,
+        port: &Arc<SessionHandle>,
+        sender: &Arc<Sender>,
+    ) -> Self {
+        shared.reliable.pullers.0.lock().insert((tenant.key(), port.id()), Arc::clone(port));
+        Self {
+            shared: Arc::clone(shared),
+            tenant: Arc::clone(tenant),
+            port: Arc::clone(port),
+            sender: Arc::clone(sender),
+            pulls: Arc::clone(port.open_pulls(tenant.memory())),
+            reach: None,
+            era: 0,
+            reviewed: None,
+            reviews_at: None,
+            credit_bytes: 0,
+            inbox: String::new(),
+        }
+    }
+
+    /// Notes a pull before it is sent, because a home on this broker may answer at once. Returns its window in bytes.
+    pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, now: Time) -> u64 {
+        self.follow_home(now);
+        let window_bytes = self.port.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2;
+        let overdue_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms + PULL_OVERDUE_MS));
+        let expected = Expected { consumer: pull.consumer.into(), rest: pull.wanted, overdue_at, era: self.era };
+        self.pulls.lock().add(inbox, expected, window_bytes);
+        if let Some(time) = overdue_at {
+            self.review_at(time);
+        }
+        inbox.clone_into(&mut self.inbox);
+        window_bytes
+    }
+
+    /// Takes back a pull that was not sent.
+    pub(crate) fn withdraw(&self, inbox: &str, pull: Pull<'_>) {
+        self.pulls.lock().ended(inbox, Some(pull.wanted));
+    }
+
+    /// Makes [`Self::tend`] look at every inbox, at `time` or earlier.
+    pub(crate) fn review_at(&mut self, time: Time) {
+        self.reviews_at = Some(self.reviews_at.map_or(time, |other| other.min(time)));
+    }
+
+    /// Gives credit, and ends some of the pulls that cannot be answered. Returns the time of the next call, unless the session
+    /// is woken before.
+    pub(crate) fn tend(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
+        self.follow_home(now);
+        self.give_credit(now, batch);
+        if self.reviewed.is_none() && self.reviews_at.take_if(|time| *time <= now).is_some() {
+            self.reviewed = Some("".into());
+        }
+        for _ in 0..PULL_REVIEW_INBOXES_MAX {
+            let Some(last) = self.reviewed.take() else { break };
+            let Some((inbox, expected)) = self.pulls.lock().after(&last) else { break };
+            self.review(&inbox, &expected, now, batch);
+            self.reviewed = Some(inbox);
+        }
+        let continues_at = self.reviewed.as_ref().map(|_| now);
+        let credits_at = (self.credit_bytes > 0).then(|| now.plus_millis(RELIABLE_TICK_MS));
+        [continues_at, credits_at, self.reviews_at].into_iter().flatten().min()
+    }
+
+    fn follow_home(&mut self, now: Time) {
+        let reach = self.find_home();
+        if reach != self.reach {
+            self.reach = reach;
+            self.era += 1;
+            self.review_at(now);
+        }
+    }
+
+    fn find_home(&self) -> Option<Reach> {
+        let home = self.shared.brokers().index(&self.tenant.section().streams.as_ref()?.home)?;
+        let table = self.tenant.table();
+        let routes = table.routes();
+        let is_reached = home == self.shared.own || routes.hop(home).is_some();
+        let own_incarnation = self.shared.incarnation();
+        is_reached.then(|| Reach { home, home_incarnation: routes.incarnation(home), own_incarnation })
+    }
+
+    fn give_credit(&mut self, now: Time, batch: &mut Batch) {
+        if let Some(bytes) = self.port.credit() {
+            self.pulls.lock().credited(bytes);
+            self.credit_bytes += bytes;
+        }
+        if self.credit_bytes == 0 {
+            return;
+        }
+        let bytes = self.credit_bytes.to_string();
+        if self.tell_home(CREDIT_SUBJECT, &self.inbox, bytes.as_bytes(), now, batch).is_ok() {
+            self.credit_bytes = 0;
+        }
+    }
+
+    /// Ends the pulls of an inbox if its worker has gone, or if no answer will come.
+    fn review(&mut self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
+        let is_lost = expected.era != self.era && self.reach.is_some();
+        let is_overdue = expected.overdue_at.is_some_and(|time| time <= now);
+        if self.is_subscribed(inbox, batch) {
+            // A review visits all inboxes, so it must not follow each single expiry.
+            let next_review = now.plus_millis(PULL_REVIEW_MS_MIN);
+            if !is_lost && !is_overdue {
+                if let Some(time) = expected.overdue_at {
+                    self.review_at(time.max(next_review));
+                }
+                return;
+            }
+            if self.tell_client(inbox, expected.rest, now, batch).is_err() {
+                return self.review_at(next_review);
+            }
+        }
+        self.pulls.lock().remove(inbox);
+        let subject = format!("{END_PREFIX}{}", expected.consumer);
+        if self.tell_home(&subject, inbox, b"", now, batch).is_err() {
+            // The pulls end with the next delivery that finds no subscription.
+            self.tenant.counters().class(Class::Ctrl).dropped(DropReason::Unsaid, 1);
+        }
+    }
+
+    fn is_subscribed(&self, inbox: &str, batch: &mut Batch) -> bool {
+        let Ok(name) = RawName::parse(inbox.as_bytes()) else { return false };
+        let table = self.tenant.table();
+        let (subs, nodes) = table.subscriptions_of(self.port.id(), Class::Bulk, name);
+        batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
+        !subs.is_empty()
+    }
+
+    /// Sends the client the status that ends its pulls, behind the messages that have arrived.
+    fn tell_client(&self, inbox: &str, unfilled: Amount, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let Ok(name) = RawName::parse(inbox.as_bytes()) else { return Ok(()) };
+        let headers = timeout(unfilled);
+        let reply_token = Some(token(self.port.id(), self.shared.incarnation()));
+        let pattern = self.pattern(Class::Bulk, name);
+        let status = Message { headers: headers.as_bytes(), reply_token, shown: Some(""), ..pattern };
+        deliver(&self.shared, &status, now, batch).map(drop)
+    }
+
+    /// Sends the home a message in the session's name, without rules and rate limits. A home without a route needs none: it
+    /// ends the session's pulls itself.
+    fn tell_home(&self, subject: &str, inbox: &str, payload: &[u8], now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let (Some(reach), Ok(name)) = (self.reach, RawName::parse(subject.as_bytes())) else { return Ok(()) };
+        let shared = &*self.shared;
+        let pattern = self.pattern(Class::Ctrl, name);
+        let reply_token = Some(self.port.id());
+        let message = Message { reply: inbox.as_bytes(), payload, reply_token, groups_only: true, ..pattern };
+        batch.work.add(WORK_KEPT);
+        if reach.home == shared.own {
+            return shared.reliable.home.push(&message, None, now);
+        }
+        let groups = SmallVec::from_buf([HomeGroup::Serves.name()]);
+        let target = TargetGroups { groups, ..TargetGroups::plain(reach.home) };
+        let chosen = Targets::from_iter([Chosen { target, plain: false, observes: false, is_counted: false }]);
+        reliable::take_room(shared, &message, &chosen, &self.port)?;
+        batch.begin();
+        let own = Publisher { port: &self.port, number: None };
+        let table = self.tenant.table();
+        reliable::publish(shared, table.routes(), &message, chosen, (&mut Awaited::default(), &own, None), now, batch);
+        Ok(())
+    }
+
+    fn pattern<'m>(&'m self, class: Class, name: RawName<'m>) -> Message<'m> {
+        let destination = Destination::of(self.tenant.id(), class, name);
+        Message::pattern(&self.tenant, destination, &self.sender, self.shared.incarnation())
+    }
+}
+
+impl Drop for Puller {
+    fn drop(&mut self) {
+        self.shared.reliable.pullers.0.lock().remove(&(self.tenant.key(), self.port.id()));
+    }
+}

@@ -1,0 +1,221 @@
+//! Tables that say whose rows a space holds.
+//!
+//! The values of rows are authenticated, but a head is not. One flipped bit in it could make a tenant look empty. So each head
+//! has a checksum in a second table, and a tenant that is in only one of the two is damaged, not absent.
+//!
+//! Nothing is deleted because a head is missing. A space is swept only if the table `garbage` lists it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use glocal_core::name::TenantId;
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+
+type StoredHead<'a> = (u64, u32, bool, bool, &'a [u8]);
+
+pub(crate) const HEADS: TableDefinition<&str, StoredHead> = TableDefinition::new("heads");
+const CHECKSUMS: TableDefinition<&str, u64> = TableDefinition::new("checksums");
+/// Spaces whose rows must be deleted, each with the complement of its number as a checksum.
+const GARBAGE: TableDefinition<u64, u64> = TableDefinition::new("garbage");
+
+/// State of one tenant in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Head {
+    pub(crate) space: u64,
+    /// Generation of the home for which the rows were created or imported.
+    pub(crate) generation: u32,
+    /// True after an export for a move.
+    pub(crate) is_closed: bool,
+    /// True while rows may be encrypted with an old data key.
+    pub(crate) is_rotating: bool,
+    /// Data keys, encrypted with the master key. Empty after an erasure.
+    pub(crate) keys: Bytes,
+}
+
+impl Head {
+    pub(crate) fn has_rows(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    fn from_stored((space, generation, is_closed, is_rotating, keys): StoredHead) -> Self {
+        Self { space, generation, is_closed, is_rotating, keys: Bytes::copy_from_slice(keys) }
+    }
+
+    fn checksum(&self, tenant: &str) -> u64 {
+        let flags = [u8::from(self.is_closed), u8::from(self.is_rotating)];
+        let parts =
+            [tenant.as_bytes(), &[0], &self.space.to_be_bytes(), &self.generation.to_be_bytes(), &flags, &self.keys];
+        digest(&SHA256, &parts.concat()).as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+    }
+}
+
+/// Entry of one tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Entry {
+    #[default]
+    Absent,
+    Sound(Head),
+    Damaged,
+}
+
+impl Entry {
+    pub(crate) fn may_have_rows(&self) -> bool {
+        match self {
+            Self::Absent => false,
+            Self::Sound(head) => head.has_rows(),
+            Self::Damaged => true,
+        }
+    }
+
+    pub(crate) fn sound(self) -> Option<Head> {
+        if let Self::Sound(head) = self { Some(head) } else { None }
+    }
+}
+
+fn find(
+    heads: &impl ReadableTable<&'static str, StoredHead<'static>>,
+    checksums: &impl ReadableTable<&'static str, u64>,
+    tenant: &str,
+) -> Result<Entry, redb::Error> {
+    let checksum = checksums.get(tenant)?.map(|checksum| checksum.value());
+    let Some(stored) = heads.get(tenant)? else {
+        return Ok(if checksum.is_some() { Entry::Damaged } else { Entry::Absent });
+    };
+    // redb panics if a flag is neither 0 nor 1.
+    let head = catch_unwind(AssertUnwindSafe(|| Head::from_stored(stored.value()))).ok();
+    Ok(head.filter(|head| checksum == Some(head.checksum(tenant))).map_or(Entry::Damaged, Entry::Sound))
+}
+
+/// The tables after one commit.
+#[derive(Debug)]
+pub(crate) struct Heads {
+    heads: ReadOnlyTable<&'static str, StoredHead<'static>>,
+    checksums: ReadOnlyTable<&'static str, u64>,
+    garbage: ReadOnlyTable<u64, u64>,
+}
+
+impl Heads {
+    pub(crate) fn open(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
+        Ok(Self {
+            heads: transaction.open_table(HEADS)?,
+            checksums: transaction.open_table(CHECKSUMS)?,
+            garbage: transaction.open_table(GARBAGE)?,
+        })
+    }
+
+    pub(crate) fn find(&self, tenant: &str) -> Result<Entry, redb::Error> {
+        find(&self.heads, &self.checksums, tenant)
+    }
+
+    /// Returns the entries of all names in either table. A damaged name need not be a tenant id.
+    pub(crate) fn all(&self) -> Result<BTreeMap<String, Entry>, redb::Error> {
+        let mut names = BTreeSet::new();
+        for entry in self.heads.iter()? {
+            names.insert(entry?.0.value().to_owned());
+        }
+        for entry in self.checksums.iter()? {
+            names.insert(entry?.0.value().to_owned());
+        }
+        let mut entries = BTreeMap::new();
+        for name in names {
+            // A damaged name can hide a listed one from the search.
+            let entry = Some(self.find(&name)?).filter(|entry| *entry != Entry::Absent);
+            entries.insert(name, entry.unwrap_or(Entry::Damaged));
+        }
+        Ok(entries)
+    }
+
+    /// Visits the sound heads until `is_wanted` returns true.
+    pub(crate) fn any(&self, is_wanted: impl Fn(&Head) -> bool) -> Result<bool, redb::Error> {
+        for entry in self.heads.iter()? {
+            if let Entry::Sound(head) = self.find(entry?.0.value())?
+                && is_wanted(&head)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the spaces whose rows must be deleted.
+    pub(crate) fn garbage(&self) -> Result<Vec<u64>, redb::Error> {
+        let mut spaces = Vec::new();
+        for entry in self.garbage.iter()? {
+            let (space, checksum) = entry?;
+            spaces.extend(Some(space.value()).filter(|space| !*space == checksum.value()));
+        }
+        Ok(spaces)
+    }
+}
+
+/// The tables in a transaction that changes them.
+pub(crate) struct HeadsMut<'t> {
+    heads: Table<'t, &'static str, StoredHead<'static>>,
+    checksums: Table<'t, &'static str, u64>,
+    garbage: Table<'t, u64, u64>,
+}
+
+impl<'t> HeadsMut<'t> {
+    pub(crate) fn open(transaction: &'t WriteTransaction) -> Result<Self, redb::Error> {
+        Ok(Self {
+            heads: transaction.open_table(HEADS)?,
+            checksums: transaction.open_table(CHECKSUMS)?,
+            garbage: transaction.open_table(GARBAGE)?,
+        })
+    }
+
+    /// Stores a head. If it replaces a sound one with another space, that space becomes garbage.
+    pub(crate) fn put(&mut self, tenant: &TenantId, head: &Head) -> Result<(), redb::Error> {
+        let tenant = tenant.as_str();
+        if let Entry::Sound(old) = find(&self.heads, &self.checksums, tenant)?
+            && old.space != head.space
+            && old.has_rows()
+        {
+            self.mark(old.space, true)?;
+        }
+        self.mark(head.space, false)?;
+        self.heads.insert(tenant, (head.space, head.generation, head.is_closed, head.is_rotating, &*head.keys))?;
+        self.checksums.insert(tenant, head.checksum(tenant))?;
+        Ok(())
+    }
+
+    pub(crate) fn mark(&mut self, space: u64, is_garbage: bool) -> Result<(), redb::Error> {
+        if is_garbage {
+            self.garbage.insert(space, !space)?;
+        } else {
+            self.garbage.remove(space)?;
+        }
+        Ok(())
+    }
+
+    /// Adds checksums and garbage to the heads of format version 1, where every space without a head was garbage. `filled` are
+    /// the spaces with rows.
+    ///
+    /// A head may be damaged already. If rows lack a head while a head lacks rows or shares them, that head gets no checksum, and
+    /// all rows stay.
+    pub(crate) fn upgrade(&mut self, filled: &BTreeSet<u64>) -> Result<(), redb::Error> {
+        let mut heads = Vec::new();
+        let mut owners = BTreeMap::<u64, usize>::new();
+        for entry in self.heads.iter()? {
+            let (tenant, head) = entry?;
+            let head = Head::from_stored(head.value());
+            *owners.entry(head.space).or_default() += 1;
+            heads.push((tenant.value().to_owned(), head));
+        }
+        let orphans: Vec<_> = filled.iter().filter(|space| !owners.contains_key(space)).collect();
+        let has_own_rows = |head: &Head| filled.contains(&head.space) && owners.get(&head.space) == Some(&1);
+        let is_doubtful =
+            |head: &Head| !orphans.is_empty() && head.has_rows() && !head.is_closed && !has_own_rows(head);
+        for (tenant, head) in heads.iter().filter(|(_, head)| !is_doubtful(head)) {
+            self.checksums.insert(tenant.as_str(), head.checksum(tenant))?;
+        }
+        if heads.iter().all(|(_, head)| !head.has_rows() || has_own_rows(head)) {
+            for space in &orphans {
+                self.mark(**space, true)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! Flipped bits in the file of the database.
+
+use std::collections::BTreeSet;
+use std::panic::catch_unwind;
+use std::path::Path;
+
+use glocal_stream::check::UNREADABLE;
+use redb::{ReadableDatabase, ReadableTable};
+
+use super::*;
+use crate::StoreError;
+use crate::embedded::Edit;
+use crate::heads::HEADS;
+
+const TENANTS: [&str; 3] = ["acme", "beta", "cora"];
+/// Keys of the rows that a home reads when it opens a tenant.
+const CATALOG: KeyRange = KeyRange::new(Key::new(Kind::Tenant, 0, 0, 0), Key::new(Kind::Index, 0, 0, 0));
+
+/// Returns rows of every kind in two streams, in the proportions of a work queue with small jobs.
+fn rows_of_a_home(random: &mut Random) -> Vec<Row> {
+    let mut keys = vec![CATALOG.start];
+    for stream in 1..=2 {
+        keys.extend([Kind::Stream, Kind::State].map(|kind| Key::new(kind, stream, 0, 0)));
+        keys.extend([Kind::Consumer, Kind::Position, Kind::Open].map(|kind| Key::new(kind, stream, 3, 0)));
+        keys.extend((0..10).flat_map(|block| [Kind::Ids, Kind::Index].map(|kind| Key::new(kind, stream, block, 0))));
+        keys.extend((0..10).map(|_| Key::new(Kind::Subject, stream, random.next(), random.next())));
+        keys.extend((1..=40).map(|seq| Key::new(Kind::Message, stream, seq, 0)));
+        keys.extend((1..=3).map(|seq| Key::new(Kind::Schedule, stream, random.next() >> 1, seq)));
+    }
+    keys.into_iter().map(|key| Row { key, value: random.bytes(32).into() }).collect()
+}
+
+/// Returns the reads of a home for these rows.
+fn reads(rows: &Model) -> Vec<KeyRange> {
+    let mut reads = vec![CATALOG];
+    for key in rows.keys().filter(|key| !key.kind.is_catalog()) {
+        reads.push(KeyRange::new(*key, key.next()));
+        if key.a % 8 == 1 || key.kind == Kind::Schedule {
+            reads.push(KeyRange::new(*key, Key { a: u64::MAX, b: u64::MAX, ..*key }));
+        }
+    }
+    reads
+}
+
+/// Closed store with three tenants, and with old versions of its pages.
+struct Original {
+    file: Vec<u8>,
+    key: Vec<u8>,
+    rows: [Model; 3],
+}
+
+impl Original {
+    fn new() -> Self {
+        let site = Site::new();
+        let mut random = Random(1);
+        let rows = TENANTS.map(|name| {
+            let mut rows = rows_of_a_home(&mut random);
+            for _ in 0..3 {
+                for row in &mut rows {
+                    row.value = random.bytes(32).into();
+                }
+                site.commit(writes(name, Term(0), &rows)).unwrap();
+            }
+            rows.into_iter().map(|row| (row.key, row.value)).collect()
+        });
+        let key = std::fs::read(site.key_file()).unwrap();
+        drop(site.store);
+        Self { file: std::fs::read(site.dir.path().join("streams.redb")).unwrap(), key, rows }
+    }
+
+    /// Returns a store in which one bit is flipped, or `None` if no checksum of redb covers this bit.
+    fn flipped(&self, bit: usize) -> Option<Site> {
+        let site = Site::new();
+        let mut file = self.file.clone();
+        file[bit / 8] ^= 1 << (bit % 8);
+        let path = site.dir.path().join("streams.redb");
+        std::fs::write(&path, file).unwrap();
+        site.write_key(&self.key);
+        let verify = || redb::Database::builder().set_check_integrity_on_open(true).open_read_only(&path).is_ok();
+        (!catch_unwind(verify).unwrap_or(false)).then_some(site)
+    }
+
+    /// Makes all reads. Returns the rows that could be read, and true if a read has failed or has missed a message.
+    fn read_all(&self, site: &Site, bit: usize) -> (BTreeSet<(usize, Key)>, bool) {
+        let mut readable = BTreeSet::new();
+        let mut is_reported = false;
+        for (number, rows) in self.rows.iter().enumerate() {
+            let tenant = tenant(TENANTS[number]);
+            if site.store.own(&tenant).is_err() {
+                is_reported = true;
+                continue;
+            }
+            assert!(!site.store.is_empty(&tenant), "bit {bit}: {tenant} starts empty");
+            for range in reads(rows) {
+                let Ok(read) = site.store.read(&tenant, &[range], usize::MAX) else {
+                    is_reported = true;
+                    continue;
+                };
+                assert!(read.rows.iter().all(|row| rows.get(&row.key) == Some(&row.value)), "bit {bit}: wrong data");
+                // The keeper reports a message that its index names and that is missing.
+                let is_whole = read.rows.len() == rows.range(range.start..range.end).count();
+                assert!(is_whole || range.start.kind == Kind::Message, "bit {bit}: rows of {range:?} have vanished");
+                is_reported |= !is_whole;
+                readable.extend(read.rows.iter().map(|row| (number, row.key)));
+            }
+        }
+        (readable, is_reported)
+    }
+}
+
+/// `GLOCAL_FLIPS` sets the number of bits.
+#[test]
+fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
+    let flips = std::env::var("GLOCAL_FLIPS").map_or(20, |text| text.parse().unwrap());
+    let original = Original::new();
+    let mut random = Random(2);
+    let pages: Vec<_> = original.file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
+    let mut reported = 0;
+    let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * original.file.len() as u64)).unwrap());
+    let sites = bits.filter(|bit| pages[bit / 8 / 4096]).filter_map(|bit| Some((bit, original.flipped(bit)?)));
+    for (bit, site) in sites.take(flips) {
+        let (readable, is_reported) = original.read_all(&site, bit);
+        reported += usize::from(is_reported);
+        // Work on a damaged store may fail. It must not take sound rows with it.
+        for _ in 0..3 {
+            site.store.tend();
+        }
+        let doomed = KeyRange::new(key(10), key(20));
+        let deletion = TenantChanges { deleted: vec![doomed], ..writes(TENANTS[1], Term(0), &[]) };
+        let is_deleted = site.store.own(&deletion.tenant).is_ok() && site.commit(deletion).is_ok();
+        if is_deleted {
+            for (number, key) in readable.into_iter().filter(|(number, key)| *number != 1 || !doomed.contains(key)) {
+                let tenant = tenant(TENANTS[number]);
+                let read = site.store.read(&tenant, &[KeyRange::new(key, key.next())], 1);
+                let is_kept = read.is_err() || key.kind == Kind::Message || read.is_ok_and(|read| read.rows.len() == 1);
+                assert!(is_kept, "bit {bit}: {key} of {tenant} is gone");
+            }
+        }
+    }
+    println!("{flips} flipped bits: {reported} were reported, and the others changed no read");
+    assert!(reported > flips / 2);
+}
+
+/// Rewrites the stored head of `acme` behind the store's back.
+fn change_head(dir: &Path, name: &str, space_change: u64) {
+    let database = redb::Database::open(dir.join("streams.redb")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let mut heads = transaction.open_table(HEADS).unwrap();
+    let (space, keys) = heads.remove("acme").unwrap().map(|head| (head.value().0, head.value().4.to_vec())).unwrap();
+    heads.insert(name, (space ^ space_change, 1, false, false, &keys[..])).unwrap();
+    drop(heads);
+    transaction.commit().unwrap();
+}
+
+#[test]
+fn a_damaged_head_refuses_its_tenant_until_an_import_and_nothing_is_swept() {
+    for (name, space_change) in [("acme", 4), ("acme", 3), ("acmd", 0)] {
+        let site = Site::new();
+        let rows = site.fill("acme", 3);
+        let others = site.fill("beta", 3);
+        let backup = site.export("acme");
+        drop(site.store);
+        change_head(site.dir.path(), name, space_change);
+        let site = Site::at(site.dir);
+        refused(site.store.own(&tenant("acme")), "the head of 'acme' in streams.redb is damaged");
+        assert!(site.store.tenants().unwrap().contains(&tenant("acme")));
+        assert_eq!(site.settle(), 2);
+        let findings = site.store.check(Some(&tenant("acme")), &mut |_| Ok(())).unwrap().findings;
+        assert_eq!(findings[0].1.kind, "head");
+        refused(
+            site.store.import(&tenant("acme"), Import { replaces: false, ..REPLACE }, &mut &backup[..]),
+            "--replace",
+        );
+        site.store.import(&tenant("acme"), REPLACE, &mut &backup[..]).unwrap();
+        site.settle();
+        assert!(site.rows("acme") == rows && site.rows("beta") == others);
+    }
+}
+
+#[test]
+fn an_export_names_a_damaged_message_and_keeps_it_damaged() {
+    let site = Site::new();
+    let acme = tenant("acme");
+    site.commit(writes("acme", Term(0), &[row(1, &b"\x01\x01a\x00sound"[..]), row(2, "x")])).unwrap();
+    let (space, _) = site.raw("acme");
+    let damage =
+        |row| site.store.tables.write(&[], &[(space, Edit { written: vec![row], ..Edit::default() })]).unwrap();
+    damage(row(2, "noise"));
+    let mut file = Vec::new();
+    let exported = site.store.export(&acme, None, &mut file).unwrap().findings;
+    assert_eq!(exported.iter().map(|(_, finding)| finding.sequence).collect::<Vec<_>>(), [Some(2)]);
+    assert_eq!(site.store.check(None, &mut |_| Ok(())).unwrap().findings, exported);
+
+    damage(Row { key: CATALOG.start, value: "noise".into() });
+    assert_eq!(site.store.export(&acme, None, &mut Vec::new()), Err(StoreError::Damaged(CATALOG.start)));
+    site.store.import(&acme, REPLACE, &mut &file[..]).unwrap();
+    assert_eq!(site.rows("acme")[&key(2)], UNREADABLE);
+    assert_eq!(site.store.check(None, &mut |_| Ok(())).unwrap().findings, exported);
+}
+
+/// Turns a closed store into one of format version 1.
+fn downgrade(dir: &Path) {
+    let database = redb::Database::open(dir.join("streams.redb")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let named = redb::TableDefinition::<(), (u64, u64)>::new;
+    transaction.rename_table(named("sizes-2"), named("sizes")).unwrap();
+    for name in ["format", "checksums", "garbage"] {
+        assert!(transaction.delete_table(named(name)).unwrap());
+    }
+    transaction.commit().unwrap();
+}
+
+#[test]
+fn an_upgrade_continues_an_erasure_and_locks_out_the_older_release() {
+    let site = Site::new();
+    let rows = site.fill("acme", 3);
+    site.fill("beta", 3);
+    site.store.erase(&tenant("beta"), None).unwrap();
+    drop(site.store);
+    downgrade(site.dir.path());
+    let site = Site::at(site.dir);
+    assert_eq!(site.rows("acme"), rows);
+    assert_eq!(site.settle(), 1);
+    drop(site.store);
+    let database = redb::Database::open(site.dir.path().join("streams.redb")).unwrap();
+    let transaction = database.begin_read().unwrap();
+    assert!(transaction.open_table(redb::TableDefinition::<(), (u64, u64)>::new("sizes")).is_err());
+    assert_eq!(transaction.open_table(HEADS).unwrap().iter().unwrap().count(), 2);
+}
+
+#[test]
+fn an_upgrade_does_not_certify_a_head_that_has_lost_its_rows() {
+    let site = Site::new();
+    site.fill("acme", 3);
+    let others = site.fill("beta", 3);
+    drop(site.store);
+    downgrade(site.dir.path());
+    change_head(site.dir.path(), "acme", 4);
+    let site = Site::at(site.dir);
+    refused(site.store.own(&tenant("acme")), "is damaged");
+    assert_eq!(site.settle(), 2);
+    assert_eq!(site.rows("beta"), others);
+}

@@ -1,0 +1,82 @@
+//! Verification of stored rows, for an operator's check of a whole store.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use glocal_core::time::Time;
+use serde::Serialize;
+
+use crate::clock::Clock;
+use crate::key::{Key, Kind};
+use crate::rows::{
+    ConsumerRow, INDEX_BLOCK, PositionRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow, decode_block,
+    decode_open,
+};
+
+/// Value that no row accepts. An export has it in the place of a damaged value, so that the damage stays visible.
+pub const UNREADABLE: &[u8] = &[0xff];
+
+/// Damaged row, in the words of its tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// Kind of the row, see [`Kind::name`].
+    pub kind: &'static str,
+    /// Name of its stream, if that is known.
+    pub stream: Option<String>,
+    /// Sequence of the message, or the first one of a block.
+    pub sequence: Option<u64>,
+}
+
+/// Reader of all rows of one tenant, in the order of their keys.
+#[derive(Debug, Default)]
+pub struct Checker {
+    names: BTreeMap<u32, String>,
+}
+
+impl Checker {
+    /// Returns a finding if a row is damaged. `value` is `None` if it does not decrypt.
+    pub fn check(&mut self, key: Key, value: Option<&Bytes>) -> Option<Finding> {
+        if value.is_some_and(|value| self.decodes(key, value)) {
+            return None;
+        }
+        let sequence = match key.kind {
+            Kind::Message => Some(key.a),
+            Kind::Index | Kind::Ids => Some(key.a.saturating_mul(INDEX_BLOCK).max(1)),
+            Kind::Schedule => Some(key.b),
+            _ => None,
+        };
+        Some(Finding { kind: key.kind.name(), stream: self.names.get(&key.stream).cloned(), sequence })
+    }
+
+    fn decodes(&mut self, key: Key, value: &Bytes) -> bool {
+        match key.kind {
+            Kind::Tenant => TenantRow::decode(value).is_some(),
+            Kind::Stream => {
+                let Ok(row) = serde_json::from_slice::<StreamRow>(value) else { return false };
+                self.names.insert(key.stream, row.config.name);
+                true
+            }
+            Kind::Consumer => serde_json::from_slice::<ConsumerRow>(value).is_ok(),
+            Kind::State => StateRow::decode(value).is_some(),
+            Kind::Position => PositionRow::decode(value).is_some(),
+            Kind::Open => decode_open(value, &Clock::default(), |_| Time::default()).is_some(),
+            Kind::Index => decode_block(value).is_some(),
+            Kind::Subject => SubjectRow::decode(value).is_some(),
+            Kind::Message => Stored::decode(value).is_some(),
+            Kind::Keys | Kind::Ids | Kind::Schedule => *value != UNREADABLE,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_kind_of_row_accepts_the_unreadable_value() {
+        for kind in Kind::ALL {
+            let finding = Checker::default().check(Key::new(kind, 1, 2, 3), Some(&Bytes::from_static(UNREADABLE)));
+            assert_eq!(finding.map(|finding| finding.kind), Some(kind.name()));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Windows of sessions, and the other messages that a session's broker sends about its pulls.
+//!
+//! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends a
+//! session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release have no window.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX};
+use glocal_core::limits::WINDOW_IDLE_MS;
+use glocal_core::time::Time;
+
+use super::pull::{Pull, TIMEOUT};
+use super::{Address, Keeper, Operation};
+
+/// Session of a client, as in its [`Address`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Session {
+    origin: u32,
+    token: u64,
+}
+
+impl Session {
+    const fn of(address: &Address) -> Self {
+        Self { origin: address.origin, token: address.token }
+    }
+}
+
+/// Deliveries to one session for which there is no credit yet.
+#[derive(Debug)]
+struct UnderWay {
+    bytes: u64,
+    /// Window of the pull that was served last.
+    window_bytes: u64,
+    /// Time at which the count is given up, because credit may have been lost.
+    forgets_at: Time,
+}
+
+/// Obstacles to deliveries, and pulls that must end.
+#[derive(Debug, Default)]
+pub(super) struct Flow {
+    sessions: BTreeMap<Session, UnderWay>,
+    /// Brokers that cannot take deliveries now.
+    congested: BTreeSet<u32>,
+    /// Requesters that have gone. Their pulls end without a status.
+    gone: BTreeSet<Address>,
+    /// Brokers that have lost their route or have restarted.
+    lost: BTreeSet<u32>,
+    /// Sessions that have read nothing of a full window for a long time.
+    stalled: BTreeSet<Session>,
+}
+
+impl Flow {
+    /// Returns true if a pull may get a message now.
+    pub(super) fn admits(&self, pull: &Pull) -> bool {
+        let under_way = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
+        !self.congested.contains(&pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
+    }
+
+    /// Counts a delivery of `bytes` bytes against the window of a pull's session.
+    pub(super) fn send(&mut self, pull: &Pull, bytes: u64, now: Time) {
+        let Some(window_bytes) = pull.window_bytes else { return };
+        let session = Session::of(&pull.to);
+        let before = self.sessions.get(&session).map_or(0, |under_way| under_way.bytes);
+        let bytes = before + glocal_core::home::window_bytes(bytes);
+        self.sessions.insert(session, UnderWay { bytes, window_bytes, forgets_at: now.plus_millis(WINDOW_IDLE_MS) });
+    }
+
+    /// Forgets what was sent, after a failed commit has lost deliveries.
+    pub(super) fn forget_windows(&mut self) {
+        self.sessions.clear();
+    }
+
+    /// Returns true if the next step must end pulls.
+    pub(super) fn ends_pulls(&self) -> bool {
+        !self.gone.is_empty() || !self.lost.is_empty() || !self.stalled.is_empty()
+    }
+
+    /// Returns the number of sessions with a count.
+    pub(super) fn len(&self) -> usize {
+        self.sessions.len()
+    }
+}
+
+impl Keeper {
+    /// Handles a message under `$JS.FC.`. It concerns only the session that has sent it, so it needs no permission.
+    pub(super) fn control_flow(&mut self, operation: &Operation) {
+        let Some(from) = &operation.reply else { return };
+        if *operation.subject == *CREDIT_SUBJECT {
+            let bytes = std::str::from_utf8(&operation.payload).ok().and_then(|text| text.parse().ok());
+            self.credit(Session::of(from), bytes.unwrap_or(0));
+        } else if let Some(names) = operation.subject.strip_prefix(END_PREFIX) {
+            self.end_pulls_of(from, names);
+        }
+    }
+
+    fn credit(&mut self, session: Session, bytes: u64) {
+        let Some(under_way) = self.flow.sessions.get_mut(&session) else { return };
+        under_way.bytes = under_way.bytes.saturating_sub(bytes);
+        under_way.forgets_at = self.now.plus_millis(WINDOW_IDLE_MS);
+        self.wake_blocked();
+    }
+
+    /// Ends the pulls with one reply subject at the consumer `<stream>.<consumer>`.
+    fn end_pulls_of(&mut self, from: &Address, names: &str) {
+        let place = names.split_once('.').and_then(|(stream, consumer)| self.catalog.place(stream, consumer).ok());
+        let Some(consumer) = place.and_then(|place| self.catalog.consumer_mut(place).ok()) else { return };
+        let before = consumer.pulls.queue.len();
+        self.cache.visit(before);
+        consumer.pulls.queue.retain(|pull| pull.to != *from);
+        if consumer.pulls.queue.len() < before {
+            consumer.used_at = self.now;
+            self.agenda.wake(consumer.place, self.now);
+        }
+    }
+
+    /// Stops or resumes deliveries to a broker.
+    pub(crate) fn set_congested(&mut self, origin: u32, is_congested: bool) {
+        if is_congested {
+            self.flow.congested.insert(origin);
+        } else if self.flow.congested.remove(&origin) {
+            self.wake_blocked();
+        }
+    }
+
+    /// Makes the next step end the pulls from a broker. If it returns soon, their statuses reach it.
+    pub(crate) fn lose_origin(&mut self, origin: u32) {
+        self.flow.lost.insert(origin);
+    }
+
+    /// Makes the next step end the pulls of a requester that has not received a delivery.
+    pub(super) fn lose_requester(&mut self, to: &Address) {
+        self.flow.gone.insert(to.clone());
+        // No credit comes for that delivery.
+        if self.flow.sessions.remove(&Session::of(to)).is_some() {
+            self.wake_blocked();
+        }
+    }
+
+    fn wake_blocked(&mut self) {
+        self.cache.visit(self.agenda.blocked.len());
+        for place in std::mem::take(&mut self.agenda.blocked) {
+            self.agenda.wake(place, self.now);
+        }
+    }
+
+    /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the next call.
+    pub(super) fn forget_idle_windows(&mut self) -> Option<Time> {
+        let Flow { sessions, stalled, .. } = &mut self.flow;
+        self.cache.visit(sessions.len());
+        sessions.retain(|session, under_way| {
+            let is_idle = under_way.forgets_at <= self.now;
+            if is_idle && under_way.bytes >= under_way.window_bytes {
+                stalled.insert(*session);
+            }
+            !is_idle
+        });
+        sessions.values().map(|under_way| under_way.forgets_at).min()
+    }
+
+    /// Ends the pulls of requesters, brokers and sessions that take no deliveries any more.
+    pub(super) fn end_dead_pulls(&mut self) {
+        if !self.flow.ends_pulls() {
+            return;
+        }
+        let gone = std::mem::take(&mut self.flow.gone);
+        let lost = std::mem::take(&mut self.flow.lost);
+        let stalled = std::mem::take(&mut self.flow.stalled);
+        self.flow.sessions.retain(|session, _| !lost.contains(&session.origin));
+        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len());
+        for consumer in self.catalog.consumers.values_mut() {
+            let before = consumer.pulls.queue.len();
+            consumer.pulls.queue.retain(|pull| {
+                let is_told = lost.contains(&pull.to.origin) || stalled.contains(&Session::of(&pull.to));
+                if is_told {
+                    self.output.answers.push(pull.end(TIMEOUT));
+                }
+                !is_told && !gone.contains(&pull.to)
+            });
+            if consumer.pulls.queue.len() < before {
+                consumer.used_at = self.now;
+                self.agenda.wake(consumer.place, self.now);
+            }
+        }
+    }
+}

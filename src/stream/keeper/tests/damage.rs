@@ -1,0 +1,78 @@
+//! Rows that do not decrypt, do not decode or are missing.
+
+use super::queues::{info, queue};
+use super::*;
+use crate::check::UNREADABLE;
+
+const INDEX: Key = Key::new(Kind::Index, 1, 0, 0);
+
+fn three_jobs() -> Home {
+    let mut home = queue(json!({}));
+    for payload in ["one", "two", "three"] {
+        home.publish("q", payload);
+    }
+    home.restart();
+    home
+}
+
+/// Ways to damage a row: it does not decrypt, it comes from an export of a damaged store, or its key has changed.
+const HARMS: [fn(&mut Home, Key); 3] = [
+    |home, key| home.damaged = Some(key),
+    |home, key| drop(home.rows.insert(key, Bytes::from_static(UNREADABLE))),
+    |home, key| drop(home.rows.remove(&key)),
+];
+
+#[test]
+fn a_damaged_message_is_reported_and_set_aside_but_not_deleted() {
+    let second = Key::new(Kind::Message, 1, 2, 0);
+    for harm in HARMS {
+        let mut home = three_jobs();
+        harm(&mut home, second);
+        let answers = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "2");
+        let [first, advisory, third] = payloads(&answers)[..] else { panic!("{answers:?}") };
+        assert_eq!([first, third], ["one", "three"]);
+        assert!(advisory.contains(r#""reason":"damaged""#) && advisory.contains(r#""stream_seq":2"#), "{advisory}");
+        assert!(home.keeper.output.damaged.contains(&second));
+        assert_eq!(info(&mut home)["num_dead"], 1);
+        assert_eq!(home.count("Q"), 3);
+        assert_eq!(home.ask("STREAM.MSG.DELETE.Q", &json!({ "seq": 2 }))["success"], true);
+    }
+}
+
+#[test]
+fn a_damaged_index_is_rebuilt_with_its_schedules() {
+    for harm in &HARMS[..2] {
+        let mut home = Home { read_bytes: 1, ..Home::new() };
+        home.create("S", json!({ "subjects": ["s.*"], "allow_msg_schedules": true }));
+        home.publish("s.plain", "one");
+        home.publish_with("s.later", "Nats-Schedule: @every 1h\r\nNats-Schedule-Target: s.tick", "two");
+        home.restart();
+        harm(&mut home, INDEX);
+        assert_eq!(home.ask("STREAM.MSG.GET.S", &json!({ "seq": 1 }))["message"]["subject"], "s.plain");
+        assert_eq!(home.keeper.output.damaged, [INDEX]);
+        model::check_rows(&home);
+    }
+}
+
+#[test]
+fn an_index_with_a_damaged_message_is_not_rebuilt_without_it() {
+    let mut home = three_jobs();
+    HARMS[1](&mut home, INDEX);
+    HARMS[0](&mut home, Key::new(Kind::Message, 1, 2, 0));
+    let rows = home.rows.clone();
+    let answers = home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", "3");
+    assert!(answers[0].headers.starts_with(b"NATS/1.0 500 a stored value is damaged"));
+    assert_eq!(home.rows, rows);
+}
+
+#[test]
+fn a_damaged_schedule_does_not_hold_up_the_next_one() {
+    let mut home = Home::new();
+    home.create("S", json!({ "subjects": ["s.*"], "allow_msg_schedules": true }));
+    home.publish_with("s.first", "Nats-Schedule: @every 2s\r\nNats-Schedule-Target: s.tick", "");
+    home.publish_with("s.second", "Nats-Schedule: @every 3s\r\nNats-Schedule-Target: s.tick", "");
+    home.restart();
+    home.damaged = Some(Key::new(Kind::Message, 1, 1, 0));
+    home.pass(3500);
+    assert_eq!(home.count("S"), 3);
+}

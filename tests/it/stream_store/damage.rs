@@ -1,0 +1,85 @@
+//! A flipped bit in the store of a broker, as its operator and its workers see it. And a worker that outlasts a restart.
+
+use std::process::Stdio;
+
+use glocal_client::Publish;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, code, operate, readiness, single, state_dir};
+use crate::support::fabric::Fabric;
+use crate::support::node::{Process, REGION_A, metric};
+use crate::support::soon;
+
+/// Flips one bit at `offset` behind each place in the stopped broker's store that has these bytes. Free pages have old copies.
+fn flip(fabric: &Fabric, pattern: &[u8], offset: usize) {
+    let path = state_dir(fabric).join("streams.redb");
+    let mut file = std::fs::read(&path).unwrap();
+    let places: Vec<_> = file.windows(pattern.len()).enumerate().filter(|(_, bytes)| *bytes == pattern).collect();
+    let places: Vec<_> = places.into_iter().map(|(at, _)| at + offset).collect();
+    assert!(!places.is_empty());
+    for at in places {
+        file[at] ^= 1;
+    }
+    std::fs::write(path, file).unwrap();
+}
+
+fn stop(mut node: Process) {
+    node.signal("TERM");
+    assert!(node.ended().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant() {
+    let fabric = single();
+    let start = || Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "0")], &[]);
+    let node = start();
+    Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
+    Queue::create(&fabric, &node, "bob").await.put_all(0..2).await;
+    operate(&fabric, REGION_A, "check").await.unwrap();
+    operate(&fabric, REGION_A, "export tenantB b.streams").await.unwrap();
+    stop(node);
+    // This is the address of message 4 in the first space. Its value of 30 kB has a page of its own, and follows it.
+    let address = [&1_u64.to_be_bytes()[..], &[10], &1_u32.to_be_bytes(), &4_u64.to_be_bytes(), &[0; 8], &[1]].concat();
+    flip(&fabric, &address, 1000);
+    // In the table of heads, the first value follows the last name.
+    flip(&fabric, &[&b"tenantAtenantB"[..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat(), 13);
+
+    let node = start();
+    let alice = Queue::connect(&fabric, &node, "alice").await;
+    let bob = Queue::connect(&fabric, &node, "bob").await;
+    readiness(&node, 503, "the head of 'tenantB' in streams.redb is damaged").await;
+    assert_eq!(code(bob.put(7).await), UNAVAILABLE);
+    alice.put(4).await.unwrap();
+    assert_eq!(alice.drain().await, [0, 1, 2, 4]);
+    assert_eq!(alice.served().await["messages"], 1);
+    let damaged = tokio::task::block_in_place(|| metric(node.at.ops.unwrap(), "glocal_stream_damaged_total", &[]));
+    assert_eq!(damaged, 2);
+    assert!(operate(&fabric, REGION_A, "check tenantA").await.is_err());
+    operate(&fabric, REGION_A, "export tenantA a.streams").await.unwrap();
+    alice.0.api(&format!("STREAM.MSG.DELETE.{STREAM}"), serde_json::json!({ "seq": 4 })).await.unwrap();
+    operate(&fabric, REGION_A, "check tenantA").await.unwrap();
+    operate(&fabric, REGION_A, "import tenantB b.streams --replace").await.unwrap();
+    readiness(&node, 200, "").await;
+    assert_eq!(bob.drain().await, [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_continues_after_a_crash_of_the_home() {
+    let fabric = single();
+    let mut node = Process::start(&fabric, REGION_A);
+    Queue::create(&fabric, &node, "alice").await;
+    let (cert, key) = fabric.agent_files("alice");
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
+    command.args(["stream", "pull", STREAM, "--ack", "--follow", "--raw"]).env_clear().kill_on_drop(true);
+    command.env("GLOCAL_SERVER", node.at.native_tcp.to_string()).env("GLOCAL_ROOT", cert.with_file_name("root.pem"));
+    let mut follower = command.env("GLOCAL_CERT", cert).env("GLOCAL_KEY", key).stdout(Stdio::piped()).spawn().unwrap();
+    let mut printed = BufReader::new(follower.stdout.take().unwrap()).lines();
+    for job in ["before", "after"] {
+        let alice = Queue::connect(&fabric, &node, "alice").await;
+        alice.0.publish(Publish::new(SUBJECT, job)).await.unwrap();
+        assert_eq!(soon(job, printed.next_line()).await.unwrap().unwrap(), job);
+        node.kill();
+        let port = node.at.native_tcp.port().to_string();
+        node = Process::start_with(&fabric, REGION_A, &[("broker_port", &port)], &[]);
+    }
+}
