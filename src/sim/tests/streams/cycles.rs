@@ -194,9 +194,11 @@ fn during_a_long_purge_all_streams_of_the_tenant_continue() {
 #[test]
 fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
     let (mut world, job) = with_large_stream();
-    // The home must search all of `B` before it can decide this publish.
+    // The home must search all of `B` before it can decide each of these publishes.
     let condition = "Nats-Expected-Last-Subject-Sequence: 0\r\nNats-Expected-Last-Subject-Sequence-Subject: *.none";
-    world.send(FIRST, "b.a", condition, "");
+    for _ in 0..20 {
+        world.send(FIRST, "b.a", condition, "");
+    }
     for _ in 0..2000 {
         tell(&mut world, "q.a");
     }
@@ -206,7 +208,7 @@ fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
     world.commit_ms = 2;
     world.pass(2000);
     let Totals { messages, acknowledged, dead, lost, .. } = world.home.totals();
-    assert_eq!([messages, acknowledged, dead, lost], [18_001, 1, 0, 0]);
+    assert_eq!([messages, acknowledged, dead, lost], [18_020, 1, 0, 0]);
 }
 
 #[test]
