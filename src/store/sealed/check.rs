@@ -60,7 +60,7 @@ impl Sealed {
             inspection.tenants += 1;
             match (TenantId::parse_namespace(&name), entry) {
                 (Ok(tenant), Entry::Sound(head)) => {
-                    self.check_tenant(&tenant, head.space, &mut inspection, progress)?
+                    self.check_tenant(&tenant, head.space, &mut inspection, progress)?;
                 }
                 _ => inspection.note_part(&name, "head"),
             }
