@@ -12,6 +12,7 @@ mod delete;
 mod get;
 mod home;
 mod operate;
+mod paced;
 mod pull;
 mod put;
 mod report;

@@ -12,6 +12,7 @@ use glocal_node::admin::streams::{Action, Keys, Request};
 use serde_json::Value;
 
 use super::home::number;
+use super::paced::Paced;
 use crate::cli::output::{self, counted};
 use crate::cli::status::Broker;
 use crate::cli::{WithHint, usage};
@@ -112,9 +113,10 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
     }
     let directory = file.with_file_name(".");
-    let mut draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
+    let draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
-    let answer = receive(send(common.broker, action, Some(&tenant), key)?, &mut draft, |_| ())?;
+    let socket = send(common.broker, action, Some(&tenant), key)?;
+    let answer = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
     let keep = || {
         draft.as_file().sync_all()?;
         draft.persist_noclobber(&file)?;
