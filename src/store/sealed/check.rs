@@ -139,7 +139,11 @@ impl Space<'_> {
             return Ok(());
         }
         let has_row = |is_wanted: &dyn Fn(Key) -> bool| read.rows.iter().any(|row| is_wanted(row.key));
-        let is_stray = |neighbour: &Neighbour<'_>| self.belongs_into(range, neighbour);
+        // A key that has jumped beyond the range ends the read early. The last row of the range is then missing.
+        let is_missed = |key: Key| read.rest.is_empty() && range.contains(&key) && !has_row(&|found| found == key);
+        let is_stray = |neighbour: &Neighbour<'_>| {
+            key_in(self.head.space, &neighbour.address).is_some_and(is_missed) || self.belongs_into(range, neighbour)
+        };
         if !has_row(&|key| key == range.start) {
             snapshot.check_around(self.head.space, range.start, is_stray)?;
         }
