@@ -347,6 +347,7 @@ async fn a_configuration_is_taken_as_a_whole_or_not_at_all() {
     std::fs::write(&file, narrow.replace("state_dir = \"state\"", "state_dir = \"other\"")).unwrap();
     let report = context.reloader.reload(context).await;
     assert_eq!(report.restart, ["state_dir"]);
+    assert!(context.reloader.pending.texts()[0].ends_with("need a restart: state_dir"));
     assert!(report.changed.is_empty() && carries(&a, EDGE_A).contains(&"tenantB".to_owned()), "{report:?}");
     // Two errors are both reported, and no change takes effect.
     std::fs::write(&file, narrow.clone() + "\n[[edges]]\nname = \"x\"\nnosuch = 1\n").unwrap();
@@ -358,6 +359,7 @@ async fn a_configuration_is_taken_as_a_whole_or_not_at_all() {
     std::fs::write(&file, &narrow).unwrap();
     let report = context.reloader.reload(context).await;
     reports(&report, &[&format!("edge '{EDGE_A}' changed")]);
+    assert!(context.reloader.pending.texts().is_empty());
     carries_on(&a, EDGE_A, "tenantB", false).await;
     carries_on(&global, EDGE_A, "tenantB", false).await;
     // Adds the tenant again. The file watcher notices the change.

@@ -63,6 +63,7 @@ impl Reloader {
             report.changed.push(format!("node_certificate renewed, expires {}", trust.identity_ends()));
         }
         self.pending.end_attempt(report.refused.clone(), context.clock.now());
+        self.pending.set_restart(&report.restart);
         report.refused.append(&mut report.outdated);
         report.bundle = context.shared.bundle();
         for line in &report.changed {

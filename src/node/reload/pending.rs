@@ -12,6 +12,8 @@ pub struct Pending(Mutex<State>);
 struct State {
     refused: Vec<String>,
     unstored: Option<String>,
+    /// A configuration that only a restart applies. Another attempt would not help.
+    restart: Option<String>,
     failures: u32,
     not_before: Time,
 }
@@ -27,7 +29,7 @@ impl Pending {
     #[must_use]
     pub fn texts(&self) -> Vec<String> {
         let state = self.0.lock();
-        state.refused.iter().chain(&state.unstored).cloned().collect()
+        state.refused.iter().chain(&state.unstored).chain(&state.restart).cloned().collect()
     }
 
     /// Returns true if the last attempt was refused for the same reason.
@@ -48,6 +50,12 @@ impl Pending {
         state.refused = refused;
         state.failures = if state.is_empty() { 0 } else { state.failures.saturating_add(1) };
         state.not_before = now.plus_millis(pause_ms(state.failures));
+    }
+
+    /// Sets the changed keys that need a restart.
+    pub(super) fn set_restart(&self, keys: &[&str]) {
+        let text = format!("the configuration is not in force, because these keys need a restart: {}", keys.join(", "));
+        self.0.lock().restart = (!keys.is_empty()).then_some(text);
     }
 
     /// Sets the reason why the current bundle is not stored. Returns true if the reason has changed.
