@@ -74,23 +74,29 @@ pub fn read_roots(path: &Path) -> Result<Roots, FileError> {
 /// Reads a private key that is not open to everybody. Returns `None` if the file does not exist.
 pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError> {
     let Some(pem) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
+    check_private(path)?;
+    pki::key_from_pem(&pem).map(Some).map_err(FileError::at(path))
+}
+
+fn check_private(path: &Path) -> Result<(), FileError> {
     let mode = std::fs::metadata(path).map_err(FileError::at(path))?.mode() & 0o777;
     if glocal_core::pem::is_open_to_everybody(mode) {
         let text = format!("is a private key that other users can read (mode {mode:04o}); run chmod 600");
         return Err(FileError::at(path)(text));
     }
-    pki::key_from_pem(&pem).map(Some).map_err(FileError::at(path))
+    Ok(())
 }
 
 /// Opens a CA. Also returns its region, if its name contains one.
 ///
 /// # Errors
-/// [`FileError`] if the files cannot be read or are not those of a CA.
+/// [`FileError`] if the files cannot be read or are not those of a CA, or if the key is open to everybody.
 pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), FileError> {
     let der = read_certificates(certificate)?.into_iter().next();
     let der = der.ok_or(PkiError::NoCertificate).map_err(FileError::at(certificate))?;
     let text = files::read_existing(key, PEM_BYTES_MAX).map_err(FileError::at(key))?;
     let key_pair = pki::key_from_pem(&text).map_err(FileError::at(key))?;
+    check_private(key)?;
     let region = pki::common_name(&der).and_then(|name| Label::parse(name.strip_suffix(" CA")?).ok());
     Ok((Ca::new(der, key_pair).map_err(FileError::at(certificate))?, region))
 }
@@ -170,6 +176,13 @@ mod tests {
         let ca = Ca::make(&region, Some(&root), now()).unwrap();
         std::fs::write(path("ca.key"), ca.issuer().key().serialize_pem()).unwrap();
         std::fs::write(path("ca.pem"), pki::to_pem(ca.der())).unwrap();
+        let set_mode = |mode| {
+            std::fs::set_permissions(path("ca.key"), std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        };
+        set_mode(0o644);
+        let text = open_ca(&path("ca.pem"), &path("ca.key")).map(|_| ()).unwrap_err().to_string();
+        assert!(text.ends_with("(mode 0644); run chmod 600"), "{text}");
+        set_mode(0o600);
         let mut request =
             LeafRequest { tenant: tenant("acme"), region, agent: label("alice"), kind: LeafKind::Agent, days: 7 };
         let out = path("out");
