@@ -298,6 +298,11 @@ fn admit(tenant: &TenantId, head: Option<Head>, generation: u32) -> Result<Optio
         std::cmp::Ordering::Equal => {
             format!("the streams of '{tenant}' were closed for a move; name the new home in the plan")
         }
+        std::cmp::Ordering::Less if head.as_ref().is_some_and(Head::has_rows) => format!(
+            "the home of '{tenant}' has moved back here (generation {generation}), and this broker still has its streams \
+             of generation {stored}; run 'glocal stream export' where the newest streams are, which may be here, and \
+             then 'glocal stream import --replace' here"
+        ),
         std::cmp::Ordering::Less => format!(
             "the home of '{tenant}' has moved here (generation {generation}); run 'glocal stream import', \
              or 'glocal stream erase' to start without streams"

@@ -141,7 +141,7 @@ fn only_one_home_serves_each_generation() {
     new.store.import(&a, import, &mut &file[..]).unwrap();
     assert!(new.rows("a") == rows);
     refused(new.store.import(&a, REPLACE, &mut &new.export("a")[..]), "has generation 2");
-    for (generation, reason) in [(1, "load the newest bundle"), (4, "glocal stream import")] {
+    for (generation, reason) in [(1, "load the newest bundle"), (4, "still has its streams of generation 2")] {
         new.store.set_generation(&a, generation);
         refused(new.store.own(&a), reason);
     }
