@@ -6,6 +6,7 @@ use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Rows};
 
+use super::check::Space;
 use super::{Sealed, open_row, seal_rows, with_keys};
 use crate::StoreError;
 use crate::embedded::Edit;
@@ -111,7 +112,12 @@ impl Sealed {
         let Some(head) = self.tables.snapshot()?.head(tenant)?.filter(|head| head.is_rotating) else { return Ok(None) };
         self.master.check(&self.tables)?;
         let keys = self.master.open(tenant, &head)?;
-        let Rows { rows, rest } = self.tables.snapshot()?.rows(head.space, &[range], STORE_STEP_BYTES)?;
+        let snapshot = self.tables.snapshot()?;
+        let read = snapshot.rows(head.space, &[range], STORE_STEP_BYTES)?;
+        // The old key must stay while a damaged key hides sound rows.
+        Space { tenant, head: &head, keys: &keys }.check_bounds(&snapshot, range, &read)?;
+        drop(snapshot);
+        let Rows { rows, rest } = read;
         // A damaged row stays as it is, and remains an error for its readers.
         let old = rows.iter().filter(|row| !row.value.starts_with(&keys.label()));
         let plain: Vec<_> = old.filter_map(|row| open_row(&keys, tenant, row).ok()).collect();
