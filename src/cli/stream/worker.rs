@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use glocal_client::{Acknowledgement, PublishError, Pulled, RequestError, StreamError, Streams};
+use glocal_client::{Acknowledgement, PublishError, Pulled, RequestError, StreamError, Streams, SubscribeError};
 use serde_json::Value;
 
 use super::consumer::Consumer;
@@ -118,6 +118,7 @@ fn may_pass(error: &StreamError) -> bool {
         StreamError::Request(RequestError::Publish(error)) => {
             matches!(error, PublishError::Disconnected | PublishError::Timeout)
         }
+        StreamError::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
         StreamError::Status { code: 409, text } => text == "Leadership Change",
         _ => false,
     }
