@@ -213,6 +213,13 @@ async fn a_failed_create_leaves_nothing_and_changes_nothing() {
     shell.ok("create jobs --queue --lease 1s,10s,1m --deliveries 3 --max-messages 5").await;
     shell.fails("create jobs --max-messages 9 --deliveries 2 --update", b"", "backoff", "--deliveries").await;
     assert_eq!(shell.json("list").await[0]["config"]["max_msgs"], 5);
+    shell.ok("create log").await;
+    shell.run("put log --lines", b"1\n2\n3\n", 0).await;
+    let update = "create log --update --max-messages 1 --lease 1,2,3 --deliveries";
+    shell.fails(&format!("{update} 2"), b"", "backoff", "--deliveries").await;
+    assert_eq!(shell.ok("get log").await.lines().count(), 3);
+    assert!(shell.ok(&format!("{update} 3")).await.starts_with("updated stream log"));
+    assert_eq!(shell.ok("get log").await.lines().count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -94,13 +94,14 @@ enum Change {
     Created,
     /// The configuration before the update.
     Updated(Value),
+    /// A consumer was created or updated. Workers may have used it since.
+    Consumer,
 }
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
-        // The consumer is the last part, so all of these are streams.
         for part in parts.iter().rev() {
             if let Err(cause) = take_back(home, part).await {
                 complain("warning", &format!("{}, and that could not be taken back: {cause}", part.line));
@@ -118,6 +119,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
     match change {
         Change::None => {}
+        Change::Consumer => anyhow::bail!("workers may have used it"),
         Change::Created => {
             let info = home.ask(stream, &format!("STREAM.INFO.{stream}"), Value::Null).await?;
             let is_used = number(&info, "/state/messages") + number(&info, "/state/consumer_count") > 0;
@@ -135,28 +137,47 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, reader, .. } = args;
     let schedules = [format!("{}.>", schedules_of(stream))];
-    let defaults = json!({
+    let mut defaults = json!({
         "name": stream,
         "subjects": [stream, format!("{stream}.>"), schedules[0]],
         "discard": if args.queue { "new" } else { "old" },
         "allow_msg_schedules": true,
     });
-    let given = json!({
+    let mut given = json!({
         "subjects": (!args.subject.is_empty()).then(|| [args.subject.as_slice(), &schedules].concat()),
         "retention": args.queue.then_some("workqueue"),
+    });
+    let limits = json!({
         "max_age": args.max_age,
         "max_msgs": args.max_messages,
         "max_bytes": args.max_bytes,
         "duplicate_window": args.duplicate_window,
     });
+    let has_consumer = args.queue || *reader != Reader::default();
+    // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
+    let defers_limits = args.update && has_consumer;
+    merge(if defers_limits { &mut defaults } else { &mut given }, &limits);
     let part = ensure(home, (stream, None), defaults, &given, args.update).await?;
     let config = at(&part.info, "/config").clone();
     parts.push(part);
-    if !args.queue && *reader == Reader::default() {
-        return Ok(());
+    if has_consumer {
+        make_consumer(home, args, &config, parts).await?;
     }
+    if defers_limits {
+        let limited = ensure(home, (stream, None), config, &limits, true).await?;
+        if let (Change::Updated(_), Some(first)) = (&limited.change, parts.first_mut()) {
+            *first = limited;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
+async fn make_consumer(home: &Home, args: &Args, config: &Value, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+    let Args { stream, reader, .. } = args;
+    let schedules = format!("{}.>", schedules_of(stream));
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
-    let dead = (at(&config, "/retention") == "workqueue").then(|| format!("{stream}-dead"));
+    let dead = (at(config, "/retention") == "workqueue").then(|| format!("{stream}-dead"));
     if let Some(dead) = &dead {
         parts.push(ensure(home, (dead, None), json!({ "name": dead }), &Value::Null, false).await?);
     }
@@ -165,7 +186,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         "durable_name": consumer,
         "ack_policy": "explicit",
         "max_deliver": 5,
-        "filter_subjects": list(&config, "subjects").iter().filter(|one| **one != schedules[0]).collect::<Vec<_>>(),
+        "filter_subjects": list(config, "subjects").iter().filter(|one| **one != schedules).collect::<Vec<_>>(),
         "metadata": dead.map(|dead| json!({ "glocal.dead_letter": dead })),
     });
     let given = json!({
@@ -220,6 +241,7 @@ async fn ensure(
         );
     }
     let line = format!("{action}d {about} for {}", subjects(&info));
+    let change = if consumer.is_some() { Change::Consumer } else { change };
     Ok(Part { stream: stream.to_owned(), info, line, change })
 }
 
