@@ -73,6 +73,11 @@ def is_extra_advisory(run, advisory):
     return advisory["type"].endswith("terminated") and (is_idle or is_deleted) and "advisory `MSG_TERMINATED`" in rows()
 
 
+def is_unused_with_first(run, state):
+    is_unused = run.config["retention"] == "interest" and state.get("first_seq") == 1 and "last_seq" not in state
+    return applies("deletion of a consumer before the first message, with retention by interest", is_unused)
+
+
 def deletes_schedules(config):
     return config["retention"] == "interest" or max(config.get("max_msgs", 0), config.get("max_bytes", 0)) > 0
 
@@ -163,6 +168,8 @@ def avoid_answer(run, delivery, word):
     avoid("`-NAK` with a delay for the last delivery", is_last and ("delay" in word or "1h" in word))
     if config["ack_policy"] == "all":
         avoid(ENDS_LOWER, word.startswith("+TERM"))
+        is_dead = is_last and delivery.is_refused
+        avoid("`+ACK` of a dead message, with `ack_policy: all`", is_dead and word in SUCCESS)
         later = [one for one in run.deliveries[run.deliveries.index(delivery) :] if one.consumer == delivery.consumer]
         is_overtaken = any(one.is_acknowledged and one.seq < delivery.seq for one in later)
         avoid("answer after the `+ACK` of a later redelivery, with `ack_policy: all`", is_overtaken)
@@ -174,5 +181,8 @@ def avoid_consumer(run, name, config):
     avoid("`num_pending`", loses_filter or starts_later)
     lacks_last = config.get("deliver_policy") == "last" and "messages" in run.state and not run.has(run.seq(0))
     avoid("`deliver_policy: last` if the last sequence is deleted", lacks_last)
-    changes_filter = name in run.pulled and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
+    # In a work queue, a deletion also moves the consumers of nats-server.
+    has_gap = run.state.get("messages", 0) < run.state.get("last_seq", 0)
+    has_moved = name in run.pulled or (name in run.consumers and run.config["retention"] == "workqueue" and has_gap)
+    changes_filter = has_moved and run.consumers[name].get("filter_subjects") != config.get("filter_subjects")
     avoid("changed filter", changes_filter)

@@ -43,6 +43,7 @@ class Delivery:
     is_latest: bool = True
     precedes_restart: bool = False
     is_acknowledged: bool = False
+    is_refused: bool = False
 
 
 def header_block(headers, status_text=""):
@@ -112,6 +113,8 @@ class Run:
 
     def state_of(self, side):
         state = side.state()
+        if documented.is_unused_with_first(self, state):
+            del state["first_seq"]
         advisories = [one for one in side.advisories() if not documented.is_extra_advisory(self, one)]
         return {**state, "advisories": sorted(advisories, key=str)}
 
@@ -261,6 +264,7 @@ class Run:
         chosen = self.deliveries[max(0, len(self.deliveries) - 1 - back)]
         documented.avoid_answer(self, chosen, word)
         chosen.is_acknowledged |= word in documented.SUCCESS
+        chosen.is_refused |= word.startswith("-NAK")
         if word == "+NXT":
             self.answer_and_pull(chosen)
             return
