@@ -241,3 +241,28 @@ fn an_upgrade_does_not_certify_a_head_that_has_lost_its_rows() {
     assert_eq!(site.settle(), 2);
     assert_eq!(site.rows("beta"), others);
 }
+
+#[test]
+fn a_key_that_ends_a_read_early_is_reported_and_a_rotation_keeps_the_rows_behind_it() {
+    let site = Site::new();
+    let acme = tenant("acme");
+    let rows: Vec<_> = (1..=50).map(|number| row(number, vec![7; 3000])).collect();
+    site.commit(writes("acme", Term(0), &rows)).unwrap();
+    let address = crate::snapshot::address(site.raw("acme").0, key(10));
+    drop(site.store);
+    let path = site.dir.path().join("streams.redb");
+    let mut file = std::fs::read(&path).unwrap();
+    // A leaf with one row has its key after eight bytes.
+    for page in file.chunks_mut(4096).filter(|page| page[0] == 1 && page[8..].starts_with(&address)) {
+        page[8] ^= 0x80;
+    }
+    std::fs::write(&path, file).unwrap();
+    let site = Site::at(site.dir);
+    assert!(!site.store.check(None, &mut |_| Ok(())).unwrap().findings.is_empty());
+    assert!(site.store.export(&acme, None, &mut Vec::new()).is_err());
+    site.store.own(&acme).unwrap();
+    site.store.rotate(&acme).unwrap();
+    while site.store.tend() {}
+    let read = site.store.read(&acme, &[KeyRange::new(key(40), key(41))], usize::MAX).unwrap();
+    assert_eq!(read.rows, rows[39..40]);
+}
