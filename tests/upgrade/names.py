@@ -221,6 +221,8 @@ def check(binary, with_slow):
     for release in releases():
         saved = (SAMPLES / release / "names.txt").read_text().splitlines()
         expected = [name for name in saved if with_slow or not name.startswith(("json bench", "json demo"))]
+        # Only a demo that fails has this field, and the demo of this check must pass.
+        expected = [name for name in expected if name != "json demo $.failed[]: text"]
         lost = [name for name in expected if not is_kept(name, today)]
         print(f"{release}: {len(expected) - len(lost)} of {len(expected)} names are kept")
         missing += [f"missing from {release}: {name}" for name in lost]
