@@ -77,7 +77,7 @@ impl Status {
     }
 }
 
-/// Returns the status after which every client pulls again at once. After a 409, nats.js waits for two missed heartbeats.
+/// Returns the status that ends lost pulls. It is 408, because nats.js waits for two missed heartbeats after a 409.
 pub(crate) fn timeout(unfilled: Amount) -> String {
     let Amount { messages, bytes } = unfilled;
     let bytes = bytes.unwrap_or(0);

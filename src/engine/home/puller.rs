@@ -3,9 +3,9 @@
 //! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull therefore
 //!   names a window, and the home sends more only after the session has written earlier deliveries.
 //! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
-//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets a status and pulls again.
+//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408.
 //!
-//! Both messages for the home travel in order with the pulls. A home of an older release ignores them.
+//! Credit and ends of pulls travel to the home in order with the pulls. A home of an older release ignores them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub(crate) struct Puller {
     reviews_at: Option<Time>,
     /// Credit that has found no room in the mesh yet.
     credit_bytes: u64,
-    /// A reply subject of the session. The home learns the session of a message only together with one.
+    /// A reply subject of the session. Credit needs one, because the home learns a sender's session from it.
     inbox: String,
 }
 
@@ -220,8 +220,8 @@ impl Puller {
         deliver(&self.shared, &status, now, batch).map(drop)
     }
 
-    /// Sends the home a message in the session's name, without rules and rate limits. A home without a route needs none: it
-    /// ends the session's pulls itself.
+    /// Sends the home a message in the session's name, without rules and rate limits. Sends nothing if the home is out
+    /// of reach, because the home then ends the pulls itself.
     fn tell_home(&self, subject: &str, inbox: &str, payload: &[u8], now: Time, batch: &mut Batch) -> Result<(), Full> {
         let (Some(reach), Ok(name)) = (self.reach, RawName::parse(subject.as_bytes())) else { return Ok(()) };
         let shared = &*self.shared;

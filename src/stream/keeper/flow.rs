@@ -122,7 +122,7 @@ impl Keeper {
         }
     }
 
-    /// Makes the next step end the pulls from a broker. If it returns soon, their statuses reach it.
+    /// Makes the next step end the pulls from a lost broker. Their statuses arrive only if the broker is back soon.
     pub(crate) fn lose_origin(&mut self, origin: u32) {
         self.flow.lost.insert(origin);
     }
