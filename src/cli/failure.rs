@@ -106,7 +106,6 @@ mod tests {
         assert_eq!((failure.hint.as_deref(), failure.code), (Some("right"), 2));
     }
 
-    /// Case FB-31, for commands.
     #[test]
     fn no_command_makes_a_directory_of_the_name_tilde() {
         assert!(new_path("~/mesh").unwrap_err().contains("write the full path"));

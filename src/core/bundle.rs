@@ -1,4 +1,4 @@
-//! The signed bundle as a checked value (DESIGN section 3).
+//! The signed bundle as a checked value.
 //!
 //! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue which leaves,
 //! which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.

@@ -1,4 +1,4 @@
-//! The control half owns subscriptions, interest and topology, and publishes immutable tables (DESIGN section 11).
+//! The control half owns subscriptions, interest and topology, and publishes immutable tables.
 //!
 //! Everything that changes routing passes through one [`Control`]. [`Control::commit`] publishes the changed tables at once and
 //! returns the records for other brokers. Records of a tenant are sent only over edges that may carry it. They are accepted only

@@ -1,4 +1,4 @@
-//! Catalogue of the reasons for refusing an operation or a connection (DESIGN section 4).
+//! Catalogue of the reasons for refusing an operation or a connection.
 //!
 //! Each entry has a code, a log text, a metric label and a row in `docs/DENY-REASONS.md`. A test compares them. Texts are those
 //! of Cresco where it has the same reason.

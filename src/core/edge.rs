@@ -1,4 +1,4 @@
-//! Edges: configured connections to other brokers, each with the tenants that it may carry (DESIGN section 6).
+//! Edges: configured connections to other brokers, each with the tenants that it may carry.
 //!
 //! An edge carries the tenants that are in this side's configuration, in the peer's configuration and in the bundle. The sender
 //! checks this set before it queues a message, and the receiver before it routes one. Each side has its own copy. The copies

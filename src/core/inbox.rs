@@ -1,4 +1,4 @@
-//! Inbox of a session or an edge, the only kind of queue between tasks (DESIGN section 11).
+//! Inbox of a session or an edge, the only kind of queue between tasks.
 //!
 //! A producer appends a whole batch under one lock. It wakes the target at most once, and only if the target waits. The
 //! target drains under the same lock. A batch that is appended after an empty drain always wakes the target, and wakers

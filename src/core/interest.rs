@@ -1,4 +1,4 @@
-//! Interest of subscribers, per tenant and broker (DESIGN section 5).
+//! Interest of subscribers, per tenant and broker.
 //!
 //! Local filters are reference-counted, so ten thousand equal subscriptions are one entry. Other brokers receive the
 //! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its

@@ -20,7 +20,7 @@ pub use reliable::*;
 pub use store::*;
 pub use streams::*;
 
-/// Longest tenant id, region or agent label, in bytes (DESIGN section 2: one leading character and 62 more).
+/// Longest tenant id, region or agent label, in bytes: one leading character and 62 more.
 pub const LABEL_BYTES_MAX: usize = 63;
 /// Longest raw name or raw filter, in bytes: long enough for any sane subject, short enough to copy cheaply.
 pub const RAW_BYTES_MAX: usize = 1024;
@@ -256,7 +256,7 @@ pub const LOSS_REPORT_GIVE_UP_MS: u64 = 30_000;
 pub const PUBLISH_WAIT_MS: u64 = 2_000;
 /// Maximum number of reply routes per tenant. Each maps a reply subject to its origin broker.
 pub const REPLY_ROUTES_MAX: usize = 65_536;
-/// Lifetime of an unused reply route, in milliseconds (DESIGN section 5).
+/// Lifetime of an unused reply route, in milliseconds.
 pub const REPLY_ROUTE_MS: u64 = 30_000;
 
 /// Maximum number of cached chains: one for each session, so that a reload checks them again without cryptography.
@@ -274,18 +274,18 @@ pub const NATIVE_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Smallest receive window of a native QUIC session, in bytes: one read.
 pub const NATIVE_WINDOW_BYTES_MIN: u32 = 64 * 1024;
 /// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little lies below
-/// the scheduler (DESIGN section 7).
+/// the scheduler.
 pub const NATIVE_SEND_WINDOW_BYTES: u32 = 256 * 1024;
 /// Smallest send window of a native QUIC session, in bytes.
 pub const NATIVE_SEND_WINDOW_BYTES_MIN: u32 = 64 * 1024;
-/// Receive window of one bridge stream, in bytes: above any send window, since a receiver never stops reading (DESIGN section 6).
+/// Receive window of one bridge stream, in bytes: above any send window, since a receiver never stops reading.
 pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here, and never
 /// slows a peer. It is four times [`SEND_WINDOW_BYTES_MAX`].
 pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Send window of one bridge until its rate is known, in bytes: a slow path carries it in a tenth of a second.
 pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
-/// Largest send window of one bridge, in bytes (DESIGN section 7).
+/// Largest send window of one bridge, in bytes.
 pub const SEND_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2 MB/s.
 pub const FLOOD_REST_MS_MAX: u64 = 32;
@@ -299,7 +299,7 @@ pub const PACKET_OVERHEAD_BYTES: usize = 76;
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
 /// The same while the rate does not need more, in microseconds of it. Each addition delays other traffic.
 pub const SEND_BURST_MICROS_MIN: u64 = 500;
-/// Smallest send window of one bridge, in packets (DESIGN section 7): fewer would wait for each other's acknowledgements.
+/// Smallest send window of one bridge, in packets: fewer would wait for each other's acknowledgements.
 pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
 /// Largest datagram of a bridge, in bytes. Above it segmentation offload ends, since ten segments would exceed 64 KiB.
 pub const BRIDGE_DATAGRAM_BYTES_MAX: u16 = 6400;
@@ -357,10 +357,10 @@ pub const EDGE_CAP_BURST_MS: u64 = 50;
 pub const HEAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// Largest section of a tenant, in bytes: a full list of revocations and rules.
 pub const SECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Time after a bundle's expiry in which existing sessions may stay, in seconds (DESIGN section 3).
+/// Time after a bundle's expiry in which existing sessions may stay, in seconds.
 pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
 /// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to notice it
-/// and to give the broker its bundle (DESIGN section 3).
+/// and to give the broker its bundle.
 pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
 /// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
 pub const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
@@ -494,7 +494,7 @@ pub const TENANT_ATTACHES_MAX: usize = 1024;
 /// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials, and low
 /// enough that routes do not change all the time.
 pub const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
-/// Pause before a broker dials again if its peer knows another broker with the same name, in milliseconds (DESIGN section 5).
+/// Pause before a broker dials again if its peer knows another broker with the same name, in milliseconds.
 pub const DUPLICATE_NODE_MS: u64 = 30_000;
 /// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`DEAD_MS_MIN`].
 pub const KEEP_ALIVE_MS: u64 = 200;
@@ -522,7 +522,7 @@ pub const INCARNATION_PAUSE_MS: u64 = 30_000;
 /// hand are wrong by minutes, or by one hour where daylight saving time was forgotten.
 pub const INCARNATION_AHEAD_MS_MAX: u64 = 2 * 3_600_000;
 /// Interval in which a broker checks again whether it still admits the certificates behind link keys, in milliseconds. A
-/// certificate that expires must lose its effect within 5 s (DESIGN section 3).
+/// certificate that expires must lose its effect within 5 s.
 pub const LINK_REVIEW_MS: u64 = 3_000;
 /// Least pause between two announcements of one edge's cost, in milliseconds: routes must not follow every jitter.
 pub const LINK_COST_HOLD_MS: u64 = 10_000;
@@ -537,7 +537,7 @@ pub const PRESENCE_SUMS_MAX: usize = 2_048;
 pub const LINK_DIGEST_MS: u64 = 10_000;
 /// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.
 pub const LINK_RECORDS_AT_ONCE: usize = 64;
-/// Shortest silence after which a bridge is dead, in milliseconds (DESIGN section 5: max(1 s, 4 x RTT)).
+/// Shortest silence after which a bridge is dead, in milliseconds. Four round trips apply if they are longer.
 pub const DEAD_MS_MIN: u64 = 1_000;
 
 /// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO stays

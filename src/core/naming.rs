@@ -1,5 +1,5 @@
 //! Names that clients may write besides raw and qualified ones: Cresco's flat names, names without a class, and names that all
-//! tenants share (DESIGN section 9).
+//! tenants share.
 //!
 //! [`Naming::translate`] turns them into ordinary names before anything else looks at them. So policy decides about qualified
 //! names only, and every broker uses the same name for a message, in whatever mode it runs.

@@ -1,4 +1,4 @@
-//! Policy: the only source of permits (DESIGN section 4).
+//! Policy: the only source of permits.
 //!
 //! [`Policy::authorize`] decides every operation from the principal, the name and the bundle. The first matching rule wins;
 //! without one, the operation is refused. Routing takes only a [`Permit`], which cannot be cloned or made elsewhere. So code that

@@ -1,4 +1,4 @@
-//! Reliable delivery of `ctrl` and `bulk` messages from broker to broker, end to end (DESIGN section 5).
+//! Reliable delivery of `ctrl` and `bulk` messages from broker to broker, end to end.
 //!
 //! The origin numbers the messages of a (tenant, class) in one sequence. It keeps each message until every target
 //! broker has acknowledged it ([`outgoing`]). Each copy carries the distance to the previous message for the same

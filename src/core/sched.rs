@@ -1,4 +1,4 @@
-//! Fair scheduling of queued frames (DESIGN section 7).
+//! Fair scheduling of queued frames.
 //!
 //! There are two levels of deficit-weighted round robin, both in bytes. [`Hdwrr`] shares an edge among tenants by their
 //! weights. `ClassQueue` shares the part of one tenant among its four classes, so a tenant does not get a larger part

@@ -1,5 +1,5 @@
 //! Advisories: messages from the node to a tenant about the tenant's own sessions
-//! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`, DESIGN section 4).
+//! (`T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`).
 //!
 //! The node publishes each advisory as INTERNAL, through the same policy and routing as all messages. Their rate is
 //! limited per tenant. The next advisory reports how many were left out.

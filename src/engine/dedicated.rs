@@ -1,5 +1,4 @@
-//! Tenants that a dedicated edge carries: of those that both ends allow, the ones with a connection of their own
-//! (DESIGN section 6).
+//! Tenants that a dedicated edge carries: of those that both ends allow, the ones with a connection of their own.
 //!
 //! When the bridge comes up, all allowed tenants count as carried for [`TENANT_CONNECTION_MS_MAX`], while their connections are
 //! opened. In this time their lanes fill within the limits, and no view of the mesh counts as complete. After that, or when its

@@ -1,4 +1,4 @@
-//! Exchange of newer bundles between neighbours (DESIGN section 3): one machine per bridge, on its control stream.
+//! Exchange of newer bundles between neighbours: one machine per bridge, on its control stream.
 //!
 //! Each end announces its head. The end with the older head requests the newer one. Ends with the same head offer each other the
 //! sections that may cross this edge, and request those that they lack. Heads and sections are sent as they were signed, and the

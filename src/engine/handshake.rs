@@ -1,4 +1,4 @@
-//! Handshake of a bridge: hellos, allowed sets, and the resulting tenants (DESIGN section 6).
+//! Handshake of a bridge: hellos, allowed sets, and the resulting tenants.
 //!
 //! Neither side reveals tenants that the other one may not know: allowed tenants are compared as codes under a key of the
 //! TLS connection, which the node computes. The effective set has the tenants that both sides and the bundle allow.

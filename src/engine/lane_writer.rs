@@ -237,7 +237,7 @@ fn reset(lane: u32) -> Bytes {
     header.freeze()
 }
 
-/// Returns the stream of a tenant's lanes: FNV-1a hash of the tenant id (DESIGN section 6).
+/// Returns the stream of a tenant's lanes: FNV-1a hash of the tenant id.
 fn stream_of(tenant: &str) -> usize {
     let hash = tenant.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     usize::try_from(hash % BRIDGE_STREAMS as u64).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Detection of dead peers, and of data streams that a peer does not read (DESIGN section 5).
+//! Detection of dead peers, and of data streams that a peer does not read.
 //!
 //! A peer is dead if it has sent nothing for max(1 s, 4 × RTT). QUIC sends keep-alives on an idle connection, so a
 //! count of received frames and the clock are enough. A data stream is dead if a probe in it has no answer for max(2 s,

@@ -1,4 +1,4 @@
-//! Pauses before an edge is dialled again (DESIGN section 6: back-off with jitter).
+//! Pauses before an edge is dialled again: back-off with jitter.
 
 use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, REDIAL_MS_MAX, REDIAL_MS_MIN};
 

@@ -1,4 +1,4 @@
-//! Protocol machine of one native session (DESIGN section 10): bytes in, effects out.
+//! Protocol machine of one native session: bytes in, effects out.
 //!
 //! It translates frames to calls of [`crate::client`], and results to frames. A refusal is answered and leaves the
 //! session open. A protocol error ends the session.

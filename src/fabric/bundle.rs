@@ -1,4 +1,4 @@
-//! Making, signing, narrowing and verifying the fabric bundle (DESIGN section 3).
+//! Making, signing, narrowing and verifying the fabric bundle.
 //!
 //! Signatures cover the stored bytes of the head, and its digests those of the sections. Nothing is encoded again for a
 //! comparison.

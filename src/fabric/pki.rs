@@ -1,5 +1,4 @@
-//! Making of keys and certificates: the root, region CAs, leaves and the certificate of the bundle key (DESIGN section
-//! 3).
+//! Making of keys and certificates: the root, region CAs, leaves and the certificate of the bundle key.
 //!
 //! The bundle key is Ed25519, all other keys are ECDSA P-256. This module does not access files; [`mod@crate::apply`] does.
 

@@ -27,7 +27,7 @@ pub use part::{parse_part, render_part};
 
 /// Default validity of leaves, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 90;
-/// Default validity of the bundle, in days (DESIGN section 3).
+/// Default validity of the bundle, in days.
 pub const BUNDLE_DAYS_DEFAULT: u32 = 30;
 /// Default port of native clients over TLS/TCP.
 pub const BROKER_PORT_DEFAULT: u16 = 32010;

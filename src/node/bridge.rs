@@ -1,4 +1,4 @@
-//! Bridges: the live QUIC connection of an edge, from either side (DESIGN section 6).
+//! Bridges: the live QUIC connection of an edge, from either side.
 //!
 //! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both ends
 //! have exchanged hellos and allowed sets. From then on, both ends check every lane against the effective set.

@@ -1,5 +1,5 @@
 //! Congestion controller for bridges. It measures the delivery rate and limits the bytes that wait in QUIC, below the
-//! scheduler (DESIGN section 7).
+//! scheduler.
 //!
 //! Cubic (RFC 9438, from quinn) limits the bytes in flight. [`SendWindow`] limits the bytes that QUIC holds without an
 //! acknowledgement. On a path with a deep buffer, the second limit is much lower. quinn owns the controller, so the

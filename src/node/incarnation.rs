@@ -1,4 +1,4 @@
-//! Starts a new incarnation of the node while it runs (DESIGN section 5, Incarnation). There are three reasons: the
+//! Starts a new incarnation of the node while it runs. There are three reasons: the
 //! fabric knows a later incarnation of this node, a new certificate must certify its link key, or neighbours refuse the
 //! incarnation because the clock was far ahead when it began.
 //!

@@ -1,5 +1,5 @@
-//! Persistent state of a node. Its incarnation is stored before it is used (DESIGN section 5). The version of a bundle is
-//! reserved before the bundle is signed (section 3).
+//! Persistent state of a node. Its incarnation is stored before it is used. The version of a bundle is
+//! reserved before the bundle is signed.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{Error, ErrorKind, Read, Write};

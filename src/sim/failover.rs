@@ -1,5 +1,5 @@
 //! Failover in simulated time: a publisher and a subscriber with more than one path between them, a fault on the path in use, and
-//! the time until a message arrives over another path (DESIGN section 5: under two seconds).
+//! the time until a message arrives over another path. The goal is less than two seconds.
 
 use glocal_core::name::Class;
 use glocal_core::routes::BrokerIndex;

@@ -1,8 +1,8 @@
 //! Encoding and decoding of the frames and slices of the Glocal mesh.
 //!
-//! There are two kinds of frames (DESIGN section 10): control frames with a bincode body under a size limit, and data
+//! There are two kinds of frames: control frames with a bincode body under a size limit, and data
 //! frames with a fixed prefix. Relays decode data frames without allocation and rewrite them with one copy. The data
-//! streams of a bridge consist of slices (DESIGN section 6).
+//! streams of a bridge consist of slices.
 //!
 //! Sizes are checked first. No input from a peer can cause a panic or an allocation beyond a named limit. All encoded
 //! frames can be decoded. This crate does no I/O and uses no clock or randomness. Callers decide if a frame is allowed

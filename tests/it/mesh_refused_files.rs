@@ -49,7 +49,6 @@ fn modified(file: &Path) -> SystemTime {
     file.metadata().unwrap().modified().unwrap()
 }
 
-/// Cases FB-06 and FB-08.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_is_refused_is_taken_as_soon_as_it_is_right() {
     let fabric = Fabric::new();
@@ -73,7 +72,6 @@ async fn a_certificate_that_is_refused_is_taken_as_soon_as_it_is_right() {
     presents(&a, &next).await;
 }
 
-/// Case FB-09.
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_files_are_recognised_by_their_contents() {
     let fabric = Fabric::new();
@@ -84,7 +82,7 @@ async fn changed_files_are_recognised_by_their_contents() {
     eventually("the edge to be closed", async || is_closed().then_some(())).await;
 }
 
-/// Case FB-37: the broker cannot store the bundle, but still disconnects the revoked agent.
+/// The broker cannot store the bundle, but still disconnects the revoked agent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_acts_even_when_it_cannot_be_stored() {
     let fabric = Fabric::new();
@@ -140,7 +138,7 @@ async fn a_bundle_and_a_certificate_take_effect_together_in_either_order() {
     }
 }
 
-/// Cases FB-04 and FB-44: `glocal check` and a starting broker report the same correct reason.
+/// `glocal check` and a starting broker report the same correct reason.
 #[test]
 fn a_file_that_is_not_understood_is_named_by_the_check_and_at_the_start() {
     let fabric = Fabric::new();
@@ -186,7 +184,7 @@ fn a_file_that_is_not_understood_is_named_by_the_check_and_at_the_start() {
     }
 }
 
-/// Case FB-40: one broker has a new `max_payload`, and its neighbour the old one.
+/// One broker has a new `max_payload`, and its neighbour the old one.
 #[tokio::test(flavor = "multi_thread")]
 async fn neighbours_with_different_payload_limits_use_the_lesser_one() {
     let fabric = Fabric::new();

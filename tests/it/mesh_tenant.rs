@@ -1,4 +1,4 @@
-//! Changes of a tenant's own rules by its administrators, with real brokers (issue 18).
+//! Changes of a tenant's own rules by its administrators, with real brokers.
 
 use std::time::Duration;
 

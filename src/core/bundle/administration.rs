@@ -1,4 +1,4 @@
-//! Changes of a section by administrators of its tenant, without the fabric's operator (DESIGN section 4).
+//! Changes of a section by administrators of its tenant, without the fabric's operator.
 //!
 //! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the tenant itself. A
 //! request cannot express any other change. The re-signer verifies each request, signs the changed section, and spreads it like every

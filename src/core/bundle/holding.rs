@@ -1,5 +1,4 @@
-//! Bundle that a running broker holds: the signed head, the sections that it lists, and older sections that await a successor
-//! (DESIGN section 3).
+//! Bundle that a running broker holds: the signed head, the sections that it lists, and older sections that await a successor.
 //!
 //! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in force and
 //! which may be sent over an edge.

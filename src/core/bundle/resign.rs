@@ -1,4 +1,4 @@
-//! Decision of the re-signer: when to sign the bundle again, and with which version (DESIGN section 3).
+//! Decision of the re-signer: when to sign the bundle again, and with which version.
 //!
 //! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections that their
 //! tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in force, and than every version that was reserved for signing before. There is no renewal if a

@@ -1,6 +1,6 @@
 //! Limits for the data streams of a bridge, and for the lanes in them.
 
-/// Largest slice of one lane on a bridge, in bytes (DESIGN section 6).
+/// Largest slice of one lane on a bridge, in bytes.
 pub const SLICE_BYTES_MAX: usize = 16 * 1024;
 /// Pause between an answered probe in a data stream and the next one there, in milliseconds.
 pub const PATH_PROBE_MS: u64 = 500;
@@ -12,7 +12,7 @@ pub const PATH_DEAD_MS_MIN: u64 = 2_000;
 pub const PATH_DEAD_TENANT_MICROS: u64 = 100;
 /// Maximum number of a peer's probes that wait for their answers: four for each stream, of which an honest peer needs one.
 pub const PATH_ANSWERS_MAX: usize = 64;
-/// Data streams per bridge and direction (DESIGN section 6).
+/// Data streams per bridge and direction.
 pub const BRIDGE_STREAMS: usize = 16;
 /// Maximum number of lanes that one peer may hold open on one bridge, unless the tenants of its edge need more.
 pub const BRIDGE_LANES_MAX: usize = 65_536;

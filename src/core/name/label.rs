@@ -23,7 +23,7 @@ fn has_label_form(text: &str) -> bool {
 pub struct TenantId(Arc<str>);
 
 impl TenantId {
-    /// Id of the namespace that all tenants share (DESIGN section 9). No certificate can name it.
+    /// Id of the namespace that all tenants share. No certificate can name it.
     pub const SHARED: &'static str = "tn-shared";
 
     /// Parses a literal tenant id.

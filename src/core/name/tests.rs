@@ -120,7 +120,7 @@ fn inbox_owners_are_read_from_names_and_literal_filters() {
 }
 
 proptest! {
-    /// DESIGN section 2: a raw name never leaves the caller's tenant, for any bytes.
+    /// A raw name never leaves the caller's tenant, for any bytes.
     #[test]
     fn qualify_never_leaves_the_callers_tenant(text in prop::collection::vec(any::<u8>(), 0..64)) {
         let own = tenant("acme");

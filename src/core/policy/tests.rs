@@ -1,4 +1,4 @@
-//! Tests of the policy: every line of DESIGN section 4, and the isolation property.
+//! Tests of the policy: each of its rules, and the isolation property.
 
 use crate::fixtures::{filter, grant, label, node, principal, section, tenant};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Rate limits of one tenant on one broker, shared by all its sessions (DESIGN section 7).
+//! Rate limits of one tenant on one broker, shared by all its sessions.
 //!
 //! A session takes some more tokens than the current message needs, and returns the rest after it has processed its
 //! input. So one lock serves many messages. A second pair of buckets limits the share of a class. Both pairs grant, or

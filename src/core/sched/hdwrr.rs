@@ -56,9 +56,9 @@ mod turns;
 use memory::Share;
 use sums::Sums;
 
-/// Largest slice. It leaves room for the header of a slice that opens its lane (DESIGN section 6).
+/// Largest slice. It leaves room for the header of a slice that opens its lane.
 const SLICE_BYTES_DEFAULT: usize = SLICE_BYTES_MAX - 2 - LABEL_BYTES_MAX;
-/// Slices per second of a busy slow edge: each lasts half a millisecond (DESIGN section 7).
+/// Slices per second of a busy slow edge: each lasts half a millisecond.
 const SLICES_PER_SECOND: u64 = 2000;
 
 /// Limits and units of one edge's scheduler.

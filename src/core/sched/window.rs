@@ -1,4 +1,4 @@
-//! Send window of an edge: enough bytes below its scheduler to keep the path busy, and no more (DESIGN section 7).
+//! Send window of an edge: enough bytes below its scheduler to keep the path busy, and no more.
 //!
 //! The transport sends bytes in the order in which it receives them, without regard to tenants. So the send window is
 //! kept at `rate × (least round trip + 0.5 ms)`, between [`SEND_WINDOW_PACKETS_MIN`] packets and

@@ -1,4 +1,4 @@
-//! Rate limiter of a session, which charges each publish before any other check (DESIGN section 11). So a flood of
+//! Rate limiter of a session, which charges each publish before any other check. So a flood of
 //! forbidden names is limited, too.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Connections of single tenants beside the bridge of a dedicated edge (DESIGN section 6).
+//! Connections of single tenants beside the bridge of a dedicated edge.
 //!
 //! The bridge itself carries no lanes of tenants. The end that dialled it opens a further connection for each tenant that
 //! both ends allow. Its first frame proves that the dialler also holds the bridge. It carries only lanes of that tenant.

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::edge_status::Failure;
 use crate::fine_timer::FineTimer;
 
-/// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short (DESIGN section 7).
+/// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short.
 pub(super) const FILL_BYTES: usize = 64 * 1024;
 /// Time limit for a write that the peer does not read.
 pub(super) const UNREAD: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Renews the bundle's signature, if the bundle names this node as the re-signer (DESIGN section 3).
+//! Renews the bundle's signature, if the bundle names this node as the re-signer.
 //!
 //! `glocal_core::bundle::resign` decides the time and the contents. This module ensures that no crash harms the fabric.
 //! It verifies the current bundle again, reserves the next version on disk, and signs it. Then it verifies the result

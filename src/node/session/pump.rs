@@ -21,7 +21,7 @@ use super::read_buffer::{LARGE_READ_BYTES, ReadBuffer};
 use crate::clock::Clock;
 use crate::read_ahead::Transport;
 
-/// Maximum number of bytes in one write to a client that reads much (DESIGN section 11).
+/// Maximum number of bytes in one write to a client that reads much.
 const LARGE_WRITE_BYTES: usize = 64 * 1024;
 /// Maximum number of bytes in one write to other clients: one TLS record.
 const WRITE_BYTES: usize = 16 * 1024;

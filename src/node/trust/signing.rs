@@ -1,4 +1,4 @@
-//! Key with which this node signs bundles, if it is the re-signer (DESIGN section 3).
+//! Key with which this node signs bundles, if it is the re-signer.
 //!
 //! The key's certificate is verified at the start, exactly as other brokers verify it in a bundle. An invalid one is
 //! therefore detected at once, and not when half of a bundle's validity has passed.

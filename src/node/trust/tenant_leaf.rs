@@ -1,4 +1,4 @@
-//! Certificates for the connections of single tenants on dedicated edges (DESIGN section 6).
+//! Certificates for the connections of single tenants on dedicated edges.
 //!
 //! Such a certificate contains the name of a broker and has the same issuers as the broker's own, but its `O` is the
 //! tenant. It is valid only for this tenant's connection beside an existing bridge. It cannot open a bridge or a session.

@@ -218,7 +218,7 @@ fn sizes_are_checked_before_anything_is_parsed() {
 
 #[test]
 fn a_new_bundle_acts_on_chains_already_verified() {
-    // Attack 23 and RB-52: a cached chain still needs admission.
+    // Attack 23: a cached chain still needs admission.
     let fabric = Fabric::new();
     let trust = fabric.trust("region-a/a1", plain());
     let (leaf, other) = (fabric.agent("acme", "region-a", "x"), fabric.agent("acme", "region-a", "y"));
@@ -247,7 +247,7 @@ fn a_new_bundle_acts_on_chains_already_verified() {
 
 #[test]
 fn a_removed_root_invalidates_its_certificates() {
-    // RB-49: a reload removes one of two roots whose region CAs may both issue acme.
+    // A reload removes one of two roots whose region CAs may both issue acme.
     let (kept, removed) = (Fabric::new(), Fabric::new());
     let both = kept.root.pem() + &removed.root.pem();
     let roots = roots_from_pem(both.as_bytes(), unix_now()).unwrap();

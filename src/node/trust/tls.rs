@@ -234,7 +234,7 @@ fn transport(idle_ms: u64) -> Result<TransportConfig, TlsError> {
     Ok(transport)
 }
 
-/// Configures bridges: one bidirectional control stream, and the data streams (DESIGN section 6).
+/// Configures bridges: one bidirectional control stream, and the data streams.
 fn bridge_transport() -> Result<TransportConfig, TlsError> {
     let mut transport = transport(BRIDGE_IDLE_MS_MAX)?;
     // Larger datagrams need half as much processor time per byte. Paths that do not support them keep smaller ones.

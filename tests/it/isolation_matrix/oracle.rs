@@ -1,4 +1,4 @@
-//! Expected results of the matrix. They come from tables that were written by hand from DESIGN (sections 2, 4 and 9), and from no code
+//! Expected results of the matrix. They come from tables that restate the rules for names, policy and naming modes, and from no code
 //! of the broker.
 
 use glocal_core::name::Class;

@@ -1,4 +1,4 @@
-//! Streams that are cut into arbitrary chunks or corrupted (RB-58, RB-59).
+//! Streams that are cut into arbitrary chunks or corrupted.
 
 use proptest::prelude::*;
 

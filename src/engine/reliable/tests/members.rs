@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Case FB-35: three members behind one edge and one behind another.
+/// Three members behind one edge and one behind another.
 #[test]
 fn every_member_of_a_group_gets_an_equal_part_wherever_it_is() {
     let mut line = Line::new();

@@ -1,4 +1,4 @@
-//! All control and data frames, before and after the handshake (attacks 3, 18; RB-19, RB-58).
+//! All control and data frames, before and after the handshake (attacks 3, 18; RB-19).
 
 use super::*;
 

@@ -61,7 +61,7 @@ fn secrets_do_not_show() {
     assert!(!identity.contains("PRIVATE"));
 }
 
-/// Case FB-39: the authority of the region expires long before the leaf.
+/// The authority of the region expires long before the leaf.
 #[test]
 fn the_first_certificate_of_the_chain_to_expire_counts() {
     let mut fabric = Fabric::new();
