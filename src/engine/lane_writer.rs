@@ -53,7 +53,8 @@ pub struct LaneWriter {
     head_bytes: usize,
 }
 
-/// Memory allocated at once for joined parts, in bytes.
+/// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every packet
+/// short.
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {

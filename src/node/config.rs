@@ -42,7 +42,7 @@ pub struct Config {
     pub node: NodeId,
     /// Role of the node, from `is_global`, `is_region` and `is_agent`.
     pub role: NodeRole,
-    /// `tenant_id`: the tenant of the node's own parts, such as its advisories.
+    /// `tenant_id`: the tenant under which policy checks the requests on the operators' socket.
     pub tenant_id: TenantId,
     /// `tenant_namespacing`: false for Cresco's flat names. Without effect if `transition` is true.
     pub tenant_namespacing: bool,

@@ -1,7 +1,7 @@
 //! Settings of the GNU C library, which are read from the environment at the start of a process.
 //!
-//! `docs/PERFORMANCE.md` has the measurements. The broker restarts itself in the same process with the tunables in its
-//! environment.
+//! The broker restarts itself in the same process with the tunables in its environment. mimalloc and jemalloc are no
+//! alternative: they take as much CPU time per message, or more.
 //!
 //! - **Freed memory is merged at once.** By default, small pieces are collected and merged later, all of them in one
 //!   call of `malloc` or `free`. After a peer has made the broker free a million pieces, this call takes 100 ms.

@@ -58,7 +58,8 @@ use sums::Sums;
 
 /// Largest slice. It leaves room for the header of a slice that opens its lane.
 const SLICE_BYTES_DEFAULT: usize = SLICE_BYTES_MAX - 2 - LABEL_BYTES_MAX;
-/// Slices per second of a busy slow edge: each lasts half a millisecond.
+/// Slices per second of a busy slow edge: each lasts half a millisecond. Longer ones wait in the link ahead of other
+/// tenants' messages. A wake for every packet doubles the CPU time, and raises their latency, too.
 const SLICES_PER_SECOND: u64 = 2000;
 
 /// Limits and units of one edge's scheduler.

@@ -12,7 +12,7 @@
 //! - A peer that gets its processor only now and then sends acknowledgements in bursts. The path then seems longer than
 //!   its least round trip, and the window would be too small and shrink further. So the recent burst beyond the rate is
 //!   added to the window: up to [`SEND_BURST_MICROS_MIN`] of the rate, or up to [`SEND_BURST_MICROS_MAX`] if the rate
-//!   falls otherwise.
+//!   falls otherwise. The full addition is not the default, because every tenant waits behind the bytes in the window.
 //! - If the least round trip was not seen again for [`RTT_AGE_MICROS`], it is measured afresh. The window is small
 //!   during that time, so that the edge's own queue is not measured.
 

@@ -14,7 +14,8 @@ use super::path::Path;
 use crate::context::Context;
 use crate::edge_status::Failure;
 
-/// Maximum number of chunks that are read from a stream at once. QUIC returns one chunk for each packet.
+/// Maximum number of chunks that are read from a stream at once. QUIC returns one chunk for each packet, and a
+/// packet holds only a few messages, too few for a batch.
 const CHUNKS: usize = 48;
 
 /// Reads the peer's data streams in tasks of `streams`, until one of them ends the bridge.

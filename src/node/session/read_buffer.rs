@@ -9,7 +9,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::read_ahead::AHEAD_BYTES;
 
-/// Number of bytes to read before processing, for a client that sends much.
+/// Number of bytes to read before processing, for a client that sends much. Batches of 128 KiB save a tenth of the CPU
+/// time, but other tenants then wait longer behind a flood.
 const LARGE_BATCH_BYTES: usize = 64 * 1024;
 /// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
 const RECORD_BYTES: usize = 16 * 1024;
