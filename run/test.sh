@@ -130,7 +130,7 @@ lints() (
 
 tests() {
     local skipped=()
-    can_run 'the commands in the documents' python || skipped+=(--skip documents_show_the_real_output)
+    can_run 'the commands and charts in the documents' python || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
     # Most tests with brokers wait more than they compute.
     run_tests "$(($(nproc) + 3))" "${skipped[@]}"

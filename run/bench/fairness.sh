@@ -37,7 +37,7 @@ usage: run/bench/fairness.sh [--rate MBIT] [--duration SECONDS] [--rounds N] [--
   --flood F      only these floods, such as live:1024:10 for ten tenants that publish 1 KiB in live
   --peer NAME    beside the brokers of others, under the raw load of run/bench/peers.sh: nats-2.9, nats-2.15, zenoh, all, or ours
                  for this broker only; may be repeated. A peer that cannot be installed is left out by name
-  --write        writes the table of --peer into docs/PERFORMANCE.md, between its two markers
+  --write        replaces docs/figures/fairness.md by the table of --peer, and draws its chart
 
 examples:
   run/bench/fairness.sh                              this broker, every class and size; twenty minutes
@@ -200,16 +200,12 @@ floods_run() {
     done
 }
 
-# The table of peers, into the document.
 write() {
-    {
-        printf 'Medians of %s rounds of %s s (least–greatest), brokers in turns, each started afresh for each round; the link is made by %s, TCP keeps\n' \
-            "$ROUNDS" "$SECONDS_EACH" "$(if [ "$VIA" = netns ]; then printf 'tc tbf'; else printf 'tbf-proxy'; fi)"
-        printf 'to its pace by %s, the machine had a load of %s before.\n\n' "$(cat /proc/sys/net/ipv4/tcp_congestion_control 2>/dev/null || printf '?')" "$BUSY"
-        cat "$MESH_DIR/table"
-        printf '\n'
-    } >"$MESH_DIR/found"
-    into_document fairness "$MESH_DIR/found"
+    local link='tc tbf' congestion
+    [ "$VIA" = netns ] || link=tbf-proxy
+    congestion=$(cat /proc/sys/net/ipv4/tcp_congestion_control 2>/dev/null || printf '?')
+    write_figures fairness 'Latency of a tenant beside a flood' \
+        "Medians of $ROUNDS rounds of $SECONDS_EACH s (least–greatest), brokers in turns. Link: $link, TCP with $congestion." "$MESH_DIR/table"
 }
 
 # What else the machine does, before this script adds to it.

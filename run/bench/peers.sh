@@ -24,7 +24,7 @@ usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW
   --rows ROW,…    what is measured: $ROWS
   --many N        messages of 256 B to N subjects in turn, in a row of its own (many-N); with as many as --count, none repeats.
                   May be repeated. Without --rows, nothing else is measured
-  --write         writes the tables into docs/PERFORMANCE.md, between its two markers
+  --write         replaces docs/figures/peers.md by the tables of this run, and draws their chart; needs Python 3.11
   --install-only  installs the others below target/peers, and ends
 
 examples:
@@ -204,12 +204,8 @@ done
 awk -v tables="$WORK/tables" -v goals="$WORK/goals" -v labels="$LABELS" -f "$HERE/peers/judge.awk" "$WORK/results"
 cat "$WORK/tables"
 if $WRITE; then
-    {
-        printf 'Medians of %s rounds (least–greatest), %s messages in each, brokers in turns, on a machine with a load of %s.\n\n' \
-            "$ROUNDS" "$COUNT" "$BUSY"
-        cat "$WORK/tables"
-    } >"$WORK/found"
-    into_document peers "$WORK/found"
+    write_figures peers 'Glocal beside other brokers' \
+        "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns." "$WORK/tables"
 fi
 cat "$WORK/goals"
 ! grep -q ' short$' "$WORK/goals"

@@ -4,7 +4,7 @@
 # listens: of everything that tenantB's agents publish, not a byte reaches it, counted on the wire. Ends with totals; the exit
 # code is the number of failures.
 #
-#   run/tests/edge_filter_test.sh --messages 1000000     the figure in docs/PERFORMANCE.md
+#   run/tests/edge_filter_test.sh --messages 1000000     the long run; five minutes
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -47,6 +47,28 @@ fn documents_show_the_real_output() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
+#[test]
+fn charts_show_their_figures() {
+    let draw = |page: &Path| {
+        let output = Command::new("python3").arg(root().join("run/bench/charts.py")).arg(page).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    for name in ["peers", "fairness"] {
+        let page = root().join(format!("docs/figures/{name}.md"));
+        let chart = std::fs::read_to_string(page.with_extension("svg")).unwrap();
+        assert!(draw(&page) == chart, "the chart of {name} is out of date: draw it with run/bench/charts.py");
+    }
+
+    let page = tempfile::NamedTempFile::new().unwrap();
+    let rows = "| glocal | 1 (1–2) | |\n| a & b | 4 (3–4) | 0.25 |\n| c | – | |\n";
+    std::fs::write(&page, format!("# Title\n\nRun.\n\n| load | ms | glocal / this |\n| - | - | - |\n{rows}")).unwrap();
+    let chart = draw(page.path());
+    for part in [r#"width="55.0""#, r#"width="220.0""#, ">a &amp; b<", ">–<"] {
+        assert!(chart.contains(part), "no {part} in {chart}");
+    }
+}
+
 fn documents() -> Vec<String> {
     let mut found: Vec<String> = ["README.md".to_owned()].into_iter().filter(|f| root().join(f).exists()).collect();
     let mut docs: Vec<String> = std::fs::read_dir(root().join("docs"))

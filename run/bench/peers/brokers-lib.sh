@@ -37,13 +37,16 @@ install_peers() {
     done <"$WORK/installed"
 }
 
-# into_document MARKER FILE: what docs/PERFORMANCE.md has between its two markers of this name, from now on, and who is left out.
-into_document() {
-    local document=$REPO/docs/PERFORMANCE.md line
-    { cat "$2" && for line in "${LEFT_OUT[@]}"; do printf 'Left out: %s.\n\n' "$line"; done; } >"$WORK/written"
-    [ "$(grep -c "^<!-- /\{0,1\}$1 -->\$" "$document")" -eq 2 ] || die "$document has lost its markers"
-    sed -e "/^<!-- $1 -->\$/r $WORK/written" -e "/^<!-- $1 -->\$/,/^<!-- \/$1 -->\$/{/^<!-- /!d}" "$document" >"$WORK/document"
-    cat "$WORK/document" >"$document"
+# write_figures NAME TITLE METHOD TABLES: replaces the page NAME in docs/figures by the tables in this file, and draws its chart.
+write_figures() {
+    local figures=$REPO/docs/figures/$1 line
+    {
+        printf '# %s\n\n<!-- Written by run/bench/%s.sh --write. The chart beside this file is drawn from it. -->\n\n' "$2" "$1"
+        printf '%s Machine: %s cores, load %s.\n\n%s\n' "$3" "$(nproc)" "$BUSY" "$(cat "$4")"
+        for line in "${LEFT_OUT[@]}"; do printf '\nLeft out: %s.\n' "$line"; done
+    } >"$figures.md"
+    python3 "$REPO/run/bench/charts.py" "$figures.md" >"$WORK/chart.svg"
+    cat "$WORK/chart.svg" >"$figures.svg"
 }
 
 # on PROCESSOR COMMAND…: in place of this shell.

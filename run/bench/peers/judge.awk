@@ -79,7 +79,7 @@ function no_worse(name, row, ours, field,    i, best) {
 
 END {
     cpu = "broker_cpu_s_per_million"
-    flow = "thousand messages/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;broker CPU s a million=" cpu "/1:%.3f"
+    flow = "thousand messages/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;broker CPU s per million messages=" cpu "/1:%.3f"
     table("pair-16", "1→1, 16 B", flow)
     table("pair-256", "1→1, 256 B", flow)
     table("pair-1024", "1→1, 1 KiB", flow)
@@ -91,9 +91,9 @@ END {
     table("request", "request/reply, 256 B", "p99 µs=p99_us/1:%.0f;broker CPU µs each=" cpu "/1:%.0f;p50 µs=p50_us/1:%.0f")
     table("connect", "new mTLS connections", "each second=per_s/1:%.0f;load busy=load_busy/1:%.2f;broker CPU ms each=" cpu "/1000:%.3f")
     table("idle", "idle mTLS connections", "KiB each=kib_per_connection/1:%.1f")
-    table("fanout", "1→1000, 256 B", "thousand deliveries/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;broker CPU s a million deliveries=" cpu "/1:%.3f")
-    table("link", "across one link, 256 B", "thousand messages/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;CPU s a million, subscriber's broker=far_cpu_s_per_million/1:%.3f;publisher's=" cpu "/1:%.3f")
-    table("transit", "across two links, 256 B", "thousand messages/s=per_s/1000:%.0f;CPU s a million, publisher's broker=" cpu "/1:%.3f;subscriber's=far_cpu_s_per_million/1:%.3f;between=middle_cpu_s_per_million/1:%.3f")
+    table("fanout", "1→1000, 256 B", "thousand deliveries/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;broker CPU s per million deliveries=" cpu "/1:%.3f")
+    table("link", "across one link, 256 B", "thousand messages/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;CPU s per million, subscriber's broker=far_cpu_s_per_million/1:%.3f;CPU s per million, publisher's broker=" cpu "/1:%.3f")
+    table("transit", "across two links, 256 B", "thousand messages/s=per_s/1000:%.0f;CPU s per million, publisher's broker=" cpu "/1:%.3f;subscriber's=far_cpu_s_per_million/1:%.3f;between=middle_cpu_s_per_million/1:%.3f")
 
     ratio("nats.cpu_16B_vs_2.15", "pair-16", "glocal-nats", "nats-2.15", cpu, 0.5, -1)
     ratio("nats.cpu_256B_vs_2.15", "pair-256", "glocal-nats", "nats-2.15", cpu, 0.25, -1)
