@@ -349,7 +349,7 @@ metric_at_least() {
 }
 
 # losses NODE: the counters of lost messages that are not zero. Some reasons of drops mean a repeated copy, and 'gone' a subscriber
-# that has ended (docs/OPERATIONS.md, "Reasons of drops").
+# that has ended (docs/MONITORING.md#reasons-of-drops).
 losses() {
     http_get "$(node_key "$1" ops_listen)" /metrics |
         awk '/^glocal_(dropped|lost)_total/ && !/reason="(gone|early|repeat|unsaid)"/ && $NF > 0'

@@ -1,10 +1,10 @@
-//! Tables of attacks and cases in `docs/SECURITY.md`. All tests that they name must exist.
+//! Tables of attacks and cases in `tests/README.md`. All tests that they name must exist.
 
 use std::collections::BTreeSet;
 
 use super::{files, report, root, scan, text};
 
-const DOCUMENT: &str = "docs/SECURITY.md";
+const DOCUMENT: &str = "tests/README.md";
 
 /// Returns the names of all test functions, and of all functions in test files.
 pub(crate) fn every_test() -> BTreeSet<String> {
@@ -28,7 +28,7 @@ pub(crate) fn sources_of(directory: &str) -> Vec<String> {
 
 /// Returns the first and the last cell of every row of the table under a heading.
 fn rows(document: &str, heading: &str) -> Vec<(String, String)> {
-    let (_, section) = document.split_once(heading).unwrap_or_else(|| panic!("{DOCUMENT} has no '{heading}'"));
+    let (_, section) = document.split_once(heading).unwrap_or_else(|| panic!("there is no heading {heading:?}"));
     let section = section.split("\n## ").next().unwrap();
     let table = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| ---"));
     let cells = table.skip(1).map(|line| line.trim_matches('|').split(" | ").map(str::trim).collect::<Vec<_>>());
@@ -40,14 +40,13 @@ fn tests_that_the_tables_name_exist() {
     let document = text(DOCUMENT).unwrap();
     let tests = every_test();
     let mut breaches = Vec::new();
-    for heading in ["\n## The attacks\n", "\n## Cases\n"] {
+    for heading in ["\n## Attacks\n", "\n## Cases\n"] {
         let rows = rows(&document, heading);
         assert!(rows.len() > 10, "{heading}: {} rows", rows.len());
         for (row, cell) in rows {
             for name in cell.split('`').skip(1).step_by(2) {
                 let is_there = if name.contains('/') { root().join(name).is_file() } else { tests.contains(name) };
-                // A production function that checks a rule itself is named with its file.
-                if !is_there && !cell.contains(&format!("`{name}` in `")) {
+                if !is_there {
                     breaches.push(format!("{DOCUMENT}: row {row}: there is no test {name}"));
                 }
             }
@@ -56,19 +55,26 @@ fn tests_that_the_tables_name_exist() {
     report("tables name tests that exist", &breaches);
 }
 
-/// Each case that a test or script names must have a row.
 #[test]
-fn cases_that_tests_name_have_a_row() {
+fn every_attack_has_a_row_of_tests() {
+    let numbers = |document: &str, heading: &str| -> Vec<String> {
+        rows(&text(document).unwrap(), heading).into_iter().map(|(number, _)| number).collect()
+    };
+    assert_eq!(numbers("docs/SECURITY.md", "\n## The attacks\n"), numbers(DOCUMENT, "\n## Attacks\n"));
+}
+
+/// Each case that any file names must have a row.
+#[test]
+fn cases_that_files_name_have_a_row() {
     let document = text(DOCUMENT).unwrap();
     let rows: BTreeSet<String> = rows(&document, "\n## Cases\n").into_iter().map(|(case, _)| case).collect();
     let mut breaches = Vec::new();
-    for file in files().iter().filter(|f| f.starts_with("tests/it/mesh_") || f.starts_with("run/tests/")) {
-        for line in text(file).unwrap().lines().filter(|line| line.contains("ase RB-") || line.contains("ases RB-")) {
-            for number in line.split("RB-").skip(1) {
-                let case = format!("RB-{}", number.chars().take_while(char::is_ascii_digit).collect::<String>());
-                if !rows.contains(&case) {
-                    breaches.push(format!("{file}: {case} has no row in {DOCUMENT}"));
-                }
+    for file in files() {
+        let Some(text) = text(&file) else { continue };
+        for word in text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-') {
+            let number = word.strip_prefix("RB-").or_else(|| word.strip_prefix("FB-"));
+            if number.is_some_and(|number| number.parse::<u32>().is_ok()) && !rows.contains(word) {
+                breaches.push(format!("{file}: {word} has no row in {DOCUMENT}"));
             }
         }
     }

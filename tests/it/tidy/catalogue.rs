@@ -39,8 +39,9 @@ fn document() -> String {
          ```\n\n\
          where `uid` is the first 16 hexadecimal digits of the certificate's SHA-256 fingerprint, fields are escaped and cut\n\
          to a limit, and `{own}` is the caller's own tenant. Refusals are always counted; their log lines are limited per\n\
-         principal. Where Cresco has a text for a reason, the text is Cresco's.\n\n\
-         This file is written by a test from `src/core/deny.rs`: `UPDATE_DOCS=1 cargo test --test it tidy`.\n\n\
+         tenant. Where Cresco has a text for a reason, the text is Cresco's.\n\
+         [MONITORING.md](MONITORING.md#a-broker-refuses-something) has the repairs.\n\n\
+         <!-- Made from the catalogue in the source. After a change there: UPDATE_DOCS=1 cargo test --test it tidy -->\n\n\
          | code | text | meaning |\n| --- | --- | --- |\n",
     );
     for reason in Deny::ALL {
