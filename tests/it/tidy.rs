@@ -1,4 +1,4 @@
-//! Checks of the rules for the source code: layers, sizes, dependencies, limits, the deny catalogue, and files in the repository.
+//! Checks of the rules for the source code: layers, sizes, dependencies, limits, the deny catalogue, links, and files in the repository.
 //!
 //! Each test collects all violations before it fails, one per line, with file and line number. Exceptions are lists in the tests,
 //! each with a reason.
@@ -7,6 +7,7 @@ mod cases;
 mod catalogue;
 mod circles;
 mod layers;
+mod links;
 mod repository;
 mod scan;
 mod sizes;
