@@ -165,6 +165,12 @@ impl Client {
         self.inner().closed.cancelled().await;
     }
 
+    /// Returns true if the client has a connection to a broker now.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        !self.is_closed() && lock(&self.inner().state).is_online
+    }
+
     /// Returns true if the client is closed for good: by [`Client::close`], or because it stopped reconnecting.
     #[must_use]
     pub fn is_closed(&self) -> bool {

@@ -169,6 +169,8 @@ pub(crate) struct State {
     pub(crate) session: Arc<Session>,
     /// Number of connects and disconnects so far.
     pub(crate) epoch: u64,
+    /// True while there is a connection.
+    pub(crate) is_online: bool,
     pub(crate) entries: HashMap<u32, Arc<Entry>>,
     pub(crate) pending: HashMap<u64, Pending>,
     pub(crate) requests: HashMap<u64, Arc<Backlog>>,
@@ -208,6 +210,7 @@ impl Inner {
             state: Mutex::new(State {
                 session: Arc::new(session),
                 epoch: 0,
+                is_online: false,
                 entries: HashMap::new(),
                 pending: HashMap::new(),
                 requests: HashMap::new(),
@@ -240,6 +243,7 @@ impl Inner {
         self.max_payload.store(session.max_payload, Ordering::Relaxed);
         let mut state = lock(&self.state);
         state.session = Arc::new(session.clone());
+        state.is_online = true;
         state.epoch += 1;
         state.mux = None;
         state.entries.retain(|_, entry| !entry.is_for_replies);
@@ -267,6 +271,7 @@ impl Inner {
     pub(crate) fn go_offline(&self) {
         self.outbox.go_offline();
         let mut state = lock(&self.state);
+        state.is_online = false;
         state.epoch += 1;
         state.mux = None;
         let pending = std::mem::take(&mut state.pending);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use glocal_client::{Acknowledgement, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::support::fabric::Fabric;
@@ -87,7 +87,7 @@ async fn errors_name_the_next_step() {
         ("get log 7", "no message found", "stream info"),
         ("create other --subject jobs.a", "overlap", "--subject"),
         ("create jobs --max-messages 3", "other settings: max_msgs", "--update"),
-        ("create jobs --max-age 1s --update", "window", "--duplicate-window"),
+        ("create jobs --max-age 1s --duplicate-window 2s --update", "window", "--duplicate-window"),
         ("create jobs --lease 1,2,3 --deliveries 2 --update", "backoff", "--deliveries"),
         ("put jobs x --every 10ms", "pattern", "at least 1s"),
         ("create jobs -c second", "consumer second", "--filter"),
@@ -261,4 +261,49 @@ async fn a_follower_keeps_its_leases_while_its_reader_waits() {
     let is_empty = async || (shell.json("usage").await[0]["messages"] == 0).then_some(());
     eventually("all acknowledgements", is_empty).await;
     assert_eq!(shell.json("usage").await[0]["delivered"], JOBS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipe_that_closes_loses_no_job_and_leaves_no_lease() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue --lease 1h").await;
+    for mode in ["--follow", "--count 9"] {
+        shell.run("put jobs --lines", b"one\ntwo\nthree\nfour\n", 0).await;
+        let mut worker = shell.spawn(&format!("pull jobs --ack --raw {mode}"));
+        let mut pipe = worker.stdout.take().unwrap();
+        // The reader takes the first job and one byte of the second.
+        soon("the first bytes", pipe.read_exact(&mut [0; 5])).await.unwrap();
+        drop(pipe);
+        assert!(soon("the end of the worker", worker.wait()).await.unwrap().success());
+        assert_eq!(shell.ok("pull jobs --ack --raw --count 9 --wait 0").await, "two\nthree\nfour\n", "{mode}");
+    }
+    shell.ok("put jobs last").await;
+    let mut idle = shell.spawn("pull jobs --ack --raw --follow");
+    soon("the job", idle.stdout.take().unwrap().read_exact(&mut [0; 5])).await.unwrap();
+    assert!(soon("the end of an idle follower", idle.wait()).await.unwrap().success());
+    assert_eq!(shell.json("usage").await[0]["messages"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_lowers_the_window_and_a_lease_of_zero_is_refused() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue").await;
+    for (flags, seconds) in [("--max-age 1m", 60_u64), ("--max-age 30s --queue", 30), ("--max-age 1h", 30)] {
+        shell.ok(&format!("create jobs --update {flags}")).await;
+        assert_eq!(shell.json("list").await[0]["config"]["duplicate_window"], seconds * 1_000_000_000);
+    }
+    for lease in ["0s", "1s,0"] {
+        let printed = shell.run(&format!("create jobs --update --lease {lease}"), b"", 2).await;
+        assert!(String::from_utf8(printed).unwrap().contains("longer than 0"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redrive_names_the_stream_that_is_full() {
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue --max-messages 1").await;
+    shell.ok("put jobs bad").await;
+    shell.ok("pull jobs --term bad").await;
+    shell.ok("put jobs good").await;
+    shell.fails("redrive jobs", b"", "error: jobs: maximum messages", "is full").await;
 }

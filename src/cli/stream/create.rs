@@ -69,7 +69,7 @@ struct Reader {
     #[arg(long, value_name = "FILTER")]
     filter: Vec<String>,
     /// Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery.
-    #[arg(long, value_name = "DURATION", value_delimiter = ',', value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_delimiter = ',', value_parser = lease)]
     lease: Vec<u64>,
     /// Number of deliveries after which a message is a dead letter; 5 by default.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -77,6 +77,14 @@ struct Reader {
     /// Delivers a message only when the one before it on its subject is done.
     #[arg(long)]
     ordered: bool,
+}
+
+/// Parses a lease. The home would take 0 for its default.
+fn lease(text: &str) -> Result<u64, String> {
+    match duration(text)? {
+        0 => Err("a lease must be longer than 0; without --lease, it is 30s".to_owned()),
+        ns => Ok(ns),
+    }
 }
 
 /// Stream or consumer that the command has dealt with.
@@ -215,6 +223,7 @@ async fn ensure(
     let old = home.find(&about, &request, Value::Null, missing).await?;
     let mut config = old.as_ref().map_or(defaults, |info| at(info, "/config").clone());
     let changed = merge(&mut config, given);
+    fit_window(&mut config, given);
     let (action, change) = match old {
         Some(info) if changed.is_empty() => {
             return Ok(Part { stream: stream.to_owned(), info, line: format!("{about} exists"), change: Change::None });
@@ -243,6 +252,14 @@ async fn ensure(
     let line = format!("{action}d {about} for {}", subjects(&info));
     let change = if consumer.is_some() { Change::Consumer } else { change };
     Ok(Part { stream: stream.to_owned(), info, line, change })
+}
+
+/// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
+fn fit_window(config: &mut Value, given: &Value) {
+    let max_age = number(config, "/max_age");
+    if at(given, "/duplicate_window").is_null() && max_age > 0 && number(config, "/duplicate_window") > max_age {
+        merge(config, &json!({ "duplicate_window": max_age }));
+    }
 }
 
 /// Copies all settings that are not null into a configuration. Returns the keys that have changed.

@@ -5,11 +5,12 @@
 
 use std::process::ExitCode;
 
+use glocal_client::StreamError;
 use serde_json::{Value, json};
 
 use super::consumer::{Choice, Consumer};
 use super::get::Entry;
-use super::home::{Home, at, number};
+use super::home::{Home, STREAM_FULL, TOO_LARGE, at, number};
 use super::report::print_list;
 use crate::cli::output::{complain, counted};
 use crate::cli::status::{cells, text};
@@ -102,7 +103,13 @@ pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCo
     let consumer = args.choice.find(home).await?;
     let mut count = number(&consumer.ask(home, "REDRIVE", Value::Null).await?, "/redriven");
     if let Some((letters, _)) = letters_of(home, &consumer).await? {
-        count += number(&home.ask(&letters, &format!("STREAM.REDRIVE.{letters}"), Value::Null).await?, "/redriven");
+        let answer = home.streams.api(&format!("STREAM.REDRIVE.{letters}"), Value::Null).await;
+        let answer = answer.map_err(|error| match error {
+            // The limits are those of the stream that takes the messages.
+            StreamError::Refused { err_code: STREAM_FULL | TOO_LARGE, .. } => home.advised(&consumer.stream, error),
+            _ => home.advised(&format!("from {letters} to {}", consumer.stream), error),
+        })?;
+        count += number(&answer, "/redriven");
     }
     home.say(&json!({ "redriven": count }), &format!("{} will be delivered again", counted(count, "message")))
 }

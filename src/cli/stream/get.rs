@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use glocal_client::{Headers, StreamError};
 use serde_json::{Value, json};
 
-use super::home::{Home, NO_MESSAGE, at, name, number};
+use super::damage;
+use super::home::{Home, NO_MESSAGE, at, is_damage, name, number};
 use crate::cli::message::object;
 use crate::cli::output::{Out, escape};
 
@@ -74,15 +75,17 @@ pub(super) struct Entry {
 impl Entry {
     /// Reads the message that `which` selects.
     pub(super) async fn read(home: &Home, stream: &str, which: Value) -> anyhow::Result<Self> {
-        let first = home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), from_byte(which, 0)).await?;
-        Self::complete(home, stream, first).await
+        match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), from_byte(which.clone(), 0)).await {
+            Ok(first) => Self::complete(home, stream, first).await,
+            Err(error) => Err(damage::advised(home, stream, &which, error).await),
+        }
     }
 
     /// Reads one message. Returns `None` if it is damaged.
     pub(super) async fn read_if_sound(home: &Home, stream: &str, seq: u64) -> anyhow::Result<Option<Self>> {
         match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), from_byte(json!({ "seq": seq }), 0)).await {
             Ok(first) => Self::complete(home, stream, first).await.map(Some),
-            Err(StreamError::Refused { description, .. }) if description.contains("damaged") => Ok(None),
+            Err(error) if is_damage(&error) => Ok(None),
             Err(error) => Err(home.advised(stream, error)),
         }
     }
@@ -90,8 +93,10 @@ impl Entry {
     /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
     pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
         let which = from_byte(json!({ "seq": from, "next_by_subj": filter }), 0);
-        let Some(first) = home.find(stream, &format!("STREAM.MSG.GET.{stream}"), which, NO_MESSAGE).await? else {
-            return Ok(None);
+        let first = match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), which.clone()).await {
+            Ok(first) => first,
+            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => return Ok(None),
+            Err(error) => return Err(damage::advised(home, stream, &which, error).await),
         };
         let entry = Self::complete(home, stream, first).await?;
         *from = entry.seq.saturating_add(1);
@@ -136,7 +141,7 @@ impl Entry {
 }
 
 /// Asks for the part of a message that begins at a byte of its headers and payload.
-fn from_byte(mut which: Value, byte: usize) -> Value {
+pub(super) fn from_byte(mut which: Value, byte: usize) -> Value {
     if let Some(keys) = which.as_object_mut() {
         keys.insert("glocal_from_byte".to_owned(), byte.into());
     }

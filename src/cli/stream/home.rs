@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use glocal_client::{Client, RequestError, StreamError, Streams};
 use serde_json::{Value, json};
 
+use super::outage::Outage;
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::output::{self, escape};
@@ -16,6 +17,13 @@ use crate::cli::units::seconds;
 pub(super) const NO_CONSUMER: u64 = 10014;
 pub(super) const NO_MESSAGE: u64 = 10037;
 pub(super) const NO_STREAM: u64 = 10059;
+/// Error numbers for a message that exceeds a limit of its stream.
+pub(super) const STREAM_FULL: u64 = 10077;
+pub(super) const TOO_LARGE: u64 = 10054;
+
+/// Hint for a request that no home answers.
+pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
+                                  the edges to it must allow the tenant";
 
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
@@ -30,13 +38,14 @@ pub(super) struct Remote<A: clap::Args> {
     args: Box<A>,
     #[command(flatten)]
     connect: ConnectArgs,
-    /// True if the command survives a restart of its broker.
+    /// True if the command survives a restart of its broker, and waits for the home.
     #[arg(skip)]
     reconnects: bool,
 }
 
 impl<A: clap::Args> Remote<A> {
-    /// Lets the command survive a restart of its broker, if its arguments ask for that.
+    /// Lets the command survive an outage of its broker or the home, if its arguments ask for that. Its requests must be safe
+    /// to repeat.
     pub(super) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
         Self { reconnects: is_wanted(&self.args), ..self }
     }
@@ -48,7 +57,8 @@ impl<A: clap::Args> Remote<A> {
     ) -> anyhow::Result<ExitCode> {
         block_on(async move {
             let client = self.connect.connect(self.reconnects).await?;
-            let home = Home { streams: client.streams(self.timeout), client, json: self.json };
+            let outage = self.reconnects.then(Outage::default);
+            let home = Home { streams: client.streams(self.timeout), client, json: self.json, outage };
             let result = command(&home, *self.args).await;
             home.client.close().await;
             result
@@ -61,12 +71,14 @@ pub(super) struct Home {
     pub(super) client: Client,
     pub(super) streams: Streams,
     pub(super) json: bool,
+    /// `None` if the command fails in an outage.
+    outage: Option<Outage>,
 }
 
 impl Home {
     /// Sends a request of the JetStream API.
     pub(super) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
-        self.streams.api(request, body).await.map_err(|error| self.advised(about, error))
+        self.repeat(about, || self.streams.api(request, body.clone())).await
     }
 
     /// Sends a request. Returns `None` for the error with the number `missing`.
@@ -85,7 +97,38 @@ impl Home {
 
     /// Returns all items of a paged list.
     pub(super) async fn list(&self, about: &str, request: &str, key: &str) -> anyhow::Result<Vec<Value>> {
-        self.streams.list(request, key).await.map_err(|error| self.advised(about, error))
+        self.repeat(about, || self.streams.list(request, key)).await
+    }
+
+    /// Sends a request, and again after each error that the command outlasts.
+    async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = Result<T, StreamError>>,
+    {
+        loop {
+            match request().await {
+                Ok(answer) => {
+                    self.note_answer();
+                    return Ok(answer);
+                }
+                Err(error) => self.outlast(about, error).await?,
+            }
+        }
+    }
+
+    /// Pauses if an error may pass and the command waits for that. Otherwise returns the error.
+    pub(super) async fn outlast(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
+        match &self.outage {
+            Some(outage) if outage.outlasts(&self.client, &error).await => Ok(()),
+            _ => Err(self.advised(about, error)),
+        }
+    }
+
+    /// Records that the home has answered.
+    pub(super) fn note_answer(&self) {
+        if let Some(outage) = &self.outage {
+            outage.end();
+        }
     }
 
     /// Returns the name of the stream that stores a subject.
@@ -106,9 +149,7 @@ impl Home {
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Refused { err_code: 10039, .. }
         ) {
             let error = anyhow!("no broker serves the streams of tenant '{}'", self.client.whoami().tenant);
-            let hint = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and the \
-                        edges to it must allow the tenant";
-            return with_hint(error, hint);
+            return with_hint(error, NO_HOME);
         }
         if matches!(&error, StreamError::Request(error) if may_have_arrived(error)) {
             return outcome_unknown(about, error, "check that the home is up, or set a longer --timeout");
@@ -136,12 +177,12 @@ fn advice(error: &StreamError) -> Option<&'static str> {
             10008 => "try again later; the log and /readyz of the home tell the operator the cause",
             10047 => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
             10052 if description.contains("window") => "set --duplicate-window, from 100ms to --max-age and at most 1h",
-            10054 => "raise the stream's max_msg_size, or send a smaller message",
+            TOO_LARGE => "raise the stream's max_msg_size, or send a smaller message",
             10116 => "--deliveries must be at least the number of times in --lease",
             10188 => "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams",
             10189 => "--every needs at least 1s",
             10065 => "'glocal stream list' shows the subjects in use; choose other ones with --subject",
-            10077 => {
+            STREAM_FULL => {
                 "the stream is full; process its messages, or raise its limit with 'glocal stream create --update'"
             }
             10099 | 10100 => {
@@ -154,6 +195,11 @@ fn advice(error: &StreamError) -> Option<&'static str> {
         StreamError::Malformed => "another service answers on this subject; give the stream subjects of its own",
         _ => return None,
     })
+}
+
+/// Returns true if the home has met a damaged row.
+pub(super) fn is_damage(error: &StreamError) -> bool {
+    matches!(error, StreamError::Refused { description, .. } if description.contains("damaged"))
 }
 
 /// Returns the part of an answer at a JSON pointer, or null.

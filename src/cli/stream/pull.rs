@@ -1,4 +1,7 @@
 //! `glocal stream pull`: takes messages from a consumer. A message is acknowledged only after it is printed.
+//!
+//! In a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one message at a time, because
+//! a reader such as `head -1` takes all bytes that are there, and discards those that it does not need.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -9,14 +12,16 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use glocal_client::{Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
+use tokio::sync::mpsc;
 
 use super::consumer::{Choice, Consumer, state};
 use super::get::Entry;
 use super::home::{Home, at, number};
+use super::pipe::Pipe;
 use super::units::{duration, show_duration};
 use super::worker::Worker;
 use crate::cli::failure::with_hint;
-use crate::cli::output::{Out, complain, stderr_is_terminal};
+use crate::cli::output::{Out, PipeClosed, complain, stderr_is_terminal};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,8 +34,9 @@ Examples:
 Without --ack, --nak or --term, the message is delivered again when its lease is over, and the
 delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.
 
-Leases last while the output waits for a slow reader. --follow also waits for a home or a broker
-that restarts.";
+Into a pipe, a message is answered only when the reader has taken it. Leases last while the output
+waits for a slow reader, and unread messages are given back when the pipe closes. --follow also
+waits for a home that is down, and for a broker that restarts.";
 
 /// Longest time in which a batch must be printed for the next one to be larger.
 const QUICK_BATCH: Duration = Duration::from_millis(20);
@@ -82,17 +88,33 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let answer = answer.or(args.ack.then_some(Acknowledgement::Done)).or(args.nak.then_some(retry));
     let has_leases = at(&consumer.info, "/config/ack_policy") != "none";
     let wanted = if args.follow { usize::MAX } else { args.count as usize };
-    let form = Form { is_json: home.json, raw_end: args.raw.then_some(if wanted == 1 { "" } else { "\n" }) };
-    let mut size = if args.follow { 1 } else { COMMAND_BATCH_MAX };
+    let answer = answer.filter(|_| has_leases);
+    let pipe = Pipe::of_stdout();
+    let form = Form {
+        is_json: home.json,
+        raw_end: args.raw.then_some(if wanted == 1 { "" } else { "\n" }),
+        awaited: pipe.filter(|_| answer.is_some()),
+    };
+    // A message that is given back has used one of its deliveries, so few are taken ahead of a reader that may end.
+    let is_paced = args.follow || (form.awaited.is_some() && !args.nak);
+    let mut size = if is_paced { 1 } else { COMMAND_BATCH_MAX };
     let mut taken = 0;
     while taken < wanted {
+        if pipe.is_some_and(Pipe::is_closed) {
+            return Err(PipeClosed.into());
+        }
         let batch = worker.take(size.min(wanted - taken), Duration::from_nanos(args.wait)).await?;
-        let printing = process(&worker, &batch, form, answer.filter(|_| has_leases)).await?;
+        let printed = process(&worker, &batch, form, answer).await?;
+        if has_leases {
+            worker.give_back(batch.get(printed.count..).unwrap_or_default()).await;
+        }
+        printed.result?;
         taken += batch.len();
-        if args.follow {
-            size = next_size(size, batch.len(), printing);
-        } else if batch.is_empty() || args.nak {
-            // Another pull would get the messages that were just given back, and use up their deliveries.
+        if is_paced {
+            size = next_size(size, batch.len(), printed.duration);
+        }
+        // After --nak, another pull would get the messages that were just given back, and use up their deliveries.
+        if !args.follow && (batch.is_empty() || args.nak) {
             break;
         }
     }
@@ -110,28 +132,31 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 struct Form {
     is_json: bool,
     raw_end: Option<&'static str>,
+    /// Pipe whose reader must take each message.
+    awaited: Option<Pipe>,
 }
 
-/// Prints messages, and answers each as soon as it is printed. Returns the time that printing has taken.
+/// Outcome of printing a batch.
+struct Printed {
+    /// Number of messages that were printed completely.
+    count: usize,
+    duration: Duration,
+    /// Error that has ended the output.
+    result: anyhow::Result<()>,
+}
+
+/// Prints messages, and answers each as soon as it is printed.
 async fn process(
     worker: &Worker<'_>,
     batch: &[Pulled],
     form: Form,
     answer: Option<Acknowledgement<'_>>,
-) -> anyhow::Result<Duration> {
+) -> anyhow::Result<Printed> {
     // A slow reader blocks the output, so another thread prints.
     let entries: Vec<_> = batch.iter().map(entry).collect();
-    let (progress, mut results) = tokio::sync::mpsc::channel(COMMAND_BATCH_MAX);
-    let printer = tokio::task::spawn_blocking(move || {
-        let began = Instant::now();
-        let mut out = Out::new();
-        for entry in entries {
-            entry.print(&mut out, form.is_json, form.raw_end)?;
-            progress.blocking_send(())?;
-        }
-        anyhow::Ok(began.elapsed())
-    });
-    let Some(answer) = answer else { return printer.await? };
+    let (progress, mut results) = mpsc::channel(COMMAND_BATCH_MAX);
+    let printer = tokio::task::spawn_blocking(move || print(&entries, form, &progress));
+    let Some(answer) = answer else { return Ok(printer.await?) };
     let printed = Cell::new(0);
     let answers = stream::poll_fn(|cx| results.poll_recv(cx)).zip(stream::iter(batch)).map(|((), pulled)| {
         printed.set(printed.get() + 1);
@@ -141,13 +166,28 @@ async fn process(
         answered = answers.buffer_unordered(COMMAND_BATCH_MAX).try_collect::<()>() => answered?,
         never = worker.prolong(batch, &printed) => match never {},
     }
-    printer.await?
+    Ok(printer.await?)
 }
 
-/// Returns the size of the next batch of a follower. It takes only what its reader keeps up with, and leaves the rest to others.
+/// Prints messages up to the first error, and reports each to `progress`.
+fn print(entries: &[Entry], form: Form, progress: &mpsc::Sender<()>) -> Printed {
+    let began = Instant::now();
+    let mut out = Out::new();
+    let mut count = 0;
+    let result = entries.iter().try_for_each(|entry| {
+        entry.print(&mut out, form.is_json, form.raw_end)?;
+        form.awaited.map_or(Ok(()), Pipe::await_empty)?;
+        count += 1;
+        Ok(progress.blocking_send(())?)
+    });
+    Printed { count, duration: began.elapsed(), result }
+}
+
+/// Returns the size of the next batch. The command takes only what its reader keeps up with, and leaves the rest to others.
 fn next_size(size: usize, taken: usize, printing: Duration) -> usize {
     if printing > QUICK_BATCH {
-        1
+        let fitting = taken as u128 * QUICK_BATCH.as_micros() / printing.as_micros();
+        usize::try_from(fitting).unwrap_or(1).max(1)
     } else if taken == size {
         (2 * size).min(COMMAND_BATCH_MAX)
     } else {

@@ -4,15 +4,13 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use glocal_client::{Acknowledgement, PublishError, Pulled, RequestError, StreamError, Streams, SubscribeError};
+use glocal_client::{Acknowledgement, Pulled, StreamError, Streams};
 use serde_json::Value;
 
 use super::consumer::Consumer;
 use super::home::{Home, at, number};
 use crate::cli::output::complain;
 
-/// Pause before a request that found no home is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -22,13 +20,11 @@ pub(super) struct Worker<'w> {
     consumer: &'w Consumer,
     /// True if the worker waits for a home that is away.
     is_lasting: bool,
-    /// True while the user has been told that the home is away.
-    is_away: Cell<bool>,
 }
 
 impl<'w> Worker<'w> {
     pub(super) const fn new(home: &'w Home, consumer: &'w Consumer, is_lasting: bool) -> Self {
-        Self { home, consumer, is_lasting, is_away: Cell::new(false) }
+        Self { home, consumer, is_lasting }
     }
 
     /// Returns the shortest time that a delivery is leased.
@@ -49,10 +45,10 @@ impl<'w> Worker<'w> {
             Ok(())
         };
         match pulled.await {
-            Ok(()) => self.note_answer(),
+            Ok(()) => self.home.note_answer(),
             // Messages that have arrived are leased, so they are printed first. The next pull meets the error again.
             Err(_) if !batch.is_empty() => {}
-            Err(error) => self.outlast(error).await?,
+            Err(error) => self.home.outlast(&self.consumer.title, error).await?,
         }
         Ok(batch)
     }
@@ -63,14 +59,14 @@ impl<'w> Worker<'w> {
         loop {
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
-                    self.note_answer();
+                    self.home.note_answer();
                     return Ok(());
                 }
                 Err(StreamError::Stale) if self.is_lasting => {
                     complain("warning", &format!("message {}: {}", pulled.seq, StreamError::Stale));
                     return Ok(());
                 }
-                Err(error) => self.outlast(error).await?,
+                Err(error) => self.home.outlast(&self.consumer.title, error).await?,
             }
         }
     }
@@ -86,40 +82,14 @@ impl<'w> Worker<'w> {
         }
     }
 
+    /// Returns messages that no reader has taken, so that other workers get them at once.
+    pub(super) async fn give_back(&self, unread: &[Pulled]) {
+        let streams = self.impatient();
+        // After a failure, the message returns at the end of its lease.
+        join_all(unread.iter().map(|pulled| streams.acknowledge(pulled, Acknowledgement::Retry(Duration::ZERO)))).await;
+    }
+
     fn impatient(&self) -> Streams {
         self.home.client.streams(PATIENCE)
-    }
-
-    /// Pauses if an error may pass and the worker waits for that. Otherwise returns the error.
-    async fn outlast(&self, error: StreamError) -> anyhow::Result<()> {
-        if !self.is_lasting || !may_pass(&error) {
-            return Err(self.home.advised(&self.consumer.title, error));
-        }
-        if !self.is_away.replace(true) {
-            complain("note", "the home of the streams does not answer; waiting for it");
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-        Ok(())
-    }
-
-    fn note_answer(&self) {
-        if self.is_away.replace(false) {
-            complain("note", "the home answers again");
-        }
-    }
-}
-
-/// Returns true for the errors that a restart of the home or of the client's own broker causes.
-fn may_pass(error: &StreamError) -> bool {
-    match error {
-        StreamError::Request(RequestError::NoResponders(_) | RequestError::Timeout | RequestError::Disconnected) => {
-            true
-        }
-        StreamError::Request(RequestError::Publish(error)) => {
-            matches!(error, PublishError::Disconnected | PublishError::Timeout)
-        }
-        StreamError::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
-        StreamError::Status { code: 409, text } => text == "Leadership Change",
-        _ => false,
     }
 }

@@ -1,0 +1,75 @@
+//! Waiting for a home or a broker that is away, with one note for each change.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use glocal_client::{Client, PublishError, RequestError, StreamError, SubscribeError};
+
+use crate::cli::output::complain;
+
+/// Pause before a request that found no home is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// State of a command that waits for the end of an outage.
+#[derive(Default)]
+pub(super) struct Outage {
+    /// Cause that the user was last told; `None` while the home answers.
+    cause: Cell<Option<Cause>>,
+    has_answered: Cell<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    OwnBroker,
+    Home,
+}
+
+impl Outage {
+    /// Pauses and returns true if the error may pass.
+    pub(super) async fn outlasts(&self, client: &Client, error: &StreamError) -> bool {
+        if !may_pass(error) || client.is_closed() {
+            return false;
+        }
+        let cause = if client.is_connected() { Cause::Home } else { Cause::OwnBroker };
+        if self.cause.replace(Some(cause)) != Some(cause) {
+            self.announce(client, cause);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        true
+    }
+
+    /// Records an answer of the home.
+    pub(super) fn end(&self) {
+        self.has_answered.set(true);
+        if self.cause.take().is_some() {
+            complain("note", "the home answers again");
+        }
+    }
+
+    fn announce(&self, client: &Client, cause: Cause) {
+        if cause == Cause::OwnBroker {
+            complain("note", &format!("the connection to the broker {} is lost; reconnecting", client.whoami().node));
+            return;
+        }
+        complain("note", "the home of the streams does not answer; waiting for it");
+        // A tenant without a home gets the same error as one whose home is down.
+        if !self.has_answered.get() {
+            complain("hint", super::home::NO_HOME);
+        }
+    }
+}
+
+/// Returns true for the errors that a restart of the home or of the client's own broker causes.
+fn may_pass(error: &StreamError) -> bool {
+    match error {
+        StreamError::Request(RequestError::NoResponders(_) | RequestError::Timeout | RequestError::Disconnected) => {
+            true
+        }
+        StreamError::Request(RequestError::Publish(error)) => {
+            matches!(error, PublishError::Disconnected | PublishError::Timeout)
+        }
+        StreamError::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
+        StreamError::Status { code: 409, text } => text == "Leadership Change",
+        _ => false,
+    }
+}
