@@ -28,6 +28,13 @@ revoked at this broker.";
 /// Maximum time for a broker's answer.
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// Maximum number of tenants whose refused streams are listed. A store that does not open refuses all tenants.
+const REFUSALS_SHOWN: usize = 5;
+
+/// Next step for a store that does not open.
+const STORE_ADVICE: &str = "next step: if streams.redb is from a later release, run that release. Otherwise check its owner and \
+    mode. If it is damaged, stop the broker, move it away, start the broker, and restore backups with 'glocal stream import'";
+
 /// Arguments that name a broker on this machine.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Broker {
@@ -188,10 +195,12 @@ pub(crate) fn show(out: &mut Out, status: &Value) -> anyhow::Result<()> {
     out.table(&["EDGE", "PEER", "STATE", "SINCE s", "RTT ms", "TENANTS", "QUEUED B", "REFUSED"], &edges)?;
     out.line("")?;
     let tenants: Vec<Vec<String>> = list(status, "tenants").iter().flat_map(tenant_rows).collect();
-    out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)
+    out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
+    let drops: Vec<Vec<String>> = list(status, "tenants").iter().flat_map(drop_rows).collect();
+    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON"], &drops)
 }
 
-/// Returns a line for each refused file or bundle, and for each tenant with changes that are not in force.
+/// Returns a line for each refused file, bundle or store, and for each tenant with changes that are not in force.
 fn troubles(status: &Value) -> Vec<String> {
     let texts = |of: &Value, key| -> Vec<String> {
         list(of, key).iter().filter_map(Value::as_str).map(|text| escape(text.as_bytes())).collect()
@@ -199,6 +208,7 @@ fn troubles(status: &Value) -> Vec<String> {
     let pending = texts(status, "pending");
     let mut lines: Vec<_> = pending.iter().map(|text| format!("refused, and tried again: {text}")).collect();
     lines.extend(status.get("certificate").and_then(Value::as_str).map(|advice| escape(advice.as_bytes())));
+    lines.extend(stream_troubles(&texts(status, "refused_streams")));
     let Some(bundle) = status.get("bundle") else { return lines };
     for refused in list(bundle, "refused") {
         let parts = cells(refused, &["from", "reason", "detail"]);
@@ -211,6 +221,19 @@ fn troubles(status: &Value) -> Vec<String> {
         lines.push(format!(
             "not in force: changes by administrators of {tenant}; give this bundle to the re-signer, which adds them again"
         ));
+    }
+    lines
+}
+
+/// Returns the lines about tenants whose streams the home refuses.
+fn stream_troubles(refusals: &[String]) -> Vec<String> {
+    let mut lines: Vec<_> = refusals.iter().take(REFUSALS_SHOWN).map(|line| format!("not available: {line}")).collect();
+    if refusals.len() > REFUSALS_SHOWN {
+        lines.push(format!("not available: streams of {} more; --json lists all", refusals.len() - REFUSALS_SHOWN));
+    }
+    // Errors of the database have its path and no advice. The other reasons name their next step.
+    if refusals.iter().any(|line| line.contains("/streams.redb")) {
+        lines.push(STORE_ADVICE.to_owned());
     }
     lines
 }
@@ -234,9 +257,6 @@ fn edge_row(edge: &Value) -> Vec<String> {
 
 fn tenant_rows(tenant: &Value) -> Vec<Vec<String>> {
     let head = |class: String, of: &dyn Fn(&str) -> String| {
-        let drops = of("drops");
-        let dropped =
-            if drops == "[]" || drops.is_empty() { of("dropped") } else { format!("{} {drops}", of("dropped")) };
         vec![
             text(tenant, "tenant"),
             class,
@@ -245,7 +265,7 @@ fn tenant_rows(tenant: &Value) -> Vec<Vec<String>> {
             of("delivered"),
             of("relayed_out"),
             of("relayed_in"),
-            dropped,
+            of("dropped"),
             text(tenant, "denied"),
         ]
     };
@@ -254,4 +274,32 @@ fn tenant_rows(tenant: &Value) -> Vec<Vec<String>> {
         return vec![head("-".to_owned(), &|_| "0".to_owned())];
     }
     classes.iter().map(|class| head(text(class, "class"), &|key| text(class, key))).collect()
+}
+
+/// Returns a row for each reason for which copies were discarded. DROPPED leaves out the copies that are not lost.
+fn drop_rows(tenant: &Value) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
+    for class in list(tenant, "classes") {
+        for pair in list(class, "drops") {
+            let reason = pair.get(0).and_then(Value::as_str).unwrap_or_default();
+            let count = pair.get(1).and_then(Value::as_u64).unwrap_or(0);
+            rows.push(vec![text(tenant, "tenant"), text(class, "class"), count.to_string(), reason.to_owned()]);
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_column_of_drops_is_a_number_and_the_reasons_have_their_own_rows() {
+        let class = json!({ "class": "bulk", "dropped": 0, "drops": [["unsaid", 2]] });
+        let tenant = json!({ "tenant": "acme", "classes": [class] });
+        assert_eq!(tenant_rows(&tenant)[0][7], "0");
+        assert_eq!(drop_rows(&tenant), [["acme", "bulk", "2", "unsaid"]]);
+    }
 }

@@ -2,6 +2,7 @@
 //! other tenants.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use glocal_core::bundle::{Bundle, Revocation};
 use glocal_core::count::Drop as DropReason;
@@ -21,6 +22,9 @@ use crate::edge_status::{EdgeStatus, State};
 use crate::reload::{RefusedBundle, awaited};
 use crate::trust::unix_now;
 
+/// Time for which a report waits for the task of the home. It is well below the deadline of the request.
+const HOME_PATIENCE: Duration = Duration::from_secs(1);
+
 /// Returns the tenants that a report may contain.
 fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tenant>> {
     let one = permit.tenant().map(|tenant| tenant.key());
@@ -30,6 +34,7 @@ fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tena
 /// Returns the report about the whole node.
 pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Value {
     let inspection = context.control.inspect().await;
+    let refused_streams = refused_streams(context, permit).await;
     let (trust, tenants) = (context.trust(), permitted(context, permit));
     let (head, one, memory) = (trust.bundle().head(), permit.tenant(), context.shared.tenants().memory().clone());
     let awaited = awaited(context).into_iter().filter(|of| one.is_none_or(|one| one.id().as_str() == of.tenant));
@@ -66,6 +71,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "pending": if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
         // Advice in the last third of the validity of the node's certificate, and after it. Null before.
         "certificate": trust.identity_remark(unix_now()),
+        // A line for each tenant whose streams this home cannot serve, as in `/readyz`.
+        "refused_streams": refused_streams,
         "sessions": context.counters.sessions.value(),
         // Queued bytes that are charged. A report for one tenant contains only its own.
         "memory_used_bytes": one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -77,6 +84,15 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         // Tenants that have been active on this node.
         "tenants": reports.collect::<Vec<_>>(),
     })
+}
+
+async fn refused_streams(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<String> {
+    let mut lines = tokio::time::timeout(HOME_PATIENCE, context.streams.refusals()).await.unwrap_or_default();
+    if let Some(tenant) = permit.tenant() {
+        let start = format!("streams of '{}':", tenant.id());
+        lines.retain(|line| line.starts_with(&start));
+    }
+    lines
 }
 
 /// Returns the refused bundles. A report for one tenant has no details, because they can name other tenants.

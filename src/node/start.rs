@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use glocal_engine::link::Link;
 use glocal_engine::shared::Shared;
 
 use crate::clock::Clock;
-use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note};
+use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Problem};
 use crate::live::Live;
 use crate::reload::stored::{newest_with_findings, store};
 use crate::reload::{Files, Reloader};
@@ -280,11 +281,25 @@ pub(crate) fn place(config: &Config, error: &trust::TrustError) -> String {
     }
 }
 
-/// Writes remarks about the edges of a completed configuration to the log.
+/// Writes remarks about the edges and the key of a completed configuration to the log.
 pub(crate) fn log_remarks(config: &Config) {
-    for Note { warning, what } in remarks(config) {
+    for Note { warning, what } in remarks(config).into_iter().chain(key_remark(config)) {
         if warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
     }
+}
+
+/// Returns a warning if the node's key is open to everybody. It is no error, because brokers already run with such files.
+fn key_remark(config: &Config) -> Option<Note> {
+    let file = config.node_key.path()?;
+    let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
+    if !glocal_core::pem::is_open_to_everybody(mode) {
+        return None;
+    }
+    let message = format!(
+        "{} is open to everybody (mode {mode:04o}); run chmod 600 on it, or chmod 640 if the broker reads it through a group",
+        file.display()
+    );
+    Some(Note { warning: true, what: Problem::new(Place::file(&config.file), "node_key_file", message) })
 }
 
 /// Checks that each configured certificate for a tenant's connection belongs to this node and to that tenant. The bundle

@@ -18,6 +18,9 @@ pub struct StateError {
     source: Option<std::io::Error>,
 }
 
+/// Name of the database of streams in the state directory.
+pub(crate) const STORE_FILE: &str = "streams.redb";
+
 /// Maximum size of a file with numbers in bytes: a line with the version, and two numbers of twenty digits.
 const NUMBERS_BYTES: u64 = 64;
 

@@ -15,7 +15,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::fixtures::tenant;
 use crate::support::fabric::{Credential, Fabric};
-use crate::support::node::{GLOBAL, Local, REGION_A};
+use crate::support::node::{GLOBAL, Local, Process, REGION_A};
 use crate::support::{eventually, message};
 
 const EDGE_A: &str = "global-region-a";
@@ -211,4 +211,23 @@ async fn neighbours_with_different_payload_limits_use_the_lesser_one() {
         assert_eq!(a.metric("glocal_dropped_total", &labels).await, 1);
     }
     assert_eq!(a.edge(EDGE_A).ups.value(), 1);
+}
+
+#[test]
+fn a_node_key_that_is_open_to_everybody_gets_a_warning() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let fabric = Fabric::new();
+    for (mode, is_open) in [(0o640, false), (0o644, true), (0o666, true)] {
+        let key = fabric.node_dir(GLOBAL).join("node.key");
+        std::fs::set_permissions(key, std::fs::Permissions::from_mode(mode)).unwrap();
+        let warning = format!("node.key is open to everybody (mode {mode:04o})");
+        let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
+        let checked = check.arg("check").arg(fabric.config(GLOBAL)).output().unwrap();
+        assert!(checked.status.success());
+        assert_eq!(String::from_utf8(checked.stdout).unwrap().contains(&warning), is_open);
+        let node = Process::start(&fabric, GLOBAL);
+        if is_open {
+            crate::support::eventually_blocking("the warning", || node.log().contains(&warning).then_some(()));
+        }
+    }
 }

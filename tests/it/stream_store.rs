@@ -5,6 +5,7 @@ mod commands;
 mod crashes;
 mod damage;
 mod failures;
+mod outages;
 
 use std::path::PathBuf;
 
@@ -159,6 +160,23 @@ async fn unstored_traffic_continues(fabric: &Fabric, node: &Process) {
             assert_eq!(message(&mut news).await.payload(), b"hello");
         }
     }
+}
+
+/// Returns the command `glocal stream …` of alice at a broker.
+fn as_alice(fabric: &Fabric, node: &Process, arguments: &str) -> tokio::process::Command {
+    let (cert, key) = fabric.agent_files("alice");
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
+    command.arg("stream").args(arguments.split(' ')).env_clear().kill_on_drop(true);
+    command.env("GLOCAL_SERVER", node.at.native_tcp.to_string()).env("GLOCAL_ROOT", cert.with_file_name("root.pem"));
+    command.env("GLOCAL_CERT", cert).env("GLOCAL_KEY", key);
+    command
+}
+
+/// Runs `glocal …` in the directory of the broker in region-a, and returns its standard output.
+async fn printed(fabric: &Fabric, arguments: &str) -> String {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
+    command.args(arguments.split(' ')).current_dir(fabric.node_dir(REGION_A)).kill_on_drop(true);
+    String::from_utf8(crate::support::soon(arguments, command.output()).await.unwrap().stdout).unwrap()
 }
 
 /// Runs `glocal stream …` as the operator of a broker, in the fabric's directory. An error has the command's complaint.

@@ -46,6 +46,10 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
     let tenants = counted(number(&answer, "/tenants"), "tenant");
     let verdict = if damaged == 0 { "no damage".to_owned() } else { counted(damaged, "damaged place") };
     output::print(common.json, &answer, |out| {
+        if at(&answer, "/has_store") == false {
+            return out
+                .line("this broker has no store: it is no home, or no stream was created yet; nothing was checked");
+        }
         out.lines(list(&answer, "findings").iter().map(describe))?;
         out.line(&format!("checked {rows} of {tenants}: {verdict}"))
     })?;

@@ -108,7 +108,11 @@ pub(super) struct Export {
 
 /// Runs `glocal stream export`.
 pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -> anyhow::Result<ExitCode> {
-    let key = key_file.map(|path| Keys::read(&path)?.map_or_else(|| Keys::create(&path), Ok)).transpose()?;
+    let mut key = key_file.as_deref().map(Keys::read).transpose()?.flatten();
+    let mut new_key = None;
+    if let Some(path) = key_file.filter(|_| key.is_none()) {
+        new_key = Some((key.insert(draw_key(&path)?).text(), path));
+    }
     if file.exists() {
         return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
     }
@@ -117,6 +121,11 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
     let answer = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
+    // The key is on stable storage before the export appears.
+    if let Some((text, path)) = new_key {
+        let saved = save_key(&text, &path).with_context(|| format!("the key file {} cannot be created", name(&path)));
+        saved.hint("no export was written; repeat the command")?;
+    }
     let keep = || {
         draft.as_file().sync_all()?;
         draft.persist_noclobber(&file)?;
@@ -125,6 +134,24 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     keep().with_context(|| name(&file))?;
     super::check::warn(&answer);
     output::print(common.json, &answer, |out| out.line(&format!("{done} the streams of {tenant} to {}", name(&file))))
+}
+
+/// Returns a new key, and checks that its file can be created. The file is created only after a successful export: deleting it
+/// after a failure could take the key from another export that has read it meanwhile.
+fn draw_key(path: &Path) -> anyhow::Result<Keys> {
+    let trial = tempfile::tempdir_in(path.with_file_name("."));
+    let trial = trial.with_context(|| format!("the key file {} cannot be created", name(path)))?;
+    Ok(Keys::create(&trial.path().join("key"))?)
+}
+
+/// Creates a key file with mode 0600, on stable storage. Never replaces a file.
+fn save_key(text: &str, path: &Path) -> io::Result<()> {
+    let directory = path.with_file_name(".");
+    let mut draft = tempfile::NamedTempFile::new_in(&directory)?;
+    draft.write_all(text.as_bytes())?;
+    draft.as_file().sync_all()?;
+    draft.persist_noclobber(path)?;
+    File::open(directory)?.sync_all()
 }
 
 /// Arguments of `glocal stream import`.

@@ -20,6 +20,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::state::STORE_FILE;
 
 /// Request of an operator.
 #[derive(Serialize, Deserialize)]
@@ -74,7 +75,8 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         return Ok(json!({ "tenants": tenants }));
     }
     if action == Action::Check && tenant.is_none() {
-        return Ok(describe(&store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?));
+        let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
+        return Ok(describe(context, &inspection));
     }
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
@@ -105,7 +107,7 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         Action::Check => {
             let check =
                 move |store: &Sealed, tenant: &TenantId| store.check(Some(tenant), &mut |rows| socket.report(rows));
-            return Ok(describe(&subject.run(check).await?));
+            return Ok(describe(context, &subject.run(check).await?));
         }
         Action::Import | Action::Replace => {
             let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
@@ -119,9 +121,11 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     Ok(json!({ "tenant": subject.tenant.as_str() }))
 }
 
-fn describe(inspection: &Inspection) -> Value {
+fn describe(context: &Context, inspection: &Inspection) -> Value {
     let Inspection { tenants, rows, damaged, .. } = inspection;
-    json!({ "tenants": tenants, "rows": rows, "damaged": damaged, "findings": findings(inspection) })
+    let has_store = *tenants > 0 || context.config().state_dir.join(STORE_FILE).exists();
+    let findings = findings(inspection);
+    json!({ "tenants": tenants, "rows": rows, "damaged": damaged, "findings": findings, "has_store": has_store })
 }
 
 fn findings(inspection: &Inspection) -> Vec<Value> {

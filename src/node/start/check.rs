@@ -7,7 +7,8 @@ use glocal_core::bundle::Bundle;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{
-    StartError, check_shared, check_tenant_leaves, first_trust, identity, remarks, roots, signer, with_known_edges,
+    StartError, check_shared, check_tenant_leaves, first_trust, identity, key_remark, remarks, roots, signer,
+    with_known_edges,
 };
 use crate::config::{Config, Note, Place, Problem};
 use crate::reload::stored::newest;
@@ -56,10 +57,14 @@ pub fn check_files(config: &Config) -> Findings {
     if lacks_files {
         errors.extend(further_missing(config, &errors));
     }
-    if has_state_dir && let Err(text) = check_stream_key(config) {
-        let what = Problem::new(Place::file(&config.file), "stream_key_file", text);
-        if is_home { errors.push(what) } else { notes.push(Note { warning: true, what }) }
+    if has_state_dir {
+        for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
+            let Err(text) = checked else { continue };
+            let what = Problem::new(Place::file(&config.file), key, text);
+            if is_home { errors.push(what) } else { notes.push(Note { warning: true, what }) }
+        }
     }
+    notes.extend(key_remark(config));
     Findings { errors, lacks_files, notes }
 }
 
@@ -97,6 +102,22 @@ fn check_stream_key(config: &Config) -> Result<(), String> {
     let Some(file) = store.inspect_key().map_err(|error| error.to_string())? else { return Ok(()) };
     may_create(config, file)
         .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
+}
+
+/// Checks that the database of streams, if there is one, is a file with contents that the broker may read and write. The
+/// contents are not read, because a running broker changes them.
+fn check_store(config: &Config) -> Result<(), String> {
+    const RESTORE: &str = "put a copy in its place, or move it away and restore backups with 'glocal stream import'";
+    let file = config.state_dir.join(state::STORE_FILE);
+    let name = file.display();
+    match file.metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(format!("{name} cannot be read: {error}")),
+        Ok(metadata) if !metadata.is_file() => Err(format!("{name} is not a file; {RESTORE}")),
+        Ok(metadata) if metadata.len() == 0 => Err(format!("{name} is empty; {RESTORE}")),
+        Ok(_) => accessat(CWD, &file, Access::READ_OK | Access::WRITE_OK, AtFlags::EACCESS)
+            .map_err(|error| format!("{name} cannot be opened: {error}; let the broker's user read and write it")),
+    }
 }
 
 /// Checks that the broker can create a file after it has made its `state_dir`.

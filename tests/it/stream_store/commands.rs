@@ -49,12 +49,13 @@ async fn keys_are_rotated_and_backups_made_under_load() {
         ("import tenantA backup --key-file backup.key", "add --replace"),
         ("import tenantA backup --replace", "--key-file"),
         ("export tenantA backup --close", "backup exists"),
-        ("export tenantX nothing", "stores no streams of 'tenantX'"),
+        ("export tenantX nothing --key-file nothing.key", "stores no streams of 'tenantX'"),
         ("erase tenantA", "add --yes"),
     ] {
         refused(&fabric, REGION_A, arguments, reason).await;
     }
     assert!(!fabric.path().join("nothing").exists());
+    assert!(!fabric.path().join("nothing.key").exists());
     assert_eq!(alice.drain().await, Vec::from_iter(0..stored.get()));
 
     operate(&fabric, REGION_A, "erase tenantA --yes").await.unwrap();

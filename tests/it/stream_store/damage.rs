@@ -5,7 +5,7 @@ use std::process::Stdio;
 use glocal_client::Publish;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, code, operate, readiness, single, state_dir};
+use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, as_alice, code, operate, printed, readiness, single, state_dir};
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, metric};
 use crate::support::soon;
@@ -49,6 +49,11 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     let bob = Queue::connect(&fabric, &node, "bob").await;
     readiness(&node, 503, "the head of 'tenantB' in streams.redb is damaged").await;
     assert_eq!(code(bob.put(7).await), UNAVAILABLE);
+    for which in ["", " 4", " --last"] {
+        let mut get = as_alice(&fabric, &node, &format!("get {STREAM}{which}"));
+        let complaint = String::from_utf8(soon("get", get.output()).await.unwrap().stderr).unwrap();
+        assert!(complaint.contains(&format!("message 4 of stream {STREAM} is damaged")), "{which}: {complaint}");
+    }
     alice.put(4).await.unwrap();
     assert_eq!(alice.drain().await, [0, 1, 2, 4]);
     assert_eq!(alice.served().await["messages"], 1);
@@ -64,15 +69,39 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_and_check_report_a_store_that_cannot_be_used() {
+    let fabric = single();
+    let start = || Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "0")], &[]);
+    let node = start();
+    let check = "stream check --state-dir state";
+    assert!(printed(&fabric, check).await.starts_with("this broker has no store"));
+    Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
+    assert!(printed(&fabric, check).await.contains("no damage"));
+    assert!(!printed(&fabric, "status --state-dir state").await.contains("not available"));
+    stop(node);
+    let path = state_dir(&fabric).join("streams.redb");
+    let sound = std::fs::read(&path).unwrap();
+    for length in [sound.len() / 2, 0] {
+        std::fs::write(&path, &sound[..length]).unwrap();
+        if length == 0 {
+            assert!(printed(&fabric, "check node.toml").await.contains("streams.redb is empty"));
+        }
+        let node = start();
+        readiness(&node, 503, "tenantA").await;
+        let status = printed(&fabric, "status --state-dir state --tenant tenantA").await;
+        assert!(status.contains("not available: streams of 'tenantA'"), "{status}");
+        assert!(status.contains("glocal stream import") && !status.contains("tenantB"), "{status}");
+        stop(node);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_continues_after_a_crash_of_the_home() {
     let fabric = single();
     let mut node = Process::start(&fabric, REGION_A);
     Queue::create(&fabric, &node, "alice").await;
-    let (cert, key) = fabric.agent_files("alice");
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_glocal"));
-    command.args(["stream", "pull", STREAM, "--ack", "--follow", "--raw"]).env_clear().kill_on_drop(true);
-    command.env("GLOCAL_SERVER", node.at.native_tcp.to_string()).env("GLOCAL_ROOT", cert.with_file_name("root.pem"));
-    let mut follower = command.env("GLOCAL_CERT", cert).env("GLOCAL_KEY", key).stdout(Stdio::piped()).spawn().unwrap();
+    let mut command = as_alice(&fabric, &node, &format!("pull {STREAM} --ack --follow --raw"));
+    let mut follower = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut printed = BufReader::new(follower.stdout.take().unwrap()).lines();
     for job in ["before", "after"] {
         let alice = Queue::connect(&fabric, &node, "alice").await;
