@@ -2,7 +2,8 @@
 //!
 //! A text gives the same messages whichever editor has saved it: byte order marks, the CR of CRLF and empty lines are left
 //! out, and UTF-16 becomes UTF-8. All other bytes stay, because a payload need not be UTF-8. Raw input is only split at
-//! line feeds. A line is returned as soon as it is complete, and at most one line is in memory.
+//! line feeds. UTF-16 without a mark and lines that end with CR alone are errors, because they could be binary data as well.
+//! A line is returned as soon as it is complete, and at most one line is in memory.
 
 use anyhow::{Context as _, anyhow};
 use glocal_core::text::ByteOrder;
@@ -14,6 +15,7 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Bytes of a line that are not its payload: a byte order mark and CRLF, in UTF-16.
 const FRAMING_BYTES: usize = 6;
 const OTHER_ENCODING: &str = "convert the input to UTF-8, for example with iconv, or add --raw to keep its bytes";
+const UNMARKED: &str = "looks like UTF-16 without a byte order mark";
 
 /// Payload of one message.
 pub(crate) struct Line {
@@ -42,6 +44,12 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Line>> {
         loop {
             self.number += 1;
+            if self.number == 1
+                && !self.is_raw
+                && begins_as_utf16(self.input.fill_buf().await.context("standard input")?)
+            {
+                return Err(self.other_encoding(UNMARKED));
+            }
             let mut bytes = Vec::new();
             if self.read_to_line_feed(&mut bytes).await? == 0 {
                 return Ok(None);
@@ -67,21 +75,34 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         let bytes_max = 2 * self.payload_max + FRAMING_BYTES;
         let room = (bytes_max + 1).saturating_sub(bytes.len());
         let read = (&mut self.input).take(room as u64).read_until(b'\n', bytes).await.context("standard input")?;
-        if bytes.len() > bytes_max { Err(self.too_large()) } else { Ok(read) }
+        if bytes.len() <= bytes_max {
+            return Ok(read);
+        }
+        self.check_line_end(bytes)?;
+        Err(self.too_large())
     }
 
     /// Returns the payload of the line that begins with `bytes`.
     async fn text(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         if self.number == 1 {
-            self.utf16 = self.encoding(&bytes)?;
+            if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
+                return Err(self.other_encoding("is in UTF-32"));
+            }
+            self.utf16 = ByteOrder::of_mark(&bytes);
+        }
+        // Any line can be the first in UTF-16, because files are joined.
+        if self.utf16.is_none() && is_latin_in_utf16(&bytes) {
+            return Err(self.other_encoding(UNMARKED));
         }
         if let Some(order) = self.utf16 {
             self.complete_utf16(&mut bytes, order).await?;
             let invalid = |_| anyhow!("line {} of standard input is not valid UTF-16", self.number);
             bytes = order.decode(&bytes).map_err(|valid| with_hint(invalid(valid), OTHER_ENCODING))?.into_bytes();
         }
+        self.check_line_end(&bytes)?;
         bytes.pop_if(|last| *last == b'\n');
-        bytes.pop_if(|last| *last == b'\r');
+        // A second conversion to CRLF doubles the CR.
+        while bytes.pop_if(|last| *last == b'\r').is_some() {}
         // Files that were joined have marks in later lines, too.
         if bytes.starts_with(UTF8_MARK) {
             bytes.drain(..UTF8_MARK.len());
@@ -89,19 +110,17 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         Ok(bytes)
     }
 
-    /// Returns the byte order if the first line has the mark of UTF-16. Without a mark, it could be binary data as well.
-    fn encoding(&self, first: &[u8]) -> anyhow::Result<Option<ByteOrder>> {
-        let (units, _) = first.as_chunks::<2>();
-        let is_unmarked_utf16 = ByteOrder::guess(first)
-            .is_some_and(|order| units.iter().filter(|unit| order.unit(**unit) < 0x100).count() * 2 > units.len());
-        let encoding = if first.starts_with(b"\xff\xfe\0\0") || first.starts_with(b"\0\0\xfe\xff") {
-            "is in UTF-32"
-        } else if is_unmarked_utf16 {
-            "looks like UTF-16 without a byte order mark"
-        } else {
-            return Ok(ByteOrder::of_mark(first));
-        };
-        Err(with_hint(anyhow!("line {} of standard input {encoding}", self.number), OTHER_ENCODING))
+    /// Refuses a line without a line feed in which text follows a CR. Before a line feed, such a CR is part of the payload.
+    fn check_line_end(&self, line: &[u8]) -> anyhow::Result<()> {
+        if self.is_raw || line.contains(&b'\n') || !line.trim_ascii_end().contains(&b'\r') {
+            return Ok(());
+        }
+        let error = anyhow!("line {} of standard input ends with CR alone, not with LF or CRLF", self.number);
+        Err(with_hint(error, r"convert the line ends, for example with tr '\r' '\n', or add --raw to keep the bytes"))
+    }
+
+    fn other_encoding(&self, finding: &str) -> anyhow::Error {
+        with_hint(anyhow!("line {} of standard input {finding}", self.number), OTHER_ENCODING)
     }
 
     /// Reads on to the end of a line in UTF-16, in which the byte 0x0a is only half of a unit, and not always a line feed.
@@ -122,7 +141,24 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     }
 }
 
+/// Returns true if input without a byte order mark has its first line feed in UTF-16. This holds for text in any script.
+fn begins_as_utf16(input: &[u8]) -> bool {
+    let (units, _) = input.as_chunks::<2>();
+    let first_end = units.iter().find(|unit| unit.contains(&b'\n'));
+    let has_mark = ByteOrder::of_mark(input).is_some() || input.starts_with(b"\0\0\xfe\xff");
+    !has_mark && first_end.is_some_and(|unit| unit.contains(&0))
+}
+
+/// Returns true if a line is mostly Latin letters in UTF-16.
+fn is_latin_in_utf16(line: &[u8]) -> bool {
+    let (units, _) = line.as_chunks::<2>();
+    let is_letter = |unit: u16| matches!(unit, 0x09..=0x0d | 0x20..=0x7e | 0xa0..=0xff);
+    let letters = |order: ByteOrder| units.iter().filter(|unit| is_letter(order.unit(**unit))).count();
+    [ByteOrder::Little, ByteOrder::Big].into_iter().any(|order| letters(order) * 2 > units.len())
+}
+
 #[cfg(test)]
+
 mod tests {
     use tokio::io::BufReader;
 
@@ -153,6 +189,7 @@ mod tests {
             assert_eq!(read(&input, false).await.unwrap(), ["1:12345678", "3:\u{10a}\u{a05}", "4: b"], "{input:?}");
         }
         assert_eq!(read(b"M\xfc\r\0\n", false).await.unwrap(), [r"1:M\xfc\r\u{0}"]);
+        assert_eq!(read(b"a\r\r\nb\r", false).await.unwrap(), ["1:a", "2:b"]);
         assert!(read(b"\xef\xbb\xbf", false).await.unwrap().is_empty());
     }
 
@@ -168,10 +205,21 @@ mod tests {
             (b"a\n\n123456789\n".to_vec(), "line 3 is larger than"),
             (utf16("ab\r\n", u16::to_le_bytes), "line 1 of standard input looks like UTF-16"),
             (utf16("a\n", u16::to_be_bytes), "line 1 of standard input looks like UTF-16"),
+            (utf16("über\n", u16::to_le_bytes), "line 1 of standard input looks like UTF-16"),
+            ([b"a\n".to_vec(), utf16("bc\n", u16::to_le_bytes)].concat(), "line 2 of standard input looks like UTF-16"),
+            (b"a\rb\r".to_vec(), "line 1 of standard input ends with CR alone"),
+            (b"a\r".repeat(50), "line 1 of standard input ends with CR alone"),
+            (utf16("\u{feff}a\rb", u16::to_le_bytes), "line 1 of standard input ends with CR alone"),
             (b"\xff\xfea\0\n\0b".to_vec(), "line 2 of standard input is not valid UTF-16"),
         ] {
             let error = read(&input, false).await.unwrap_err();
             assert!(error.starts_with(expected), "{error}");
+        }
+        for text in ["\nab\n", "中文\n中文\n"] {
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let error = Lines::new(utf16(text, order).as_slice(), 8, false).next().await.err().unwrap();
+                assert!(error.to_string().starts_with("line 1 of standard input looks like UTF-16"), "{error}");
+            }
         }
         let mut endless = Lines::new(BufReader::new(tokio::io::repeat(b'a')), 8, false);
         assert!(endless.next().await.is_err());
