@@ -95,7 +95,7 @@ running broker, which forwards it to all other brokers.")]
         #[arg(long, value_parser = super::units::days)]
         days: Option<u32>,
         /// Makes the bundle's version greater than this. Needed only if the directory was restored from a backup.
-        #[arg(long, value_name = "VERSION", default_value_t = 0)]
+        #[arg(long, value_name = "VERSION", default_value_t = 0, value_parser = version)]
         above: u64,
         /// Prints one JSON document.
         #[arg(long)]
@@ -162,10 +162,18 @@ impl From<ApplyArgs> for Options {
 
 /// Parses a version, or the path of a bundle file.
 fn above(text: &str) -> Result<Above, String> {
-    match text.parse() {
-        Ok(version) => Ok(Above::Version(version)),
-        Err(_) => std::path::absolute(new_path(text)?).map(Above::Bundle).map_err(|error| error.to_string()),
+    let is_file = text.contains('.') && Path::new(text).is_file();
+    match version(text) {
+        Ok(version) if !is_file => Ok(Above::Version(version)),
+        _ => std::path::absolute(new_path(text)?).map(Above::Bundle).map_err(|error| error.to_string()),
     }
+}
+
+/// Parses the version of a bundle, alone or after its epoch, as `glocal status` prints it.
+fn version(text: &str) -> Result<u64, String> {
+    let (epoch, version) = text.split_once('.').unwrap_or(("1", text));
+    let parsed = epoch.parse::<u64>().and_then(|_| version.parse());
+    parsed.map_err(|_| "expected a version, such as 2000000 or 1.2000000".to_owned())
 }
 
 /// Runs the command.
@@ -373,4 +381,19 @@ fn bundle_file(path: &Path) -> PathBuf {
     }
     let whole = path.join("bundle/bundle.glocal");
     if whole.exists() { whole } else { path.join("bundle.glocal") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_read_as_status_prints_it() {
+        for text in ["2000000", "1.2000000"] {
+            assert!(matches!(above(text), Ok(Above::Version(2_000_000))), "{text}");
+        }
+        for text in ["1.glocal", "./1.2", "old.2"] {
+            assert!(matches!(above(text), Ok(Above::Bundle(_))), "{text}");
+        }
+    }
 }

@@ -104,7 +104,13 @@ pub enum BundleCodecError {
     /// The signature does not have [`SIGNATURE_BYTES`] bytes.
     #[error("the signature has {0} bytes instead of 64")]
     SignatureLength(usize),
-    /// The bytes end too early, exceed the limit or contain an invalid value.
+    /// The bytes end too early.
+    #[error("the {part} ends too early: it is cut short or damaged; copy it again")]
+    Truncated {
+        /// Name of the part.
+        part: &'static str,
+    },
+    /// The bytes exceed the limit or contain an invalid value.
     #[error("malformed {part}")]
     Malformed {
         /// Name of the part.
@@ -286,7 +292,7 @@ fn read<T: Layout>(
 ) -> Result<T, BundleCodecError> {
     let (Versioned(value), rest) = decode(bytes, part, bytes_max, config)?;
     let value = value.map_err(|fault| match fault {
-        Fault::Bytes(source) => BundleCodecError::Malformed { part, source },
+        Fault::Bytes(source) => malformed(part, source),
         Fault::Name(source) => BundleCodecError::Name { part, source },
         Fault::Form(form) if form > NEWEST_FORM => {
             BundleCodecError::Newer { part, format: NewerFormat { found: form.into(), known: NEWEST_FORM.into() } }
@@ -305,9 +311,16 @@ fn decode<'b, T: Decode<()>>(
     config: impl Config,
 ) -> Result<(T, &'b [u8]), BundleCodecError> {
     check_size(part, bytes.len(), bytes_max)?;
-    let (value, read) =
-        bincode::decode_from_slice(bytes, config).map_err(|source| BundleCodecError::Malformed { part, source })?;
+    let (value, read) = bincode::decode_from_slice(bytes, config).map_err(|source| malformed(part, source))?;
     Ok((value, bytes.get(read..).unwrap_or_default()))
+}
+
+fn malformed(part: &'static str, source: bincode::error::DecodeError) -> BundleCodecError {
+    match source {
+        // bincode prints this error in the syntax of Rust.
+        bincode::error::DecodeError::UnexpectedEnd { .. } => BundleCodecError::Truncated { part },
+        source => BundleCodecError::Malformed { part, source },
+    }
 }
 
 const fn check_end(part: &'static str, rest: &[u8]) -> Result<(), BundleCodecError> {

@@ -318,10 +318,17 @@ impl Work<'_> {
     fn root_certificate(&mut self, directory: &Path, root: &Authority) -> Result<(), ApplyError> {
         let (path, pem) = (directory.join("root.pem"), pki::to_pem(&root.der).into_bytes());
         let existing = self.read(&path, PEM_BYTES_MAX.max(pem.len()))?;
-        if existing.as_ref().is_some_and(|bytes| *bytes != pem) {
-            self.refuse::<()>(&path, "differs from the plan; move it away, and it will be written again")?;
-        } else {
-            self.put(path, "root certificate".to_owned(), existing, pem, PUBLIC);
+        // Editors and version control change line ends and encodings, which every reader of the file accepts.
+        let is_same = |bytes: &[u8]| {
+            glocal_core::pem::certificates(bytes).is_ok_and(|text| text.as_bytes().trim_ascii() == pem.trim_ascii())
+        };
+        let what = "root certificate".to_owned();
+        match existing {
+            None => self.put(path, what, None, pem, PUBLIC),
+            Some(bytes) if is_same(&bytes) => self.keep(path, what),
+            Some(_) => {
+                self.refuse::<()>(&path, "differs from the plan; move it away, and it will be written again")?;
+            }
         }
         Ok(())
     }

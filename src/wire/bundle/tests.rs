@@ -211,7 +211,7 @@ fn bad_heads_and_sections_have_their_own_errors() {
         Err(BundleCodecError::Name { part: "section", source: NameError::BadTenant })
     ));
     let section = encode_section(&full_section()).unwrap();
-    assert!(matches!(decode_section(&section[..20]), Err(BundleCodecError::Malformed { .. })));
+    assert!(matches!(decode_section(&section[..20]), Err(BundleCodecError::Truncated { .. })));
 }
 
 #[test]

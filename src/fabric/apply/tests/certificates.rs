@@ -203,3 +203,17 @@ fn a_renewal_needs_the_keys_of_the_cas_and_old_cas_cause_a_warning() {
     assert!(error.ends_with("ca.key: is missing, but the CA of region 'region-a' must renew certificates"), "{error}");
     assert_eq!(error.lines().count(), 1);
 }
+
+#[test]
+fn copies_of_the_root_with_other_line_ends_are_kept() {
+    let fabric = Fabric::new();
+    let windows = String::from_utf8(fabric.read("root/root.pem")).unwrap().replace('\n', "\r\n");
+    let copy = "nodes/region-a-broker-a/root.pem";
+    for path in ["root/root.pem", copy] {
+        std::fs::write(fabric.out().join(path), &windows).unwrap();
+    }
+    assert_eq!(fabric.apply(&fabric.plan).unwrap().0.made, 0);
+    assert_eq!(fabric.read(copy), windows.as_bytes());
+    std::fs::write(fabric.out().join(copy), Fabric::new().read(copy)).unwrap();
+    assert!(fabric.apply(&fabric.plan).is_err());
+}
