@@ -173,6 +173,10 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
             "check --server and --root: the address may belong to another fabric, or not \
          to a broker"
         }
+        ConnectError::RefusedCertificate { reason, .. } if reason.contains("revoked") => {
+            "ask the operator for a new certificate; 'glocal pki verify --explain --bundle FILE' shows the revocation if \
+             FILE is the broker's bundle"
+        }
         ConnectError::RefusedCertificate { .. } => "'glocal pki verify --explain' shows why a certificate is refused",
         ConnectError::RefusedProtocol { .. } => {
             "this port does not speak glocal/1; clients dial broker_port or quic_port"
@@ -268,5 +272,12 @@ mod tests {
     #[test]
     fn a_context_with_half_an_identity_is_refused() {
         assert!(saved_options("dev", saved(None)).unwrap_err().to_string().contains("belong together"));
+    }
+
+    #[test]
+    fn the_hint_for_a_revoked_certificate_names_the_bundle() {
+        let reason = "it is revoked".to_owned();
+        let error = ConnectError::RefusedCertificate { address: "h:1".parse().unwrap(), reason };
+        assert!(advice(&error).unwrap().contains("--bundle"));
     }
 }

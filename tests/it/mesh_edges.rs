@@ -123,3 +123,14 @@ async fn on_the_wire_there_is_not_a_byte_of_a_tenant_that_is_not_allowed() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edge_to_the_port_of_clients_names_the_right_port() {
+    let fabric = Fabric::new();
+    let global = Local::start(&fabric, GLOBAL).await;
+    fabric.point(REGION_A, global.at().native_quic);
+    let region = Local::start(&fabric, REGION_A).await;
+    let edge = region.0.context().edges.list().remove(0);
+    let state = eventually("a failure", async || Some(edge.state()).filter(|state| state.failure.is_some())).await;
+    assert!(state.code() == "unreachable" && state.detail.contains("not its quic_port"), "{state:?}");
+}

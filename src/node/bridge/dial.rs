@@ -22,6 +22,9 @@ use crate::trust::PeerChain;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{Side, Usage, deny_of_quic, unix_now};
 
+const NO_ANSWER: &str = "no answer; check that the peer runs, that the port is its bridge_port, and that UDP passes";
+const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";
+
 static DIALS: AtomicU64 = AtomicU64::new(1);
 
 /// Dials an edge again whenever it is down, until the edge is removed or the node ends. The addresses come from the
@@ -159,7 +162,7 @@ pub(super) async fn connect(
     let unreachable = |why: &dyn std::fmt::Display| Ended::new(Failure::Unreachable, why);
     let connecting = endpoint.connect_with(config, remote, name).map_err(|error| unreachable(&error))?;
     let connected = tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), connecting).await;
-    connected.map_err(|_| unreachable(&"no answer"))?.map_err(|error| refusal(&error))
+    connected.map_err(|_| unreachable(&NO_ANSWER))?.map_err(|error| refusal(&error))
 }
 
 /// Converts the reason for which a certificate was refused.
@@ -175,6 +178,7 @@ const fn failure_of(reason: Deny) -> Failure {
 /// Converts a connection error that occurred before the hello.
 pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
     use quinn::ConnectionError as E;
+    let no_protocol = quinn::TransportErrorCode::crypto(rustls::AlertDescription::NoApplicationProtocol.into());
     match (deny_of_quic(error), error) {
         (Some((Side::Local, Deny::UnknownNode)), _) => {
             Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
@@ -191,6 +195,9 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
                 || Ended::new(Failure::Closed, &text),
                 |reason| Ended::new(failure_of(*reason), format!("the peer refused us: {}", reason.template())),
             )
+        }
+        (None, E::ConnectionClosed(close)) if close.error_code == no_protocol => {
+            Ended::new(Failure::Unreachable, OTHER_PROTOCOL)
         }
         (None, E::ConnectionClosed(close)) => Ended::new(Failure::Refused, close),
         (None, E::TransportError(transport)) => Ended::new(Failure::Refused, transport),
