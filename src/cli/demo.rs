@@ -134,7 +134,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     let made =
         format!("{} files: CAs, leaves, the signed bundle, configurations; {}", fabric.files, short(began.elapsed()));
     story.step("glocal fabric apply fabric.toml", &Ok(made))?;
-    let mut mesh = Mesh::start(&folder.path, &fabric)?;
+    let mut mesh = Mesh::start(&folder.path, &fabric).await?;
     if !bring_up(story, &mut mesh).await? {
         return story.finish(&[]);
     }

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::plan::{Fabric, NODES};
+use super::plan::{Fabric, GLOBAL, NODES};
 use crate::cli::status::{ask, list};
 
 /// Maximum time for a broker to start, and for its bridges to connect.
@@ -72,10 +72,14 @@ impl Drop for Mesh {
 }
 
 impl Mesh {
-    /// Starts all brokers without waiting for them. Their logs are in `dir`.
-    pub(super) fn start(dir: &Path, fabric: &Fabric) -> anyhow::Result<Self> {
+    /// Starts the global broker, and then the brokers that dial it, without waiting for these. The logs are in `dir`.
+    pub(super) async fn start(dir: &Path, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut mesh = Self { processes: Vec::new(), keep: false };
         for node in NODES {
+            if node != GLOBAL {
+                let global = mesh.await_ready(GLOBAL).await.with_context(|| format!("cannot start {GLOBAL}"))?;
+                fabric.point(node, global.bridge)?;
+            }
             let stem = node.replace('/', "-");
             let log = dir.join(format!("{stem}.log"));
             let ready_file = dir.join(format!("{stem}.ready"));

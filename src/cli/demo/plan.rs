@@ -1,6 +1,6 @@
 //! The fabric of the demo: its plan, agents and files.
 
-use std::net::UdpSocket;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -59,8 +59,8 @@ impl Agent {
     }
 }
 
-/// Returns the plan. Other brokers must know the bridge port; all other ports are any free ones.
-fn text(bridge_port: u16) -> String {
+/// Returns the plan. Each broker binds any free ports; see [`Fabric::point`].
+fn text() -> String {
     let mut text = format!(
         "fabric = \"demo\"\noperator = \"{OPERATOR}\"\nsuperusers = [\"{SUPERUSER}\"]\nleaf_days = 2\nbundle_days = 2\n"
     );
@@ -68,10 +68,10 @@ fn text(bridge_port: u16) -> String {
         text += &format!("\n[[region]]\nname = \"{region}\"\n");
     }
     for node in NODES {
-        let (role, bridge_port) = if node == GLOBAL { ("global", bridge_port) } else { ("region", 0) };
+        let role = if node == GLOBAL { "global" } else { "region" };
         text += &format!(
             "\n[[node]]\nname = \"{node}\"\nrole = \"{role}\"\nhosts = [\"localhost\", \"127.0.0.1\"]\n\
-             listen = \"127.0.0.1\"\nbroker_port = 0\nquic_port = 0\nbridge_port = {bridge_port}\n\
+             listen = \"127.0.0.1\"\nbroker_port = 0\nquic_port = 0\nbridge_port = 0\n\
              ops_listen = \"127.0.0.1:0\"\n"
         );
     }
@@ -90,7 +90,8 @@ fn text(bridge_port: u16) -> String {
         ("edge-b", REGION_B, "\"tenantA\", \"tenantB\", \"tenantD\", \"cresco-system\""),
     ] {
         text += &format!(
-            "\n[[edge]]\nname = \"{name}\"\ndial = \"{dial}\"\naccept = \"{GLOBAL}\"\ntenants = [{tenants}]\n"
+            "\n[[edge]]\nname = \"{name}\"\ndial = \"{dial}\"\naccept = \"{GLOBAL}\"\ntenants = [{tenants}]\n\
+             # The demo puts the port of the running broker into each node.toml.\naddress = \"127.0.0.1:1\"\n"
         );
     }
     for Agent { name, region, tenant } in AGENTS {
@@ -110,14 +111,22 @@ pub(super) struct Fabric {
 impl Fabric {
     /// Makes the certificates, the signed bundle and the configurations of all brokers in `dir`.
     pub(super) fn make(dir: &Path) -> anyhow::Result<Self> {
-        let port =
-            UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).context("no free port")?.port();
-        let text = text(port);
+        let text = text();
         let (file, out) = (dir.join("fabric.toml"), dir.join("fabric"));
         std::fs::write(&file, &text).with_context(|| format!("cannot write '{}'", file.display()))?;
         let plan = Plan::parse(&text, "fabric.toml")?;
         let applied = glocal_fabric::apply(&plan, &out, &mut |_| ())?;
         Ok(Self { out, files: applied.made })
+    }
+
+    /// Makes a broker dial this address. The port of the global broker is known only when that broker has bound it.
+    pub(super) fn point(&self, node: &str, bridge: SocketAddr) -> anyhow::Result<()> {
+        let file = self.config(node);
+        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read '{}'", file.display()))?;
+        let addresses = format!("addresses = [\"{bridge}\"]");
+        let lines = text.lines().map(|line| if line.starts_with("addresses = ") { &addresses } else { line });
+        let text = lines.collect::<Vec<_>>().join("\n") + "\n";
+        std::fs::write(&file, text).with_context(|| format!("cannot write '{}'", file.display()))
     }
 
     /// Returns the configuration file of a broker.
@@ -146,4 +155,16 @@ pub(super) fn label(text: &str) -> anyhow::Result<Label> {
 /// Parses a tenant id of the demo.
 pub(super) fn tenant(text: &str) -> anyhow::Result<TenantId> {
     TenantId::parse(text).map_err(|error| anyhow::anyhow!("{text}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_port_is_chosen_before_its_broker_binds_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let fabric = Fabric::make(dir.path()).unwrap();
+        assert!(std::fs::read_to_string(fabric.config(GLOBAL)).unwrap().contains("\nbridge_port = 0\n"));
+    }
 }
