@@ -158,7 +158,6 @@ fn is_latin_in_utf16(line: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-
 mod tests {
     use tokio::io::BufReader;
 
