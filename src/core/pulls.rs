@@ -23,6 +23,9 @@ pub struct Amount {
 }
 
 impl Amount {
+    /// One message of any size.
+    pub const ONE: Self = Self { messages: 1, bytes: None };
+
     fn plus(self, more: Self) -> Self {
         let bytes = self.bytes.zip(more.bytes).map(|(bytes, more)| bytes.saturating_add(more));
         Self { messages: self.messages.saturating_add(more.messages), bytes }
@@ -34,6 +37,18 @@ impl Amount {
     }
 }
 
+/// Pull for exactly one message. If the home loses it, the session's broker repeats it.
+///
+/// Other lost pulls end with a status, and the client pulls again. But `fetch(1)` of nats-py ignores every status, and would wait
+/// for its whole time-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Single {
+    /// Time at which the client stops waiting.
+    pub expires_at: Option<Time>,
+    /// Time between heartbeats in nanoseconds, or 0.
+    pub heartbeat_ns: u64,
+}
+
 /// Waiting pulls with one reply subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
@@ -43,8 +58,10 @@ pub struct Expected {
     pub rest: Amount,
     /// Time by which the home must have ended all pulls, unless one has no expiry.
     pub overdue_at: Option<Time>,
-    /// Number of the connection to the home in which the first pull was sent.
-    pub era: u64,
+    /// Number of the connection to the home in which the first pull was sent. `None` if the home has given the pulls up.
+    pub era: Option<u64>,
+    /// The latest pull, if it is for one message and none has arrived since.
+    pub single: Option<Single>,
 }
 
 #[derive(Debug)]
@@ -64,14 +81,22 @@ pub struct SessionPulls {
     owed_bytes: u64,
     /// Smallest credit that is worth a message.
     step_bytes: u64,
+    /// True if the home has given pulls up since the last call of [`Self::take_given_up`].
+    has_given_up: bool,
 }
 
 impl SessionPulls {
     /// Returns an empty list that reserves its memory in `account`.
     #[must_use]
     pub const fn new(account: Arc<Account>) -> Self {
-        let memory = Reserved::new(account);
-        Self { inboxes: BTreeMap::new(), memory, memory_bytes: 0, owed_bytes: 0, step_bytes: CREDIT_BYTES_MAX }
+        Self {
+            inboxes: BTreeMap::new(),
+            memory: Reserved::new(account),
+            memory_bytes: 0,
+            owed_bytes: 0,
+            step_bytes: CREDIT_BYTES_MAX,
+            has_given_up: false,
+        }
     }
 
     /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at the home.
@@ -83,6 +108,7 @@ impl SessionPulls {
             expected.rest = expected.rest.plus(pull.rest);
             expected.overdue_at = expected.overdue_at.zip(pull.overdue_at).map(|(old, new)| old.max(new));
             expected.consumer = pull.consumer;
+            expected.single = pull.single;
             return;
         }
         let memory_bytes = self.memory_bytes + PULL_RESERVED_BYTES + inbox.len();
@@ -95,7 +121,25 @@ impl SessionPulls {
     /// Notes a message of `bytes` bytes for an inbox.
     pub fn served(&mut self, inbox: &str, bytes: u64) {
         self.owed_bytes += crate::home::window_bytes(bytes);
+        if let Some(entry) = self.inboxes.get_mut(inbox) {
+            entry.expected.single = None;
+        }
         self.ended(inbox, Some(Amount { messages: 1, bytes: Some(bytes) }));
+    }
+
+    /// Notes that the home has given up the pulls of an inbox. Returns false if none of them can be repeated.
+    pub fn keep_for_repeat(&mut self, inbox: &str) -> bool {
+        let Some(entry) = self.inboxes.get_mut(inbox).filter(|entry| entry.expected.single.is_some()) else {
+            return false;
+        };
+        entry.expected.era = None;
+        self.has_given_up = true;
+        true
+    }
+
+    /// Returns true if [`Self::keep_for_repeat`] has kept pulls since the last call.
+    pub fn take_given_up(&mut self) -> bool {
+        std::mem::take(&mut self.has_given_up)
     }
 
     /// Notes the end of one pull, with its unfilled part if that is known.
@@ -152,7 +196,8 @@ mod tests {
     }
 
     fn pull(messages: u64, bytes: Option<u64>) -> Expected {
-        Expected { consumer: "S.C".into(), rest: Amount { messages, bytes }, overdue_at: None, era: 0 }
+        let rest = Amount { messages, bytes };
+        Expected { consumer: "S.C".into(), rest, overdue_at: None, era: Some(0), single: None }
     }
 
     #[test]

@@ -13,11 +13,13 @@ use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::name::{Class, RawName};
 use glocal_core::port::SessionHandle;
+use glocal_core::pulls::SessionPulls;
 use glocal_core::routes::BrokerIndex;
 use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;
+use parking_lot::Mutex;
 
 use crate::batch::Batch;
 use crate::message::Message;
@@ -124,7 +126,13 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
     }
-    let replaced = in_place_of_moved(port, message);
+    let moved = moved_pulls(port, message);
+    if moved.is_some_and(|pulls| pulls.lock().keep_for_repeat(inbox.as_str())) {
+        port.retry();
+        return Ok(true);
+    }
+    // Only the session's broker still knows the rest of such pulls.
+    let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
     let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
     batch.begin();
     if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(port), message, now) {
@@ -134,11 +142,10 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     Ok(subs.iter().filter(|sub| batch.deliver_to(sub, message)).count() > 0)
 }
 
-/// Returns the status for a client whose pulls the home has lost count of. Only the session's broker still knows their rest.
-fn in_place_of_moved(port: &SessionHandle, message: &Message<'_>) -> Option<String> {
+/// Returns the pulls of a session if the message says that the home has lost count of them.
+fn moved_pulls<'p>(port: &'p SessionHandle, message: &Message<'_>) -> Option<&'p Mutex<SessionPulls>> {
     let is_moved = message.shown == Some("") && Status::parse(message.headers) == Some(Status::Moved);
-    let pulls = port.pulls().filter(|_| is_moved)?;
-    Some(timeout(pulls.lock().rest(message.destination.raw().as_str())))
+    port.pulls().filter(|_| is_moved)
 }
 
 /// Counts an answer against the pulls of its inbox.

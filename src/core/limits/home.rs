@@ -33,6 +33,8 @@ pub const PULL_BODY_BYTES_MAX: usize = 1024;
 pub const PULL_OVERDUE_MS: u64 = 5_000;
 /// Shortest time between two searches for such pulls in one session, in milliseconds.
 pub const PULL_REVIEW_MS_MIN: u64 = 1_000;
+/// Pause before the session's broker repeats a pull that the home has given up, in milliseconds.
+pub const PULL_REPEAT_MS: u64 = 100;
 /// Maximum number of reply subjects that this search visits in one turn.
 pub const PULL_REVIEW_INBOXES_MAX: usize = 32;
 /// Size of the deliveries after which a session's broker gives the home credit, in bytes. It is lower for a small window.

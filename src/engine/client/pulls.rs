@@ -1,6 +1,7 @@
 //! Pulls of a session. They are publishes that the broker also keeps count of, see [`Puller`].
 
-use glocal_core::home::STREAMS_PREFIX;
+use glocal_core::deny::Deny;
+use glocal_core::home::{CREDIT_SUBJECT, STREAMS_PREFIX};
 use glocal_core::limits::WORK_PULL_BYTE;
 use glocal_core::time::Time;
 
@@ -26,6 +27,10 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
+        // A client that gave itself credit could fill its session, and block its whole tenant on this broker.
+        if outgoing.name == CREDIT_SUBJECT.as_bytes() {
+            return Err(Unpublished::Denied(outgoing.name, Deny::HomeOnly));
+        }
         let has_home = self.quota.tenant.section().streams.is_some();
         let pull = Pull::parse(outgoing.name, outgoing.payload).filter(|_| has_home);
         let (Some(pull), Ok(inbox)) = (pull, std::str::from_utf8(outgoing.reply)) else {
@@ -33,9 +38,12 @@ impl Client {
         };
         effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
         let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.port, &self.sender));
-        let window_bytes = self.puller.get_or_insert_with(open).expect(inbox, pull, now);
-        let headers = with_window(outgoing.headers, window_bytes);
-        let windowed = Outgoing { headers: headers.as_deref().unwrap_or(outgoing.headers), ..*outgoing };
+        let puller = self.puller.get_or_insert_with(open);
+        let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
+            return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
+        };
+        puller.expect(inbox, pull, now);
+        let windowed = Outgoing { headers: &headers, ..*outgoing };
         self.publish(identity, &windowed, true, now, effects).map_err(|unpublished| {
             if let Some(puller) = &self.puller {
                 puller.withdraw(inbox, pull);

@@ -2,7 +2,8 @@
 
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
 use glocal_core::limits::{HEADERS_BYTES_MAX, PULL_BODY_BYTES_MAX};
-use glocal_core::pulls::Amount;
+use glocal_core::pulls::{Amount, Single};
+use glocal_core::time::Time;
 use glocal_wire::nats::header_value;
 use serde_json::Value;
 
@@ -16,6 +17,8 @@ pub(crate) struct Pull<'m> {
     pub(crate) wanted: Amount,
     /// Time after which the home ends the pull, in milliseconds.
     pub(crate) expires_ms: Option<u64>,
+    /// Time between heartbeats in nanoseconds, or 0.
+    pub(crate) heartbeat_ns: u64,
 }
 
 impl<'m> Pull<'m> {
@@ -43,8 +46,18 @@ impl<'m> Pull<'m> {
             consumer: std::str::from_utf8(consumer).ok()?,
             wanted: Amount { messages, bytes: number("max_bytes") },
             expires_ms: number("expires").map(|ns| ns / 1_000_000).or(is_immediate.then_some(0)),
+            heartbeat_ns: number("idle_heartbeat").unwrap_or(0),
         })
     }
+}
+
+/// Returns the body that repeats a pull for one message, or `None` if the client has stopped waiting.
+pub(super) fn repetition(single: Single, now: Time) -> Option<String> {
+    let Some(expires_at) = single.expires_at else { return Some("1".to_owned()) };
+    let expires_ns = expires_at.micros_since(now).saturating_mul(1000);
+    // The home refuses a heartbeat that does not fit twice into the pull.
+    let heartbeat_ns = single.heartbeat_ns.min(expires_ns / 2);
+    (expires_ns > 0).then(|| format!(r#"{{"batch":1,"expires":{expires_ns},"idle_heartbeat":{heartbeat_ns}}}"#))
 }
 
 /// Returns a header block with the window in front of the client's own headers, or `None` if there is no room for it.
@@ -102,7 +115,7 @@ mod tests {
             (ACK, "+NXT", 1, None, None),
             (ACK, r#"+NXT {"batch":3}"#, 3, None, None),
         ] {
-            let expected = Pull { consumer: "S.C", wanted: Amount { messages, bytes }, expires_ms };
+            let expected = Pull { consumer: "S.C", wanted: Amount { messages, bytes }, expires_ms, heartbeat_ns: 0 };
             assert_eq!(Pull::parse(name.as_bytes(), body.as_bytes()), Some(expected), "{body}");
         }
         for (name, body) in [(NEXT, "{"), (ACK, "+ACK"), ("$JS.API.INFO", ""), ("jobs", "+NXT")] {

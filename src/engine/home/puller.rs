@@ -3,7 +3,8 @@
 //! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull therefore
 //!   names a window, and the home sends more only after the session has written earlier deliveries.
 //! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
-//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408.
+//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408. A pull for one
+//!   message is repeated instead, see [`Single`].
 //!
 //! Credit and ends of pulls travel to the home in order with the pulls. A home of an older release ignores them.
 
@@ -11,21 +12,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, HomeGroup};
+use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, HomeGroup, PULL_PREFIX};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    PULL_OVERDUE_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS, WORK_KEPT, WORK_TABLE_NODE,
+    PULL_OVERDUE_MS, PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS, WORK_KEPT,
+    WORK_TABLE_NODE,
 };
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::port::SessionHandle;
-use glocal_core::pulls::{Amount, Expected, SessionPulls};
+use glocal_core::pulls::{Amount, Expected, SessionPulls, Single};
 use glocal_core::routes::BrokerIndex;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::pull::{Pull, timeout};
+use super::pull::{Pull, repetition, timeout, with_window};
 use super::{deliver, token};
 use crate::batch::Batch;
 use crate::message::{Message, TargetGroups};
@@ -55,6 +57,16 @@ struct Reach {
     home: BrokerIndex,
     home_incarnation: u64,
     own_incarnation: u64,
+}
+
+/// Message for the home that the broker sends in a session's name.
+#[derive(Clone, Copy, Debug, Default)]
+struct Note<'a> {
+    subject: &'a str,
+    /// Reply subject, from which the home learns the session.
+    inbox: &'a str,
+    headers: &'a [u8],
+    payload: &'a [u8],
 }
 
 /// Session that has pulled.
@@ -102,18 +114,25 @@ impl Puller {
         }
     }
 
-    /// Notes a pull before it is sent, because a home on this broker may answer at once. Returns its window in bytes.
-    pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, now: Time) -> u64 {
+    /// Notes a pull before it is sent, because a home on this broker may answer at once.
+    pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, now: Time) {
         self.follow_home(now);
-        let window_bytes = self.port.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2;
-        let overdue_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms + PULL_OVERDUE_MS));
-        let expected = Expected { consumer: pull.consumer.into(), rest: pull.wanted, overdue_at, era: self.era };
+        let window_bytes = self.window_bytes();
+        let expires_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms));
+        let overdue_at = expires_at.map(|time| time.plus_millis(PULL_OVERDUE_MS));
+        let single = (pull.wanted == Amount::ONE).then_some(Single { expires_at, heartbeat_ns: pull.heartbeat_ns });
+        let expected =
+            Expected { consumer: pull.consumer.into(), rest: pull.wanted, overdue_at, era: Some(self.era), single };
         self.pulls.lock().add(inbox, expected, window_bytes);
         if let Some(time) = overdue_at {
             self.review_at(time);
         }
         inbox.clone_into(&mut self.inbox);
-        window_bytes
+    }
+
+    /// Returns the size of the deliveries that the home may have under way to this session.
+    pub(crate) fn window_bytes(&self) -> u64 {
+        self.port.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2
     }
 
     /// Takes back a pull that was not sent.
@@ -131,6 +150,10 @@ impl Puller {
     pub(crate) fn tend(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
         self.follow_home(now);
         self.give_credit(now, batch);
+        if self.pulls.lock().take_given_up() {
+            // A home that is stopping gives up each repetition, too.
+            self.review_at(now.plus_millis(PULL_REPEAT_MS));
+        }
         if self.reviewed.is_none() && self.reviews_at.take_if(|time| *time <= now).is_some() {
             self.reviewed = Some("".into());
         }
@@ -172,33 +195,62 @@ impl Puller {
             return;
         }
         let bytes = self.credit_bytes.to_string();
-        if self.tell_home(CREDIT_SUBJECT, &self.inbox, bytes.as_bytes(), now, batch).is_ok() {
+        let credit = Note { subject: CREDIT_SUBJECT, inbox: &self.inbox, payload: bytes.as_bytes(), ..Note::default() };
+        if self.tell_home(credit, now, batch).is_ok() {
             self.credit_bytes = 0;
         }
     }
 
     /// Ends the pulls of an inbox if its worker has gone, or if no answer will come.
     fn review(&mut self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
-        let is_lost = expected.era != self.era && self.reach.is_some();
-        let is_overdue = expected.overdue_at.is_some_and(|time| time <= now);
-        if self.is_subscribed(inbox, batch) {
-            // A review visits all inboxes, so it must not follow each single expiry.
-            let next_review = now.plus_millis(PULL_REVIEW_MS_MIN);
-            if !is_lost && !is_overdue {
-                if let Some(time) = expected.overdue_at {
-                    self.review_at(time.max(next_review));
-                }
-                return;
-            }
-            if self.tell_client(inbox, expected.rest, now, batch).is_err() {
-                return self.review_at(next_review);
-            }
+        if !self.is_subscribed(inbox, batch) {
+            return self.end(inbox, expected, now, batch);
         }
+        let is_lost = expected.era != Some(self.era) && self.reach.is_some();
+        let is_overdue = expected.overdue_at.is_some_and(|time| time <= now);
+        // A review visits all inboxes, so it must not follow each single expiry.
+        let next_review = now.plus_millis(PULL_REVIEW_MS_MIN);
+        if !is_lost && !is_overdue {
+            if let Some(time) = expected.overdue_at {
+                self.review_at(time.max(next_review));
+            }
+            return;
+        }
+        let repeated = expected.single.filter(|_| is_lost).and_then(|single| repetition(single, now));
+        let messages = expected.rest.messages.saturating_sub(u64::from(repeated.is_some()));
+        if messages > 0 && self.tell_client(inbox, Amount { messages, ..expected.rest }, now, batch).is_err() {
+            return self.review_at(next_review);
+        }
+        // The home may still have the pulls, so they end before one is repeated.
+        self.end(inbox, expected, now, batch);
+        if let Some(body) = repeated {
+            self.repeat(inbox, expected, &body, now, batch);
+        }
+    }
+
+    /// Forgets the pulls of an inbox, here and at the home.
+    fn end(&self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
         self.pulls.lock().remove(inbox);
         let subject = format!("{END_PREFIX}{}", expected.consumer);
-        if self.tell_home(&subject, inbox, b"", now, batch).is_err() {
+        if self.tell_home(Note { subject: &subject, inbox, ..Note::default() }, now, batch).is_err() {
             // The pulls end with the next delivery that finds no subscription.
             self.tenant.counters().class(Class::Ctrl).dropped(DropReason::Unsaid, 1);
+        }
+    }
+
+    /// Sends the latest pull of an inbox again.
+    fn repeat(&mut self, inbox: &str, lost: &Expected, body: &str, now: Time, batch: &mut Batch) {
+        let window_bytes = self.window_bytes();
+        let expected = Expected { rest: Amount::ONE, era: Some(self.era), ..lost.clone() };
+        self.pulls.lock().add(inbox, expected, window_bytes);
+        if let Some(time) = lost.overdue_at {
+            self.review_at(time);
+        }
+        let subject = format!("{PULL_PREFIX}{}", lost.consumer);
+        let headers = with_window(b"", window_bytes).unwrap_or_default();
+        let pull = Note { subject: &subject, inbox, headers: &headers, payload: body.as_bytes() };
+        if self.tell_home(pull, now, batch).is_err() && self.pulls.lock().keep_for_repeat(inbox) {
+            self.review_at(now.plus_millis(PULL_REPEAT_MS));
         }
     }
 
@@ -222,12 +274,13 @@ impl Puller {
 
     /// Sends the home a message in the session's name, without rules and rate limits. Sends nothing if the home is out
     /// of reach, because the home then ends the pulls itself.
-    fn tell_home(&self, subject: &str, inbox: &str, payload: &[u8], now: Time, batch: &mut Batch) -> Result<(), Full> {
+    fn tell_home(&self, note: Note<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let Note { subject, inbox, headers, payload } = note;
         let (Some(reach), Ok(name)) = (self.reach, RawName::parse(subject.as_bytes())) else { return Ok(()) };
         let shared = &*self.shared;
         let pattern = self.pattern(Class::Ctrl, name);
         let reply_token = Some(self.port.id());
-        let message = Message { reply: inbox.as_bytes(), payload, reply_token, groups_only: true, ..pattern };
+        let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
         batch.work.add(WORK_KEPT);
         if reach.home == shared.own {
             return shared.reliable.home.push(&message, None, now);

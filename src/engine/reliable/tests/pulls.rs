@@ -1,6 +1,6 @@
 //! Work of a session's broker for the session's pulls. The home is region-b.
 
-use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, SESSION_LANE_BYTES_MAX};
+use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SESSION_LANE_BYTES_MAX};
 
 use super::home::{LARGE, PULL};
 use super::*;
@@ -111,6 +111,61 @@ fn a_client_gets_a_timeout_in_place_of_a_leadership_change() {
     line.at_home(|shared, batch| port.send(shared, status, NOW, batch));
     line.carry();
     assert!(line.nats_text(&mut alice, NOW).contains("408 Request Timeout\r\nNats-Pending-Messages: 4\r\n"));
+}
+
+#[test]
+fn a_pull_for_one_message_is_repeated_when_the_home_returns() {
+    let (mut line, mut port) = Line::homed();
+    let mut alice = line.nats_puller(r#"{"batch":1,"expires":5000000000,"idle_heartbeat":2000000000}"#);
+    let to = line.requests().remove(0).reply.unwrap();
+    alice.read_bytes();
+    line.cut_region_a();
+    assert_eq!(line.nats_text(&mut alice, NOW), "");
+    line.reconnect(0, [7, 7]);
+    assert_eq!(line.nats_text(&mut alice, NOW.plus_millis(2000)), "");
+    line.carry();
+    let [end, pull] = &line.requests()[..] else { panic!("an end and a pull") };
+    assert_eq!((&*end.subject, &*pull.subject), ("$JS.FC.END.S.C", PULL));
+    assert_eq!(pull.payload, r#"{"batch":1,"expires":3000000000,"idle_heartbeat":1500000000}"#);
+    assert!(pull.headers.starts_with(b"NATS/1.0\r\nGlocal-Window: "));
+    assert_eq!(pull.reply.as_ref(), Some(&to));
+    line.deliver(&mut port, &to, b"job");
+    line.carry();
+    assert!(line.nats_text(&mut alice, NOW.plus_millis(2000)).contains("job"));
+}
+
+#[test]
+fn a_pull_for_one_message_is_repeated_after_a_leadership_change_unless_it_has_expired() {
+    for (expires_ms, is_repeated) in [(5000, true), (50, false)] {
+        let (mut line, mut port) = Line::homed();
+        let mut alice = line.nats_puller(&format!(r#"{{"batch":1,"expires":{expires_ms}000000}}"#));
+        let to = line.requests().remove(0).reply.unwrap();
+        let headers = "NATS/1.0 409 Leadership Change\r\n\r\n".into();
+        let status = Answer { to, shown: None, reply: String::new(), headers, payload: "".into(), is_delivery: true };
+        line.at_home(|shared, batch| port.send(shared, status, NOW, batch));
+        line.carry();
+        assert!(!line.nats_text(&mut alice, NOW).contains("NATS/1.0"));
+        let text = line.nats_text(&mut alice, NOW.plus_millis(PULL_REPEAT_MS));
+        line.carry();
+        assert_eq!(line.requests().iter().any(|request| *request.subject == *PULL), is_repeated);
+        assert_eq!(text.contains("408 Request Timeout"), !is_repeated);
+    }
+}
+
+#[test]
+fn a_client_cannot_escape_its_window() {
+    let (mut line, _port) = Line::homed();
+    let mut alice = line.nats_puller("5");
+    line.requests();
+    alice.read_bytes();
+    let headers = format!("NATS/1.0\r\nA: {}\r\n\r\n", "a".repeat(glocal_core::limits::HEADERS_BYTES_MAX - 20));
+    let crowded = format!("HPUB {PULL} _INBOX.a {0} {0}\r\n{headers}\r\n", headers.len());
+    for text in ["PUB $JS.FC.CREDIT _INBOX.a 7\r\n9999999\r\n", &crowded] {
+        alice.feed(&mut line.nodes[A], text.as_bytes()).unwrap();
+        line.carry();
+        assert!(line.requests().is_empty());
+        assert!(alice.read_bytes().starts_with(b"-ERR 'Permissions Violation for Publish"));
+    }
 }
 
 #[test]
