@@ -18,13 +18,16 @@ use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Row};
 use parking_lot::Mutex;
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 use crate::disk::{self, Backend, Reserve};
 use crate::heads::{Head, HeadsMut};
 use crate::ordered::Ordered;
 use crate::snapshot::{ADDRESS_BYTES, ROWS, Snapshot, Tables, address, damaged};
-use crate::{StoreError, version};
+use crate::{StoreError, bookkeeping, version};
+
+const UNUSABLE_HINT: &str =
+    "stop the broker, move the file away, start the broker, and restore each tenant with 'glocal stream import'";
 
 /// One [`Sizes`]. The statistics of redb would read the whole file.
 pub(crate) const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-2");
@@ -118,9 +121,9 @@ impl Embedded {
         if let Some(version) = version::of_file(&self.path) {
             version::check(&self.path, version)?;
         }
-        let database = self.attempt(|| {
-            disk::sync_name(&self.path)?;
-            self.attach(disk::options().open(&self.path)?)
+        let database = self.attach_stored().map_err(|error| match error {
+            StoreError::Corrupted(cause) => StoreError::Corrupted(format!("{cause}; {UNUSABLE_HINT}")),
+            other => other,
         })?;
         let version = self.attempt(|| version::of_database(&database))?;
         version::check(&self.path, version)?;
@@ -133,6 +136,32 @@ impl Embedded {
             );
         }
         self.attempt(|| self.adopt(database))
+    }
+
+    /// Opens the existing file, and lets redb rebuild its own tables if they are damaged.
+    fn attach_stored(&self) -> Result<Database, StoreError> {
+        let open = || disk::options().open(&self.path);
+        let locked = || Backend::new(open()?, self.reserve.clone());
+        let damaged_header = self.attempt(|| {
+            disk::sync_name(&self.path)?;
+            let file = locked()?;
+            // redb would begin a new database in an empty file.
+            if file.len()? < bookkeeping::PAGE_BYTES {
+                return Err(redb::Error::Corrupted("the file is empty or cut off".to_owned()));
+            }
+            let header = bookkeeping::find_damage(&file)?;
+            if let Some(header) = &header {
+                tracing::warn!("the list of free pages in {} is damaged; rebuilding it", self.path.display());
+                header.without_tables().write(&file)?;
+            }
+            Ok(header)
+        })?;
+        let attached = self.attempt(|| self.attach(open()?));
+        if let (Err(_), Some(header)) = (&attached, damaged_header) {
+            // Rows are damaged, too. The file stays as it was found.
+            self.attempt(|| Ok(header.write(&locked()?)?))?;
+        }
+        attached
     }
 
     /// Compacts a database if that is due, and puts it to use.

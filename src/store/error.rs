@@ -56,7 +56,8 @@ impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged(key) => Self::Damaged(key),
-            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Corrupted(error.to_string()),
+            StoreError::DamagedHead(_) => Self::Corrupted(error.to_string()),
+            StoreError::Corrupted(cause) => Self::Corrupted(format!("{cause}; run 'glocal stream check'")),
             _ => Self::Unavailable(error.to_string()),
         }
     }

@@ -11,6 +11,7 @@
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
+mod bookkeeping;
 mod disk;
 mod embedded;
 mod error;

@@ -242,5 +242,5 @@ pub(crate) fn key_in(space: u64, address: &Address) -> Option<Key> {
 }
 
 pub(crate) fn damaged(part: &str) -> redb::Error {
-    redb::Error::Corrupted(format!("{part} is damaged; run 'glocal stream check'"))
+    redb::Error::Corrupted(format!("{part} is damaged"))
 }

@@ -108,12 +108,12 @@ impl Original {
     }
 }
 
-/// `GLOCAL_FLIPS` sets the number of bits.
+/// `GLOCAL_FLIPS` sets the number of bits, and `GLOCAL_FLIPS_SEED` chooses other ones.
 #[test]
 fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     let flips = std::env::var("GLOCAL_FLIPS").map_or(20, |text| text.parse().unwrap());
     let original = Original::new();
-    let mut random = Random(2);
+    let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));
     let pages: Vec<_> = original.file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
     let mut reported = 0;
     let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * original.file.len() as u64)).unwrap());
@@ -139,6 +139,40 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     }
     println!("{flips} flipped bits: {reported} were reported, and the others changed no read");
     assert!(reported > flips / 2);
+}
+
+#[test]
+fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
+    let original = Original::new();
+    let find_damage = |site: &Site| {
+        let file = crate::disk::options().open(site.dir.path().join("streams.redb")).unwrap();
+        let backend = crate::disk::Backend::new(file, site.store.tables.reserve.clone()).unwrap();
+        crate::bookkeeping::find_damage(&backend).unwrap().is_some()
+    };
+    let mut repaired = 0;
+    // The third byte of a page counts its entries.
+    for bit in (4096..original.file.len()).step_by(4096).map(|page| 8 * (page + 2) + 5) {
+        let Some(site) = original.flipped(bit).filter(find_damage) else { continue };
+        repaired += 1;
+        site.fill("dora", 50);
+        assert!(!original.read_all(&site, bit).1, "bit {bit}");
+        drop(site.store);
+        assert!(!find_damage(&Site::at(site.dir)));
+    }
+    assert!(repaired >= 3, "{repaired}");
+}
+
+#[test]
+fn an_empty_or_shortened_file_is_refused_with_the_next_step_and_is_not_changed() {
+    let original = Original::new();
+    for length in [0, 100, 4096, original.file.len() / 2] {
+        let site = Site::new();
+        let path = site.dir.path().join("streams.redb");
+        std::fs::write(&path, &original.file[..length]).unwrap();
+        site.write_key(&original.key);
+        refused(site.store.own(&tenant("acme")), "move the file away");
+        assert!(std::fs::read(&path).unwrap() == original.file[..length], "{length}");
+    }
 }
 
 /// Rewrites the stored head of `acme` behind the store's back.
