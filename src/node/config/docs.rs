@@ -12,11 +12,6 @@ use super::kind::Kind;
 pub fn markdown() -> String {
     let mut text = INTRODUCTION.to_owned();
     for (path, key) in all() {
-        let (anchor, expected) = (path.replace('.', ""), expected(key).replace('|', "\\|"));
-        line(&mut text, format_args!("| [`{path}`](#{anchor}) | {expected} | {} |", default(key)));
-    }
-    text.push_str("\n## Keys\n");
-    for (path, key) in all() {
         let heading = if path.contains('.') { "####" } else { "###" };
         write_key(&mut text, key, heading, &path);
     }
@@ -116,10 +111,7 @@ Three keys select the names that clients may use. They are for the migration fro
 | `transition = true` | both together: flat names are mapped to the caller's tenant |
 | `strict = true` | namespaced: the flat names that `transition` would map are refused |
 
-## Overview
-
-| key | value | default |
-| --- | --- | --- |
+## Keys
 ";
 
 const VARIABLES: &str = "

@@ -101,8 +101,8 @@ pub const KEYS: &[Key] = &[
         "tenant_id",
         Kind::Tenant,
         Presence::Default("default"),
-        "Tenant of the node's own messages, such as its advisories. It does not affect clients: their certificates \
-         contain their tenants.",
+        "Tenant of the operator on the node's local socket. It does not affect messages, advisories or clients: \
+         certificates contain the tenants of clients.",
     )
     .cresco(),
     Key::new(
