@@ -267,16 +267,17 @@ async fn a_follower_keeps_its_leases_while_its_reader_waits() {
 async fn a_pipe_that_closes_loses_no_job_and_leaves_no_lease() {
     let shell = Shell::start().await;
     shell.ok("create jobs --queue --lease 1h").await;
-    for mode in ["--follow", "--count 9"] {
-        shell.run("put jobs --lines", b"one\ntwo\nthree\nfour\n", 0).await;
-        let mut worker = shell.spawn(&format!("pull jobs --ack --raw {mode}"));
-        let mut pipe = worker.stdout.take().unwrap();
-        // The reader takes the first job and one byte of the second.
-        soon("the first bytes", pipe.read_exact(&mut [0; 5])).await.unwrap();
-        drop(pipe);
-        assert!(soon("the end of the worker", worker.wait()).await.unwrap().success());
-        assert_eq!(shell.ok("pull jobs --ack --raw --count 9 --wait 0").await, "two\nthree\nfour\n", "{mode}");
-    }
+    shell.run("put jobs --lines", b"one\ntwo\nthree\nfour\n", 0).await;
+    let mut worker = shell.spawn("pull jobs --ack --raw --follow");
+    let mut pipe = worker.stdout.take().unwrap();
+    // The reader takes the first job and one byte of the second.
+    soon("the first bytes", pipe.read_exact(&mut [0; 5])).await.unwrap();
+    drop(pipe);
+    assert!(soon("the end of the worker", worker.wait()).await.unwrap().success());
+    // A parent may also wait first, and read afterwards.
+    let mut rest = shell.spawn("pull jobs --ack --raw --count 9 --wait 0");
+    assert!(soon("the end of an unread command", rest.wait()).await.unwrap().success());
+    assert_eq!(rest.wait_with_output().await.unwrap().stdout, b"two\nthree\nfour\n");
     shell.ok("put jobs last").await;
     let mut idle = shell.spawn("pull jobs --ack --raw --follow");
     soon("the job", idle.stdout.take().unwrap().read_exact(&mut [0; 5])).await.unwrap();

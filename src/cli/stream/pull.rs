@@ -1,7 +1,7 @@
 //! `glocal stream pull`: takes messages from a consumer. A message is acknowledged only after it is printed.
 //!
-//! In a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one message at a time, because
-//! a reader such as `head -1` takes all bytes that are there, and discards those that it does not need.
+//! With `--follow` into a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one message
+//! at a time, because a reader such as `head -1` takes all bytes that are there, and discards those that it does not need.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -34,9 +34,9 @@ Examples:
 Without --ack, --nak or --term, the message is delivered again when its lease is over, and the
 delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.
 
-Into a pipe, a message is answered only when the reader has taken it. Leases last while the output
-waits for a slow reader, and unread messages are given back when the pipe closes. --follow also
-waits for a home that is down, and for a broker that restarts.";
+Leases last while the output waits for a slow reader. Feed a worker with --follow: it answers a
+message only when the reader of a pipe has taken it, and gives back the rest when the pipe closes.
+It also waits for a home that is down, and for a broker that restarts.";
 
 /// Longest time in which a batch must be printed for the next one to be larger.
 const QUICK_BATCH: Duration = Duration::from_millis(20);
@@ -93,11 +93,11 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let form = Form {
         is_json: home.json,
         raw_end: args.raw.then_some(if wanted == 1 { "" } else { "\n" }),
-        awaited: pipe.filter(|_| answer.is_some()),
+        // Without --follow, the parent may wait for the end of the command before it reads.
+        awaited: pipe.filter(|_| args.follow && answer.is_some()),
     };
     // A message that is given back has used one of its deliveries, so few are taken ahead of a reader that may end.
-    let is_paced = args.follow || (form.awaited.is_some() && !args.nak);
-    let mut size = if is_paced { 1 } else { COMMAND_BATCH_MAX };
+    let mut size = if args.follow { 1 } else { COMMAND_BATCH_MAX };
     let mut taken = 0;
     while taken < wanted {
         if pipe.is_some_and(Pipe::is_closed) {
@@ -110,7 +110,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
         printed.result?;
         taken += batch.len();
-        if is_paced {
+        if args.follow {
             size = next_size(size, batch.len(), printed.duration);
         }
         // After --nak, another pull would get the messages that were just given back, and use up their deliveries.
