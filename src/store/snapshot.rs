@@ -143,7 +143,9 @@ impl Snapshot<'_> {
             let mut nearest = before.first().into_iter().chain(after.first());
             let has_stray = nearest
                 .any(|(address, value)| is_stray(&Neighbour { address: *address.value(), value: value.value() }));
-            if is_sound && !has_stray { Ok(()) } else { Err(damaged("a key")) }
+            // A wrong count shifts all keys of a page.
+            let is_shifted = before.iter().chain(&after).any(|(address, _)| !is_possible(address.value()));
+            if is_sound && !has_stray && !is_shifted { Ok(()) } else { Err(damaged("a key")) }
         })
     }
 
@@ -230,6 +232,12 @@ pub(crate) fn address(space: u64, key: Key) -> Address {
     front.copy_from_slice(&space.to_be_bytes());
     back.copy_from_slice(&key.encode());
     address
+}
+
+/// Returns true if a row can have this address. Spaces are numbered from 1, one for each new tenant or import.
+fn is_possible(address: &Address) -> bool {
+    let space = space_of(address);
+    (1..=u64::from(u32::MAX)).contains(&space) && key_in(space, address).is_some_and(|key| key.kind != Kind::Keys)
 }
 
 fn space_of(address: &Address) -> u64 {

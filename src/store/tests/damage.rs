@@ -106,21 +106,10 @@ impl Original {
         }
         (readable, is_reported)
     }
-}
 
-/// `GLOCAL_FLIPS` sets the number of bits, and `GLOCAL_FLIPS_SEED` chooses other ones.
-#[test]
-fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
-    let flips = std::env::var("GLOCAL_FLIPS").map_or(20, |text| text.parse().unwrap());
-    let original = Original::new();
-    let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));
-    let pages: Vec<_> = original.file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
-    let mut reported = 0;
-    let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * original.file.len() as u64)).unwrap());
-    let sites = bits.filter(|bit| pages[bit / 8 / 4096]).filter_map(|bit| Some((bit, original.flipped(bit)?)));
-    for (bit, site) in sites.take(flips) {
-        let (readable, is_reported) = original.read_all(&site, bit);
-        reported += usize::from(is_reported);
+    /// Reads and changes a store with a flipped bit. Returns true if the damage was reported.
+    fn check(&self, site: &Site, bit: usize) -> bool {
+        let (readable, is_reported) = self.read_all(site, bit);
         // Work on a damaged store may fail. It must not take sound rows with it.
         for _ in 0..3 {
             site.store.tend();
@@ -136,9 +125,38 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
                 assert!(is_kept, "bit {bit}: {key} of {tenant} is gone");
             }
         }
+        is_reported
+    }
+}
+
+/// `GLOCAL_FLIPS` sets the number of bits, and `GLOCAL_FLIPS_SEED` chooses other ones.
+#[test]
+fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
+    let flips = std::env::var("GLOCAL_FLIPS").map_or(20, |text| text.parse().unwrap());
+    let original = Original::new();
+    let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));
+    let pages: Vec<_> = original.file.chunks(4096).map(|page| page.iter().any(|byte| *byte != 0)).collect();
+    let mut reported = 0;
+    let bits = std::iter::repeat_with(|| usize::try_from(random.below(8 * original.file.len() as u64)).unwrap());
+    let sites = bits.filter(|bit| pages[bit / 8 / 4096]).filter_map(|bit| Some((bit, original.flipped(bit)?)));
+    for (bit, site) in sites.take(flips) {
+        reported += usize::from(original.check(&site, bit));
     }
     println!("{flips} flipped bits: {reported} were reported, and the others changed no read");
     assert!(reported > flips / 2);
+}
+
+/// The second pair of bytes of a page counts its entries. With `GLOCAL_FLIPS`, each of its bits is flipped.
+#[test]
+fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
+    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { 16..32 } else { 22..23 };
+    let original = Original::new();
+    let pages = original.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
+    for bit in pages.flat_map(|(page, _)| offsets.clone().map(move |offset| 8 * 4096 * page + offset)) {
+        if let Some(site) = original.flipped(bit) {
+            original.check(&site, bit);
+        }
+    }
 }
 
 #[test]
