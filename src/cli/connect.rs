@@ -43,7 +43,7 @@ pub(crate) struct ConnectArgs {
 impl ConnectArgs {
     /// Combines flags, environment and context.
     pub(crate) fn options(&self) -> anyhow::Result<ConnectOptions> {
-        if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::pem::looks_like_key) {
+        if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::access::pem::looks_like_key) {
             return Err(usage(
                 "--key or GLOCAL_KEY holds a key instead of a path",
                 "save the key in a file, and name this file",
@@ -215,7 +215,7 @@ pub(crate) async fn interrupted() {
 pub(crate) fn warn_about_open_key(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
     let Ok(metadata) = std::fs::metadata(path) else { return };
-    if glocal_core::pem::is_open_to_everybody(metadata.permissions().mode()) {
+    if glocal_core::access::pem::is_open_to_everybody(metadata.permissions().mode()) {
         complain("warning", &format!("key '{}' can be read by other users (run chmod 600)", path.display()));
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_fabric::apply::{Hit, now};
 use glocal_fabric::diff::join;
 use glocal_fabric::inspect::date;

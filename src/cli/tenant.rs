@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{Client, Identity, Publish, RequestError};
-use glocal_core::bundle::{Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
+use glocal_core::access::bundle::{Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::name::{Class, TenantId};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff;

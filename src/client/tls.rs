@@ -11,11 +11,11 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use glocal_core::access::identity::put_leaf_first;
+use glocal_core::access::pem;
 use glocal_core::deny::Deny;
-use glocal_core::identity::put_leaf_first;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::NodeId;
-use glocal_core::pem;
 use glocal_pki::{Roots, Usage};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

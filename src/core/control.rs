@@ -7,21 +7,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::bundle::Head;
+use crate::access::bundle::Head;
 use crate::count::Drop;
 use crate::deny::Deny;
-use crate::edge::{Edge, EdgeKey, TenantSet};
-use crate::interest::presence::Record;
-use crate::interest::stream::{Pull, Update};
 use crate::keys::TenantKey;
 use crate::limits::SUBSCRIPTIONS_ENDED_MAX;
+use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
+use crate::mesh::interest::presence::Record;
+use crate::mesh::interest::stream::{Pull, Update};
+use crate::mesh::routes::{BrokerIndex, Brokers};
+use crate::mesh::topology::{LinkCrypto, LinkError, LinkMessage, NeighbourMessage, Topology};
 use crate::name::{Class, NodeId, QueueGroup};
 use crate::policy::{Permit, Read};
-use crate::port::{SessionHandle, Subscription};
-use crate::routes::{BrokerIndex, Brokers};
+use crate::queue::port::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
 use crate::time::Time;
-use crate::topology::{LinkCrypto, LinkError, LinkMessage, NeighbourMessage, Topology};
 
 mod change;
 mod interest;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use glocal_core::mesh::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
 use glocal_core::name::NodeId;
-use glocal_core::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
 
 /// Certificates that one broker does not admit, by node and serial number.
 pub(crate) type RevokedCertificates = Arc<Mutex<BTreeSet<(NodeId, u8)>>>;

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{EdgeEntry, Grant, Head, NodeEntry, Section};
-use glocal_core::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
+use glocal_core::access::bundle::{EdgeEntry, Grant, Head, NodeEntry, Section};
+use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
 use glocal_core::time::UnixTime;
 

@@ -5,45 +5,26 @@
 //! [`policy::Permit`]. Everything is deterministic: the time is an argument. The crate uses no sockets, files, clocks, threads or
 //! random numbers.
 
-pub mod bundle;
-pub mod busy_poll;
-pub mod claims;
+pub mod access;
 pub mod control;
 pub mod count;
+pub mod delivery;
 pub mod deny;
-pub mod edge;
 pub mod format;
 pub mod guard;
-pub mod handshakes;
 pub mod headers;
 pub mod home;
-pub mod identity;
-pub mod inbox;
-pub mod interest;
 pub mod keys;
 pub mod limits;
-pub mod loss_report;
-pub mod memory;
+pub mod mesh;
 pub mod name;
-pub mod naming;
-pub mod pem;
-pub mod places;
 pub mod policy;
-pub mod port;
-pub mod pulls;
-pub mod rate;
-pub mod reliable;
-pub mod replies;
-pub mod routes;
-pub mod sched;
-pub mod sink;
+pub mod queue;
+pub mod quota;
 pub mod table;
 pub mod tenant;
 pub mod text;
 pub mod time;
-pub mod topology;
-pub mod turns;
-pub mod work;
 
 #[cfg(test)]
 mod fake_link_crypto;

@@ -452,7 +452,7 @@ pub const CACHE_FORGOTTEN_MAX: usize = 64;
 pub const CACHE_DROPPED_BYTES_MAX: usize = 64 * 1024;
 /// Memory of a routing cache that is part of [`SESSION_RESERVED_BYTES`], in bytes: some names with a few subscribers.
 pub const CACHE_BYTES_FREE: usize = 8 * 1024;
-/// Maximum number of lists of subscribers that exist at once without memory, in each queue ([`crate::claims::Claims`]). Lists of at
+/// Maximum number of lists of subscribers that exist at once without memory, in each queue ([`crate::queue::claims::Claims`]). Lists of at
 /// most [`CACHE_BYTES_FREE`] do not count.
 pub const UNCHARGED_LISTS_MAX: usize = 1;
 /// Divisor of a tenant's reserved memory for the largest list of its subscriptions. A search that takes several turns reserves

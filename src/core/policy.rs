@@ -10,18 +10,18 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
+use crate::access::identity::{Principal, Role};
+use crate::access::naming::{Naming, Translated};
+use crate::access::sink::Sink;
 use crate::deny::{Access, Deny, Escaped};
-use crate::edge::Edge;
 use crate::guard::{Guard, off};
 use crate::home::is_for_home;
-use crate::identity::{Principal, Role};
 use crate::limits::SINK_BYTES_PER_WORK;
+use crate::mesh::edge::Edge;
 use crate::name::{
     Class, ClassSet, Destination, Filter, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
 };
-use crate::naming::{Naming, Translated};
-use crate::sink::Sink;
 use crate::tenant::{Tenant, Tenants};
 
 /// Rule that allowed an operation.

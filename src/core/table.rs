@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::bundle::Section;
+use crate::access::bundle::Section;
 use crate::home::is_for_home;
 use crate::limits::{HOME_COPIES_MAX, OWN_SEARCH_NODES_MAX, SEARCH_WORK_MIN};
+use crate::mesh::routes::{BrokerIndex, Routes};
 use crate::name::{Class, RawFilter, RawName};
-use crate::port::Subscription;
-use crate::routes::{BrokerIndex, Routes};
-use crate::work::Work;
+use crate::queue::port::Subscription;
+use crate::quota::work::Work;
 
 mod choose;
 mod leaf;

@@ -13,18 +13,18 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::bundle::Section;
-use crate::claims::Claims;
+use crate::access::bundle::Section;
 use crate::count::Counters;
+use crate::delivery::loss_report::LossReports;
+use crate::delivery::replies::{ReplyRoute, ReplyRoutes};
 use crate::deny::{Deny, Escaped};
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
-use crate::loss_report::LossReports;
-use crate::memory::{Account, MemoryBounds, Pool};
 use crate::name::{RawName, TenantId};
-use crate::places::Places;
-use crate::rate::{Ingress, RateBounds, TenantCommands, TenantLines, WaitingLines};
-use crate::replies::{ReplyRoute, ReplyRoutes};
+use crate::queue::claims::Claims;
+use crate::quota::memory::{Account, MemoryBounds, Pool};
+use crate::quota::places::Places;
+use crate::quota::rate::{Ingress, RateBounds, TenantCommands, TenantLines, WaitingLines};
 use crate::table::{Table, Withholding};
 use crate::time::{Time, UnixTime};
 

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::ADVISORIES_PER_SECOND;
 use glocal_core::name::{Class, Label};
-use glocal_core::port::Dialect;
-use glocal_core::rate::LineLimit;
+use glocal_core::queue::port::Dialect;
+use glocal_core::quota::rate::LineLimit;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashMap;

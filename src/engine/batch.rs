@@ -10,13 +10,13 @@ use glocal_core::limits::{
     BATCH_BYTES_MAX, CHUNK_BYTES_MAX, PUBLISHER_LOOK_MS, QUEUED_FRAME_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN,
     WORK_EDGE_COPY, WORK_NAMED, WORK_SESSION_COPY,
 };
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, NameForm};
-use glocal_core::port::{SessionHandle, Subscription};
-use glocal_core::routes::BrokerIndex;
-use glocal_core::sched::Pushed;
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::queue::sched::Pushed;
+use glocal_core::quota::work::Work;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use smallvec::SmallVec;
 
 use crate::encoder::{self, Encoded, Scratch};

@@ -13,9 +13,9 @@ use glocal_core::limits::{
     CACHE_BYTES_FREE, CACHE_BYTES_MAX, CACHE_DROPPED_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX,
     CACHE_FORGOTTEN_MAX, WORK_FORGOTTEN,
 };
-use glocal_core::memory::{Account, Reserved};
+use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
-use glocal_core::work::Work;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
 /// Cached value.
@@ -276,7 +276,7 @@ impl<V: Value> Cache<V> {
 mod tests {
     use glocal_core::keys::TenantKey;
     use glocal_core::limits::TURN_WORK;
-    use glocal_core::memory::{MemoryBounds, Pool};
+    use glocal_core::quota::memory::{MemoryBounds, Pool};
 
     use super::*;
 

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::edge::TenantSet;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::TENANT_CONNECTION_MS_MAX;
+use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 
 /// State of the tenants' connections of one bridge, for routing.

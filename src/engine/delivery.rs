@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
 use glocal_core::limits::WORK_GROUP_NAMED;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
-use glocal_core::port::{SessionHandle, Subscription};
-use glocal_core::replies::ReplyRoute;
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::quota::work::Work;
 use glocal_core::table::choose_local;
 use glocal_core::table::{Match, PortTarget};
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 
 use crate::batch::Batch;
 use crate::encoder;

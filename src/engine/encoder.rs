@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use glocal_core::limits::SHARED_PAYLOAD_BYTES_MIN;
 use glocal_core::name::NameForm;
-use glocal_core::port::{Dialect, SessionHandle, Subscription};
+use glocal_core::queue::port::{Dialect, SessionHandle, Subscription};
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate, TailLengths};
 use glocal_wire::ext::ExtBuilder;

@@ -1,9 +1,9 @@
 //! Copies of a message for other brokers: one for each edge that leads to some of them.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::edge::Edge;
 use glocal_core::limits::{TARGETS_BYTES_MAX, TARGETS_MAX};
-use glocal_core::routes::Routes;
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::routes::Routes;
 use smallvec::SmallVec;
 
 use crate::batch::Batch;

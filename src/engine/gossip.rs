@@ -10,7 +10,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::bundle::{Holding, SectionDigest};
+use glocal_core::access::bundle::{Holding, SectionDigest};
 use glocal_core::limits::{BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, BUNDLE_TRANSFER_MS_MAX};
 use glocal_core::name::{Label, TenantId};
 use glocal_core::time::Time;

@@ -5,9 +5,9 @@
 
 use std::collections::HashSet;
 
-use glocal_core::bundle::TenantIdForm;
-use glocal_core::edge::Edge;
+use glocal_core::access::bundle::TenantIdForm;
 use glocal_core::limits::{ALLOWED_SET_MACS_MAX, TENANTS_MAX};
+use glocal_core::mesh::edge::Edge;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_PATH_PROBE, PROTOCOL_VERSION};
 
@@ -108,7 +108,7 @@ pub fn check_hello(
     shared: &Shared,
     hello: &BridgeHello,
     peer: &NodeId,
-) -> Result<glocal_core::edge::EdgeKey, HandshakeError> {
+) -> Result<glocal_core::mesh::edge::EdgeKey, HandshakeError> {
     if !hello.versions.contains(&PROTOCOL_VERSION) {
         return Err(HandshakeError::Version);
     }

@@ -2,9 +2,9 @@
 
 use bytes::BytesMut;
 use glocal_core::control::{Message, Outgoing};
-use glocal_core::interest::presence::Record;
-use glocal_core::interest::stream::{Pull, Start, Update};
-use glocal_core::interest::{Change, Interest, Members, Sum};
+use glocal_core::mesh::interest::presence::Record;
+use glocal_core::mesh::interest::stream::{Pull, Start, Update};
+use glocal_core::mesh::interest::{Change, Interest, Members, Sum};
 use glocal_core::name::{ClassSet, QueueGroup, RawFilter};
 use glocal_wire::control as wire;
 

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::{Buf, Bytes};
-use glocal_core::claims::Claims;
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::edge::Edge;
-use glocal_core::identity::Principal;
-use glocal_core::interest::presence::Record;
+use glocal_core::delivery::loss_report::Counts;
+use glocal_core::delivery::reliable::incoming::Deliverer;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX, BRIDGE_REFUSALS_MAX, BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX,
     LANE_HANDLES_MAX, PATH_ANSWERS_MAX, SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
 };
-use glocal_core::loss_report::Counts;
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::interest::presence::Record;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Label, NodeId};
-use glocal_core::reliable::incoming::Deliverer;
-use glocal_core::routes::BrokerIndex;
+use glocal_core::queue::claims::Claims;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;

@@ -60,7 +60,7 @@ const JOINED_BYTES: usize = 64 * 1024;
 impl LaneWriter {
     /// Like [`Self::fill`], but reports when a shaped edge may send again. Returns `None` if nothing is queued. After
     /// [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
-    /// [`glocal_core::inbox::Inbox::poll_drain`].
+    /// [`glocal_core::queue::inbox::Inbox::poll_drain`].
     pub fn next(
         &mut self,
         link: &Link,

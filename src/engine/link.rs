@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::edge::Edge;
-use glocal_core::inbox::{Inbox, Lanes};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BROKER_HANDLE_BYTES, EDGE_HANDLES_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
-use glocal_core::routes::{BrokerIndex, Brokers};
-use glocal_core::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Pushed, QueuedFrame};
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Pushed, QueuedFrame};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
@@ -286,7 +286,7 @@ impl EdgeLanes {
     }
 
     /// Takes the next slice; see [`Hdwrr::next_slice`].
-    pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::sched::Slice> {
+    pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
         self.sched.next_slice(now, out, &mut self.drops)
     }
 

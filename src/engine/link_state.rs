@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::inbox::Lanes;
 use glocal_core::limits::LINK_RECORDS_AT_ONCE;
+use glocal_core::mesh::topology::{
+    Consent, Digest, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer,
+};
 use glocal_core::name::{Label, NodeId};
-use glocal_core::topology::{Consent, Digest, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer};
+use glocal_core::queue::inbox::Lanes;
 use glocal_wire::control as wire;
 use glocal_wire::control::Control;
 

@@ -1,4 +1,4 @@
-//! Loss reports for `live` and `tele`: the questions and answers of [`glocal_core::loss_report`].
+//! Loss reports for `live` and `tele`: the questions and answers of [`glocal_core::delivery::loss_report`].
 //!
 //! Copies are counted under the lock of their lane ([`note`]). The question is queued in the same lane under the same
 //! lock ([`tick`]), so it follows all copies that it asks about. A lost question is sent again.
@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::loss_report::{CLASSES, Sent};
+use glocal_core::delivery::loss_report::{CLASSES, Sent};
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::routes::BrokerIndex;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::{Control, LossQuery, LossReport};

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Principal;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 
 use crate::client::Effects;
 

@@ -7,15 +7,15 @@
 
 use std::sync::Arc;
 
-use glocal_core::claims::{Claim, Claims};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
-use glocal_core::memory::Account;
 use glocal_core::name::{Class, OwnedName, RawName};
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::claims::{Claim, Claims};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::memory::Account;
+use glocal_core::quota::work::Work;
 use glocal_core::table::{Found, Match, Table};
 use glocal_core::tenant::Tenant;
-use glocal_core::work::Work;
 
 use crate::cache::{Cache, Key, Value};
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use glocal_core::delivery::reliable::outgoing::Step;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, QueueGroup};
-use glocal_core::reliable::outgoing::Step;
-use glocal_core::routes::BrokerIndex;
 use glocal_core::tenant::Tenant;
 use smallvec::SmallVec;
 

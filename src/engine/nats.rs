@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::identity::Principal;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, NATS_CONNECT_MS_MAX, SESSION_SUBSCRIPTIONS_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
     WORK_TABLE_NODE, WORK_USER_INFO,
 };
 use glocal_core::name::{Class, Label, REPLY_TOKEN, RawName};
-use glocal_core::port::{Dialect, SessionHandle};
+use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use glocal_wire::nats::{
     CLASS_HEADER, ConnectOptions, NatsEncodeError, NatsError, NatsLimits, Next, OK, Op, PING, PONG, PlainPub, Refusal,
     ServerInfo, encode_msg_into, encode_no_responders_into, header_value, next_op,

@@ -1,4 +1,4 @@
-//! Acknowledged delivery: connects the flows of `glocal_core::reliable` with real messages.
+//! Acknowledged delivery: connects the flows of `glocal_core::delivery::reliable` with real messages.
 //!
 //! - A session's publish reserves room and is stored ([`publish()`]).
 //! - A message of another broker is delivered in sequence ([`arrive`]) and acknowledged once it is in all lanes
@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
+use glocal_core::delivery::reliable::outgoing::{Finished, Way};
 use glocal_core::keys::TenantKey;
-use glocal_core::reliable::outgoing::{Finished, Way};
-use glocal_core::routes::{BrokerIndex, Routes};
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Delivered, Overflowed, Unsendable};
 

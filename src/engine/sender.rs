@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::DELIVERED_SENDERS_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Label, TenantId};
-use glocal_core::routes::BrokerIndex;
 use glocal_wire::control::AnnounceSender;
 use hashbrown::HashMap;
 use parking_lot::Mutex;

@@ -7,16 +7,16 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::identity::Principal;
 use glocal_core::limits::{
     CONTROL_BYTES_MAX, QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
 };
 use glocal_core::name::Class;
-use glocal_core::port::{Dialect, SessionHandle};
+use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use glocal_wire::FrameError;
 use glocal_wire::control::{
     Ack, Control, Denied, Error, Goodbye, Hello, NoResponders, PROTOCOL_VERSION, Ping, Pong, Subscribe, Welcome, clip,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
-use glocal_core::bundle::TenantIdForm;
-use glocal_core::edge::EdgeKey;
+use glocal_core::access::bundle::TenantIdForm;
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::policy::Policy;
-use glocal_core::routes::{BrokerIndex, Brokers};
 use glocal_core::tenant::{Tenant, Tenants};
 use parking_lot::Mutex;
 
@@ -55,7 +55,7 @@ impl Shared {
         node: NodeId,
         own: BrokerIndex,
         incarnation: u64,
-        head: &glocal_core::bundle::Head,
+        head: &glocal_core::access::bundle::Head,
         policy: Arc<Policy>,
         brokers: Arc<Brokers>,
         links: Vec<Arc<Link>>,

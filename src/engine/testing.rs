@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::bundle::{AgentRule, Head, Section};
+use glocal_core::access::bundle::{AgentRule, Head, Section};
+use glocal_core::access::identity::{Principal, Role};
+use glocal_core::access::naming::{Naming, NamingMode};
 use glocal_core::control::Control as ControlHalf;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::edge::{Edge, EdgeKey, TenantSet};
-use glocal_core::identity::{Principal, Role};
+use glocal_core::mesh::edge::{Edge, EdgeKey, TenantSet};
+use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement};
 use glocal_core::name::{Class, Filter};
-use glocal_core::naming::{Naming, NamingMode};
 use glocal_core::policy::{Policy, Read};
-use glocal_core::port::SessionHandle;
-use glocal_core::rate::RateLimits;
-use glocal_core::sched::{Drops, HdwrrConfig};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::{Drops, HdwrrConfig};
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
-use glocal_core::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement};
 use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Subscribe};
 use glocal_wire::data::{DataFrame, DataHead, DataKind};
 use glocal_wire::ext::ExtBuilder;

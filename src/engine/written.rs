@@ -5,7 +5,7 @@ use std::sync::Arc;
 use glocal_core::count::{ClassCounters, Drop as DropReason};
 use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
-use glocal_core::sched::{Drops, Taken};
+use glocal_core::queue::sched::{Drops, Taken};
 use glocal_core::tenant::Tenant;
 
 use crate::shared::Shared;
@@ -57,7 +57,7 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use glocal_core::sched::{QueuedFrame, SessionLanes};
+    use glocal_core::queue::sched::{QueuedFrame, SessionLanes};
 
     use super::*;
     use crate::testing::{NOW, Node};
@@ -75,7 +75,10 @@ mod tests {
         let mut take = |own_messages, other_messages| {
             for (tenant, messages) in [(&own, own_messages), (&other, other_messages)] {
                 let frames = QueuedFrame::new(Bytes::from(vec![0; 10 * messages as usize])).with_frames(messages);
-                assert_eq!(lanes.push_of(tenant.key(), Class::Live, frames, NOW), glocal_core::sched::Pushed::Queued);
+                assert_eq!(
+                    lanes.push_of(tenant.key(), Class::Live, frames, NOW),
+                    glocal_core::queue::sched::Pushed::Queued
+                );
             }
             let mut drops = Drops::new();
             lanes.fill(usize::MAX, NOW, &mut Vec::new(), &mut drops);

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
-use glocal_core::bundle::{
+use glocal_core::access::bundle::{
     Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, NodeEntry, Revocation, Section, SectionDigest,
     StreamTerms, operator_version,
 };
-use glocal_core::identity::KeyId;
+use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;

@@ -3,9 +3,9 @@
 //! The steps are those of a broker's handshake: the file, the names, the path to the root, the bundle, the dates, the
 //! issuer's binding, revocation and role. The list ends with the first failed step and its deny reason.
 
-use glocal_core::bundle::{Bundle, Connection};
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{LeafName, Principal, Role, leaf_name};
 use glocal_core::deny::Deny;
-use glocal_core::identity::{LeafName, Principal, Role, leaf_name};
 use glocal_core::time::UnixTime;
 use glocal_pki::{Roots, Usage, VerifiedChain};
 use glocal_wire::bundle::Envelope;

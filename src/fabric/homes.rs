@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::bundle::{Bundle, StreamTerms};
+use glocal_core::access::bundle::{Bundle, StreamTerms};
 use glocal_core::name::{NodeId, TenantId};
 
 use crate::files::state_lines;

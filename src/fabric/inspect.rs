@@ -3,7 +3,7 @@
 //! Subjects are shown as separate attributes with their string types. A printed DN would not show where an attribute
 //! ends.
 
-use glocal_core::identity::{Fingerprint, KeyId};
+use glocal_core::access::identity::{Fingerprint, KeyId};
 use glocal_core::time::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_core::deny::Deny;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::Label;
@@ -80,7 +80,7 @@ pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError
 
 fn check_private(path: &Path) -> Result<(), FileError> {
     let mode = std::fs::metadata(path).map_err(FileError::at(path))?.mode() & 0o777;
-    if glocal_core::pem::is_open_to_everybody(mode) {
+    if glocal_core::access::pem::is_open_to_everybody(mode) {
         let text = format!("is a private key that other users can read (mode {mode:04o}); run chmod 600");
         return Err(FileError::at(path)(text));
     }
@@ -161,7 +161,7 @@ pub fn issue(
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::identity::leaf_name;
+    use glocal_core::access::identity::leaf_name;
 
     use super::*;
     use crate::fixtures::{label, tenant};

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
-use glocal_core::identity::{KeyId, put_leaf_first};
+use glocal_core::access::identity::{KeyId, put_leaf_first};
+use glocal_core::access::pem::{self, PemError};
 use glocal_core::name::{Label, NodeId, TenantId};
-use glocal_core::pem::{self, PemError};
 use glocal_core::time::UnixTime;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

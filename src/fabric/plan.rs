@@ -7,9 +7,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use glocal_core::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_settings::{ConfigErrors, Problem};
 

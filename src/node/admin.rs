@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::identity::Principal;
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 use glocal_core::policy::{Administer, Permit};
 use serde_json::{Value, json};

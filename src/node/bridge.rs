@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
-use glocal_core::edge::{EdgeKey, TenantSet};
-use glocal_core::identity::Principal;
+use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{DIAL_MS_MAX, HANDSHAKE_MS_MAX, TEXT_BYTES_MAX};
+use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_engine::allowance::Allowance;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::handshake::{EDGE_MODE_CODE, HandshakeError, Mac, PeerSet, allowed_frames, check_hello, hello};

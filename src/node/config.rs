@@ -20,11 +20,11 @@ mod walk;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use glocal_core::access::naming::NamingMode;
+use glocal_core::access::sink::Sink;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
-use glocal_core::naming::NamingMode;
-use glocal_core::rate::RateBounds;
-use glocal_core::sink::Sink;
+use glocal_core::quota::rate::RateBounds;
 
 pub use docs::markdown;
 pub use glob::{TenantGlob, TenantSet};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use glocal_core::sched::{Delivered, SendWindow};
+use glocal_core::queue::sched::{Delivered, SendWindow};
 use glocal_core::time::Time;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
-use glocal_core::identity::Principal;
 use glocal_engine::advisory::Advisor;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::Shared;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_QUEUE_MAX;
-use glocal_core::turns::Turns;
+use glocal_core::quota::turns::Turns;
 use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};

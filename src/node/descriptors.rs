@@ -1,6 +1,6 @@
 //! File descriptors of the process, and the number of connections that they allow.
 
-use glocal_core::places::Places;
+use glocal_core::quota::places::Places;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Assumed number of the broker's own descriptors, for systems that do not list them.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use glocal_core::access::identity::KeyId;
 use glocal_core::count::Counter;
-use glocal_core::edge::{Edge, EdgeKey};
-use glocal_core::identity::KeyId;
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::{Edge, EdgeKey};
 use glocal_core::time::Time;
 use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::identity::Principal;
+use glocal_core::access::identity::Principal;
 use glocal_core::time::Time;
 use glocal_engine::client::Effects;
 use glocal_engine::session::take_replies;

@@ -1,4 +1,4 @@
-//! Unfinished handshakes. Each holds a place in the pool of [`glocal_core::handshakes`], and ends if a new connection takes this place.
+//! Unfinished handshakes. Each holds a place in the pool of [`glocal_core::quota::handshakes`], and ends if a new connection takes this place.
 //!
 //! The pool closes a handshake only while the broker waits for its peer, unless the peer's network holds most places.
 //! Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it has
@@ -13,8 +13,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use glocal_core::handshakes::{HandshakePool, NoPlace, Ticket};
 use glocal_core::limits::HANDSHAKE_ANSWER_MS;
+use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

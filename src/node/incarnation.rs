@@ -5,10 +5,10 @@
 //! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers
 //! consider over. They then treat all its edges as down. The broker detects this when it receives a record of its own,
 //! signed by its own leaf key, with a later incarnation. It stores a still later one, ends all bridges, switches the
-//! control half, and dials again. Sessions stay open. `glocal_core::topology::Incarnations` decides when this happens.
+//! control half, and dials again. Sessions stay open. `glocal_core::mesh::topology::Incarnations` decides when this happens.
 
+use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;
-use glocal_core::topology::{Incarnations, NextIncarnation};
 use glocal_engine::driver::{Change, Command, NewIncarnation};
 use tokio::sync::watch;
 

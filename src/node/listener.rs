@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Principal;
 use glocal_core::limits::{
     HANDSHAKE_MS_MAX, HANDSHAKES_MAX, NATIVE_SEND_WINDOW_BYTES, NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES,
 };
-use glocal_core::memory::Reserved;
+use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::NativeSession;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;

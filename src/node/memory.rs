@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use glocal_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN};
-use glocal_core::memory::MemoryBounds;
+use glocal_core::quota::memory::MemoryBounds;
 
 use crate::config::Config;
 

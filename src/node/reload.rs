@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Holding, Piece, SignedHead, Standing, TenantChanges};
-use glocal_core::edge::EdgeKey;
+use glocal_core::access::bundle::{Bundle, Holding, Piece, SignedHead, Standing, TenantChanges};
 use glocal_core::limits::EDGE_KEYS_MAX;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::mesh::routes::Brokers;
 use glocal_core::name::Label;
-use glocal_core::routes::Brokers;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Change, Command, Renewal};

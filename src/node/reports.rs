@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::bundle::{Bundle, Revocation};
+use glocal_core::access::bundle::{Bundle, Revocation};
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::Snapshot;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::name::{Class, NodeId, TenantId};
 use glocal_core::policy::{Administer, Permit};
-use glocal_core::reliable::outgoing::Snapshot;
 use glocal_core::tenant::Tenant;
 use glocal_engine::handshake::mode;
 use glocal_engine::link::Link;

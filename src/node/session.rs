@@ -14,12 +14,12 @@ use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::limits::{
     BUNDLE_GRACE_SECONDS, RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK,
 };
-use glocal_core::memory::{Charge, Reading, Room};
-use glocal_core::port::SessionHandle;
-use glocal_core::rate::Rest;
-use glocal_core::sched::{DropReason, Drops};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::{DropReason, Drops};
+use glocal_core::quota::memory::{Charge, Reading, Room};
+use glocal_core::quota::rate::Rest;
+use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use glocal_engine::advisory::Event as Advisory;
 use glocal_engine::client::Effects;
 use glocal_engine::driver::Command;

@@ -6,15 +6,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Head, Section};
+use glocal_core::access::bundle::{Bundle, Head, Section};
+use glocal_core::access::naming::Naming;
 use glocal_core::control::Control;
-use glocal_core::edge::{Edge, EdgeKey};
 use glocal_core::limits::{EDGE_BURST_MS, PACKET_BYTES_DEFAULT};
+use glocal_core::mesh::edge::{Edge, EdgeKey};
 use glocal_core::name::TenantId;
-use glocal_core::naming::Naming;
 use glocal_core::policy::Policy;
-use glocal_core::rate::TokenBucket;
-use glocal_core::sched::HdwrrConfig;
+use glocal_core::queue::sched::HdwrrConfig;
+use glocal_core::quota::rate::TokenBucket;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;
@@ -292,7 +292,7 @@ pub(crate) fn log_remarks(config: &Config) {
 fn key_remark(config: &Config) -> Option<Note> {
     let file = config.node_key.path()?;
     let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
-    if !glocal_core::pem::is_open_to_everybody(mode) {
+    if !glocal_core::access::pem::is_open_to_everybody(mode) {
         return None;
     }
     let message = format!(

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Connection};
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{KeyId, LeafName, Principal, Role};
 use glocal_core::deny::Deny;
-use glocal_core::identity::{KeyId, LeafName, Principal, Role};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use rustls_pki_types::CertificateDer;

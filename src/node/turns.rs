@@ -1,4 +1,4 @@
-//! Processor turns for the connections of clients. [`glocal_core::turns`] decides the order.
+//! Processor turns for the connections of clients. [`glocal_core::quota::turns`] decides the order.
 //!
 //! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the
 //! connection into the queue of its tenant. The runtime is woken only when the connection gets a place. Its own queue
@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
 use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX};
+use glocal_core::quota::turns::{Payer, Turns as Order};
 use glocal_core::tenant::Tenant;
-use glocal_core::turns::{Payer, Turns as Order};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 

@@ -1,9 +1,9 @@
 //! Signatures of bundles: a root signs the certificate of the bundle key, and the bundle key signs the stored bytes of
 //! the head. The head is decoded after both are verified.
 
-use glocal_core::bundle::Head;
+use glocal_core::access::bundle::Head;
+use glocal_core::access::identity::KeyId;
 use glocal_core::deny::Deny;
-use glocal_core::identity::KeyId;
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{BundleCodecError, decode_head};

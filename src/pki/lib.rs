@@ -3,13 +3,13 @@
 //! [`verify`] checks that a chain leads to a root of the fabric, and reads the names of its leaf. [`verify_head`]
 //! checks that a root has certified the key that signed a bundle. Sizes are checked before parsing. Only certificates
 //! on the verified path count; all other ones are ignored. Nothing here does I/O; the time is an argument.
-//! Admission is the next step and belongs to the bundle (`glocal_core::bundle`).
+//! Admission is the next step and belongs to the bundle (`glocal_core::access::bundle`).
 
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, certificate_facts, leaf_name};
 use glocal_core::deny::Deny;
-use glocal_core::identity::{Fingerprint, KeyId, LeafName, certificate_facts, leaf_name};
 use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX};
 use glocal_core::time::UnixTime;
 use rustls_pki_types::{CertificateDer, ServerName, TrustAnchor};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
 use glocal_core::name::Class;
-use glocal_core::sched::Drops;
+use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::machine::Machine as _;

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use glocal_core::edge::EdgeKey;
-use glocal_core::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
+use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_BYTES_MAX;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::mesh::topology::LinkMessage;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
-use glocal_core::topology::LinkMessage;
 use glocal_engine::batch::Batch;
 use glocal_engine::driver::{Command, Driver};
 use glocal_engine::lane_reader::{Arrivals, Carries, Incoming};

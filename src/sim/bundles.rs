@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::bundle::{Holding, Piece, SignedHead, Standing};
-use glocal_core::edge::TenantSet;
+use glocal_core::access::bundle::{Holding, Piece, SignedHead, Standing};
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::TenantSet;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::Time;
 use glocal_engine::allowance::Allowance;

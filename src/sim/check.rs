@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::inbox::Lanes as _;
-use glocal_core::interest::Interest;
+use glocal_core::mesh::interest::Interest;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, ClassSet, QueueGroup, RawFilter, RawName};
-use glocal_core::routes::BrokerIndex;
+use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::{Command, FOLLOW_MS};
 
@@ -140,13 +140,13 @@ impl World {
         let live = || self.brokers.iter().enumerate().filter_map(|(node, broker)| Some((node, broker.as_ref()?)));
         for ((node, broker), tenant) in live().flat_map(|from| self.plan.tenants.iter().map(move |id| (from, id))) {
             let Some(held) = broker.tenants.by_id(tenant.as_str()) else { continue };
-            for class in glocal_core::loss_report::CLASSES {
+            for class in glocal_core::delivery::loss_report::CLASSES {
                 let mut lost = 0;
                 let others = || live().filter(|(far, _)| *far != node);
                 for (held, (far, other)) in held.handles().flat_map(|held| others().map(move |other| (held, other))) {
                     let index = |node| BrokerIndex(u32::try_from(node).unwrap_or(u32::MAX));
-                    let of = |sent: &mut std::collections::BTreeMap<_, glocal_core::loss_report::Sent>| {
-                        sent.get(&index(far)).map(glocal_core::loss_report::Sent::account)
+                    let of = |sent: &mut std::collections::BTreeMap<_, glocal_core::delivery::loss_report::Sent>| {
+                        sent.get(&index(far)).map(glocal_core::delivery::loss_report::Sent::account)
                     };
                     let Some((copies, arrived, missing)) = held.loss_reports().sent(class, of).flatten() else {
                         continue;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{BufMut, BytesMut};
-use glocal_core::inbox::Lanes as _;
 use glocal_core::name::Class;
-use glocal_core::sched::Drops;
+use glocal_core::queue::inbox::Lanes as _;
+use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::machine::Machine as _;
 use glocal_engine::session::{Effects, NativeSession};

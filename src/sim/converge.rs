@@ -8,15 +8,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-use glocal_core::bundle::{NodeEntry, Section};
+use glocal_core::access::bundle::{NodeEntry, Section};
 use glocal_core::control::Control;
-use glocal_core::edge::{EdgeKey, TenantSet};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{DEAD_MS_MIN, LINK_RECORDS_AT_ONCE};
+use glocal_core::mesh::edge::{EdgeKey, TenantSet};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mesh::topology::{LinkMessage, LinkRecord};
 use glocal_core::name::TenantId;
-use glocal_core::routes::BrokerIndex;
 use glocal_core::tenant::Tenants;
-use glocal_core::topology::{LinkMessage, LinkRecord};
 
 use crate::fabric::{self, key_of};
 use crate::fake_link_crypto::FakeLinkCrypto;

@@ -1,7 +1,7 @@
 //! Exchange of hellos on a new bridge: both sides send the codes of their allowed tenants, with the engine's own functions.
 
-use glocal_core::edge::TenantSet;
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 use glocal_engine::allowance::Allowance;
 use glocal_engine::handshake::{Mac, PeerSet, allowed_frames};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{EdgeEntry, Head, NodeEntry};
+use glocal_core::access::bundle::{EdgeEntry, Head, NodeEntry};
 use glocal_core::control::Control;
-use glocal_core::edge::{Edge, EdgeKey};
+use glocal_core::mesh::edge::{Edge, EdgeKey};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::policy::Policy;
-use glocal_core::sched::HdwrrConfig;
+use glocal_core::queue::sched::HdwrrConfig;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;

@@ -1,8 +1,8 @@
 //! Failover in simulated time: a publisher and a subscriber with more than one path between them, a fault on the path in use, and
 //! the time until a message arrives over another path. The goal is less than two seconds.
 
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::routes::BrokerIndex;
 
 use crate::act::subscription;
 use crate::client::Publish;

@@ -1,7 +1,7 @@
 //! Slow link shared by a tenant that floods it and a tenant that sends few messages.
 
 use glocal_core::name::Class;
-use glocal_core::rate::TokenBucket;
+use glocal_core::quota::rate::TokenBucket;
 
 use crate::act::subscription;
 use crate::client::Publish;

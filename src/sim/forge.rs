@@ -2,10 +2,10 @@
 //! far ahead, and keys of other brokers (attacks 29 and 30). It has only its own key.
 
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
-use glocal_core::name::{Label, NodeId};
-use glocal_core::topology::{
+use glocal_core::mesh::topology::{
     Consent, LinkKey, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, Signature,
 };
+use glocal_core::name::{Label, NodeId};
 use glocal_engine::driver::{Command, Outcome};
 
 use crate::bridge::Stage;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::limits::SESSION_SUBSCRIPTIONS_MAX;
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 
 use crate::filters::site::Site;
 use crate::graph::Ends;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::bundle::{Grant, Head, Section};
+use glocal_core::access::bundle::{Grant, Head, Section};
 use glocal_core::limits::EDGE_LANE_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
-use glocal_core::sched::{ClassConfig, HdwrrConfig};
+use glocal_core::queue::sched::{ClassConfig, HdwrrConfig};
 
 use crate::fabric;
 use crate::graph;

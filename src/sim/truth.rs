@@ -1,8 +1,8 @@
 //! Expected link state and routes when there are no more faults, from a computation that is independent of the engine.
 
 use glocal_core::limits::LINK_DIGEST_MS;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Label;
-use glocal_core::routes::BrokerIndex;
 
 use crate::graph;
 use crate::oracle::{Violation, ensure};

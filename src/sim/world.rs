@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::mesh::topology::{LinkError, LinkMessage};
 use glocal_core::name::{Class, RawName};
-use glocal_core::sched::Drops;
+use glocal_core::queue::sched::Drops;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
-use glocal_core::topology::{LinkError, LinkMessage};
 use glocal_engine::batch::Batch;
 use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
 use glocal_engine::lane_reader::{Arrivals, BridgeFault};

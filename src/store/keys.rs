@@ -12,10 +12,10 @@ use std::path::Path;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use glocal_core::access::pem::is_open_to_everybody;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::KEY_FILE_BYTES_MAX;
-use glocal_core::pem::is_open_to_everybody;
 use zeroize::Zeroizing;
 
 use crate::{StoreError, disk};

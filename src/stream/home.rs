@@ -16,10 +16,10 @@ use glocal_core::limits::{
     COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
     COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
 };
-use glocal_core::memory::{Account, Reserved};
 use glocal_core::name::RawFilter;
+use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::turns::Turns;
 use glocal_core::time::{Time, Timers};
-use glocal_core::turns::Turns;
 
 use crate::Now;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};

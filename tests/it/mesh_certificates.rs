@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use glocal_client::{Client, ConnectError, ServerError};
+use glocal_core::access::identity::Role;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Role;
 use glocal_core::name::Label;
 use glocal_fabric::explain::explain;
 use glocal_fabric::testing::{Forge, Oddity};

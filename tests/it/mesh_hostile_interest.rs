@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use glocal_client::{Client, Publish, RequestError};
-use glocal_core::interest::Interest;
 use glocal_core::limits::BRIDGE_REFUSALS_MAX;
+use glocal_core::mesh::interest::Interest;
 use glocal_core::name::{Class, ClassSet, QueueGroup, RawFilter};
 use glocal_wire::control::{
     Control, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, Presence, PresenceEnd, Routed, Subscribe,

@@ -9,8 +9,8 @@ use glocal_client::{Client, Publish, Subscription};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{MEMORY_STEP_BYTES, SLOW_CONSUMER_MS_MAX};
-use glocal_core::memory::MemoryBounds;
 use glocal_core::name::Class;
+use glocal_core::quota::memory::MemoryBounds;
 use glocal_wire::control::{Control, Pong};
 use tokio::net::TcpSocket;
 

@@ -11,7 +11,7 @@ use glocal_client::{Client, Event, Publish};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{Local, NATS_TLS_FIRST, REGION_A};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use glocal_client::Publish;
-use glocal_core::identity::leaf_name;
+use glocal_core::access::identity::leaf_name;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
 use glocal_node::config::Config;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use glocal_client::{Identity, PemSource, Publish, RequestError};
-use glocal_core::bundle::{
+use glocal_core::access::bundle::{
     AgentRule, Revocation, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRequest,
 };
 use glocal_core::limits::{TENANT_CHANGES_BURST, TENANT_REQUEST_SECONDS_MAX};

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use glocal_client::{Client, Publish, Subscription};
-use glocal_core::bundle::EdgeTerms;
+use glocal_core::access::bundle::EdgeTerms;
 use glocal_core::name::Class;
 
 use crate::support::fabric::Fabric;

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Section};
+use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Section};
 use glocal_core::name::{Class, Label};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, short};
 use glocal_fabric::inspect::date;

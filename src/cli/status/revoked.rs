@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::bundle::Revocation;
-use glocal_core::identity::{KeyId, LeafName, leaf_name};
+use glocal_core::access::bundle::Revocation;
+use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_fabric::inspect::hex;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use super::mesh::{Carried, EdgeState, carried};
 use super::{Control, SubRecord};
-use crate::bundle::Head;
+use crate::access::bundle::Head;
 use crate::deny::Deny;
-use crate::edge::{Edge, EdgeKey, TenantSet};
 use crate::keys::TenantKey;
+use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
+use crate::mesh::routes::Brokers;
 use crate::policy::Policy;
-use crate::port::SessionHandle;
-use crate::routes::Brokers;
+use crate::queue::port::SessionHandle;
 use crate::time::Time;
 
 /// Existing subscription that the newer policy refuses. It has ended.

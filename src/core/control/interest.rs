@@ -11,13 +11,13 @@ use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
 use super::tables::{ListId, Tables};
 use crate::count::Drop;
-use crate::interest::pulled::{Pulled, Taken};
-use crate::interest::stream::{Pull, Streams, Update};
-use crate::interest::{Change, Interest, Local};
 use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
+use crate::mesh::interest::pulled::{Pulled, Taken};
+use crate::mesh::interest::stream::{Pull, Streams, Update};
+use crate::mesh::interest::{Change, Interest, Local};
+use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
-use crate::routes::BrokerIndex;
 use crate::time::{Time, Timers};
 
 /// A message to another broker of a tenant's mesh, at any distance.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::tables::Tables;
-use crate::edge::{Edge, EdgeKey, TenantSet};
 use crate::keys::TenantKey;
+use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
+use crate::mesh::routes::BrokerIndex;
+use crate::mesh::topology::Topology;
 use crate::name::Label;
-use crate::routes::BrokerIndex;
 use crate::tenant::{Tenant, Tenants};
 use crate::time::Time;
-use crate::topology::Topology;
 
 /// One edge of this broker.
 #[derive(Debug)]

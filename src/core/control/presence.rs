@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::mesh::Mesh;
 use super::{Outgoing, RecordError};
-use crate::edge::EdgeKey;
-use crate::interest::presence::{EdgeExclusion, Presence, Record, Subject, View};
 use crate::keys::TenantKey;
 use crate::limits::PRESENCE_END_MS;
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::interest::presence::{EdgeExclusion, Presence, Record, Subject, View};
+use crate::mesh::routes::BrokerIndex;
 use crate::name::Label;
-use crate::routes::BrokerIndex;
 use crate::time::{Time, Timers};
 
 mod compare;

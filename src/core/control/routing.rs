@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::mesh::{Carried, EdgeState, Mesh};
 use super::presence::Presences;
-use crate::edge::{Edge, EdgeKey};
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
+use crate::mesh::edge::{Edge, EdgeKey};
+use crate::mesh::routes::{Behind, BrokerIndex, Link, Routes, behind, compute};
+use crate::mesh::topology::Topology;
 use crate::name::Label;
-use crate::routes::{Behind, BrokerIndex, Link, Routes, behind, compute};
-use crate::topology::Topology;
 
 /// Edges that decide a tenant's routes: those of the bundle, without excluded ones; and of this node's own edges those that
 /// carry the tenant now.

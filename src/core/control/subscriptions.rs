@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::bundle::EdgeTerms;
+use crate::access::bundle::EdgeTerms;
 use crate::deny::Deny;
-use crate::interest::Interest;
 use crate::keys::TenantKey;
 use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
+use crate::mesh::interest::Interest;
 use crate::policy::{Policy, Read, Scope};
-use crate::port::{SessionHandle, Subscription};
+use crate::queue::port::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
 
 /// One subscription with its reach.

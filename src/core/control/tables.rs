@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::count::Drop;
-use crate::interest::{Change, Interest, List, Members};
 use crate::keys::TenantKey;
 use crate::limits::VOID_REMOVED_MAX;
+use crate::mesh::interest::{Change, Interest, List, Members};
+use crate::mesh::routes::{BrokerIndex, Routes};
 use crate::name::{Class, RawFilter};
-use crate::routes::{BrokerIndex, Routes};
 use crate::table::{RemoteInterest, Table};
 use crate::tenant::{Tenant, Tenants};
 

@@ -5,15 +5,15 @@ use crate::table::{Match, Member, Table, choose};
 use std::collections::VecDeque;
 
 use super::*;
-use crate::bundle::Section;
+use crate::access::bundle::Section;
+use crate::access::identity::Role;
 use crate::fake_link_crypto::FakeLinkCrypto;
-use crate::identity::Role;
-use crate::inbox::Inbox;
 use crate::limits::INTEREST_RETRY_MS;
+use crate::mesh::topology::LinkError;
 use crate::name::{Filter, RawName};
 use crate::policy::Policy;
-use crate::sched::{ClassConfig, SessionLanes};
-use crate::topology::LinkError;
+use crate::queue::inbox::Inbox;
+use crate::queue::sched::{ClassConfig, SessionLanes};
 
 mod change;
 mod compare;

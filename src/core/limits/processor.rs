@@ -1,6 +1,6 @@
 //! Limits of turns on the processor, and costs of operations in units of work.
 
-/// Budget of one turn on the processor, in units of about 10 ns ([`crate::work`]): 200 µs.
+/// Budget of one turn on the processor, in units of about 10 ns ([`crate::quota::work`]): 200 µs.
 pub const TURN_WORK: u32 = 20_000;
 /// Size of a match ([`Match::weight`](crate::table::Match::weight)) above which acknowledged messages of other brokers
 /// are stored first, and then delivered in several turns.

@@ -4,8 +4,8 @@ use crate::fixtures::{filter, grant, label, node, principal, section, tenant};
 use proptest::prelude::*;
 
 use super::*;
-use crate::bundle::{AgentRule, Section};
-use crate::edge::{EdgeKey, TenantSet};
+use crate::access::bundle::{AgentRule, Section};
+use crate::mesh::edge::{EdgeKey, TenantSet};
 
 fn policy_with(change: impl FnOnce(&mut Section)) -> Policy {
     let mut acme = section("acme", &[]);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::GroupMatch;
-use crate::port::Subscription;
-use crate::routes::BrokerIndex;
+use crate::mesh::routes::BrokerIndex;
+use crate::queue::port::Subscription;
 
 /// The one member of a queue group that gets a message.
 #[derive(Clone, Debug)]

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync;
 
 use super::tree::Value;
-use crate::interest::Members;
+use crate::mesh::interest::Members;
+use crate::mesh::routes::BrokerIndex;
 use crate::name::{ClassSet, QueueGroup};
-use crate::port::Subscription;
-use crate::routes::BrokerIndex;
+use crate::queue::port::Subscription;
 
 /// Interest of a remote broker in one filter; a broker has at most one entry for each distinct value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -12,14 +12,14 @@ use super::Table;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Place, Visitor};
 use super::withheld::{Withheld, Withholding};
-use crate::bundle::Section;
+use crate::access::bundle::Section;
 use crate::deny::Deny;
 use crate::home::HomeGroup;
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
+use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
 use crate::name::{Class, NameForm, QueueGroup, RawName};
-use crate::port::{SessionHandle, Subscription};
-use crate::routes::{BrokerIndex, EdgeTargets, Routes};
-use crate::work::Work;
+use crate::queue::port::{SessionHandle, Subscription};
+use crate::quota::work::Work;
 
 /// Session with its plain subscriptions that matched.
 #[derive(Debug)]

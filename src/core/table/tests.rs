@@ -1,7 +1,7 @@
 //! Tests of the table against the reference matcher of filters.
 
 use crate::fixtures::filter;
-use crate::interest::Members;
+use crate::mesh::interest::Members;
 use crate::name::ClassSet;
 use std::collections::BTreeSet;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::access::identity::Principal;
 use crate::deny::Deny;
-use crate::identity::Principal;
 use crate::name::QueueGroup;
 
 /// Copies of one message that are withheld for one reason.

@@ -56,12 +56,12 @@ fn a_node_numbers_a_bounded_number_of_tenants() {
 fn memory_accounts_and_bounds_survive_changes_of_the_bundle() {
     let bounds = MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 1 << 20 };
     let first = tenants(&["acme"]).holding(bounds);
-    let mut charge = crate::memory::Charge::new(Arc::clone(first.by_id("acme").unwrap().memory()));
+    let mut charge = crate::quota::memory::Charge::new(Arc::clone(first.by_id("acme").unwrap().memory()));
     charge.set_held(1 << 20);
     let second = first.renew([section("acme", &[]), section("beta", &[])].map(Arc::new)).unwrap();
     assert_eq!((second.memory().bounds(), second.memory().used()), (bounds, 1 << 20));
     assert_eq!(second.by_id("acme").unwrap().memory().used(), 1 << 20);
-    let mut new = crate::memory::Charge::new(Arc::clone(second.by_id("beta").unwrap().memory()));
+    let mut new = crate::quota::memory::Charge::new(Arc::clone(second.by_id("beta").unwrap().memory()));
     new.set_held(1 << 20);
     assert_eq!(second.memory().used(), 2 << 20, "a tenant that is new has an account in the same pool");
 }

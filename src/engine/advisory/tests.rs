@@ -1,6 +1,6 @@
 //! Tests of the delivery and the limits of advisories.
 
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
 
 use super::*;
 use crate::testing::{Client, NOW, Node, messages, principal, subscribe};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use glocal_core::count::{ClassCounters, Drop as DropReason};
 use glocal_core::limits::RUN_BYTES_MAX;
 use glocal_core::name::Class;
-use glocal_core::sched::QueuedFrame;
+use glocal_core::queue::sched::QueuedFrame;
 use glocal_core::tenant::Tenant;
 
 /// Queue entry: one frame, or several small ones in a row.

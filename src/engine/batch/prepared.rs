@@ -10,15 +10,15 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::edge::Edge;
 use glocal_core::limits::{
     BYTES_PER_WORK, FANOUT_SESSIONS_MIN, PREPARED_COPIES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RUN_BYTES_MAX,
     SHARED_PAYLOAD_BYTES_MIN, TARGETS_MAX, WORK_NAMED, WORK_PREPARED_COPY,
 };
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::port::Subscription;
-use glocal_core::routes::BrokerIndex;
-use glocal_core::sched::QueuedFrame;
+use glocal_core::queue::port::Subscription;
+use glocal_core::queue::sched::QueuedFrame;
 use glocal_core::table::PortTarget;
 use glocal_core::tenant::Tenant;
 use glocal_wire::data::DataTemplate;

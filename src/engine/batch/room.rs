@@ -1,4 +1,4 @@
-//! Summary of losses in a batch, for the pauses of floods ([`glocal_core::rate::Rest`]).
+//! Summary of losses in a batch, for the pauses of floods ([`glocal_core::quota::rate::Rest`]).
 
 /// Losses of the flushed frames.
 #[derive(Clone, Copy, Debug, Default)]

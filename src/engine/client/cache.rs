@@ -5,17 +5,17 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
-use glocal_core::identity::Principal;
 use glocal_core::limits::PREPARED_COPIES_MAX;
 use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 
 use crate::batch::Prepared;
 use crate::cache::{Key, Value};
@@ -210,11 +210,11 @@ fn key(class: Class, text: &[u8]) -> Key<'_> {
 mod tests {
     use super::*;
     use crate::testing::{NOW, Node, principal};
-    use glocal_core::port::SessionHandle;
+    use glocal_core::queue::port::SessionHandle;
 
     fn alice() -> Arc<SessionHandle> {
-        let principal = principal("tenantA", "alice", glocal_core::identity::Role::Tenant);
-        let inbox = glocal_core::inbox::Inbox::new(glocal_core::sched::SessionLanes::default());
+        let principal = principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
+        let inbox = glocal_core::queue::inbox::Inbox::new(glocal_core::queue::sched::SessionLanes::default());
         Arc::new(SessionHandle::new(1, principal, true, inbox))
     }
 

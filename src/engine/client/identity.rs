@@ -3,8 +3,8 @@
 use core::net::SocketAddr;
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Access, Deny, Escaped};
-use glocal_core::identity::Principal;
 use glocal_core::policy::{DenyLine, Rule};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;

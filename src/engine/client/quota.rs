@@ -8,7 +8,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::home::ACK_PREFIX;
 use glocal_core::limits::RATE_TEXTS_PER_SECOND;
 use glocal_core::name::Class;
-use glocal_core::rate::{Excess, LineLimit, Over, RateLimiter, SessionCommands};
+use glocal_core::quota::rate::{Excess, LineLimit, Over, RateLimiter, SessionCommands};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP, WORK_KEPT};
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Destination;
 use glocal_core::policy::Rule;
-use glocal_core::port::{SessionHandle, Subscription};
-use glocal_core::routes::BrokerIndex;
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::quota::work::Work;
 use glocal_core::table::{Match, Member, PortTarget, choose};
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use smallvec::SmallVec;
 
 use super::cache::Route;

@@ -1,9 +1,9 @@
 //! Tests of publishing: prepared copies have the same effects as the general encoder.
 
-use glocal_core::identity::{Principal, Role};
+use glocal_core::access::identity::{Principal, Role};
+use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::limits::FANOUT_SESSIONS_MIN;
-use glocal_core::replies::ReplyRoute;
-use glocal_core::routes::BrokerIndex;
+use glocal_core::mesh::routes::BrokerIndex;
 use proptest::prelude::*;
 
 use super::*;

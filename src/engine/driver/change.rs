@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_core::control::{Narrowed, Refused};
 use glocal_core::deny::Access;
-use glocal_core::edge::{EdgeKey, TenantSet};
+use glocal_core::mesh::edge::{EdgeKey, TenantSet};
+use glocal_core::mesh::routes::Brokers;
+use glocal_core::mesh::topology::LinkCrypto;
 use glocal_core::policy::{DenyLine, Policy};
-use glocal_core::port::SessionHandle;
-use glocal_core::routes::Brokers;
+use glocal_core::queue::port::SessionHandle;
 use glocal_core::time::Time;
-use glocal_core::topology::LinkCrypto;
 
 use super::{Command, Driver};
 use crate::link::Link;

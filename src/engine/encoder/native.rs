@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::BytesMut;
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
 use glocal_core::limits::DELIVERY_SUBS_MAX;
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate};
 use glocal_wire::ext::ExtBuilder;

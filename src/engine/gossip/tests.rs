@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
-use glocal_core::bundle::{Piece, SignedHead};
-use glocal_core::identity::KeyId;
+use glocal_core::access::bundle::{Piece, SignedHead};
+use glocal_core::access::identity::KeyId;
 use glocal_core::time::UnixTime;
 
 use super::*;

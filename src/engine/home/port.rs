@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
-use glocal_core::identity::Principal;
-use glocal_core::inbox::Inbox;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
 };
-use glocal_core::memory::Charge;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, RawFilter, RawName};
 use glocal_core::policy::Read;
-use glocal_core::port::SessionHandle;
-use glocal_core::routes::BrokerIndex;
-use glocal_core::sched::SessionLanes;
+use glocal_core::queue::inbox::Inbox;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::SessionLanes;
+use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 

@@ -2,7 +2,7 @@
 
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
 use glocal_core::limits::{HEADERS_BYTES_MAX, PULL_BODY_BYTES_MAX};
-use glocal_core::pulls::{Amount, Single};
+use glocal_core::queue::pulls::{Amount, Single};
 use glocal_core::time::Time;
 use glocal_wire::nats::header_value;
 use serde_json::Value;

@@ -18,10 +18,10 @@ use glocal_core::limits::{
     PULL_OVERDUE_MS, PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS, WORK_KEPT,
     WORK_TABLE_NODE,
 };
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName};
-use glocal_core::port::SessionHandle;
-use glocal_core::pulls::{Amount, Expected, SessionPulls, Single};
-use glocal_core::routes::BrokerIndex;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;

@@ -6,15 +6,15 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::inbox::{Inbox, Lanes};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     HOME_MESSAGE_OVERHEAD_BYTES, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
 };
-use glocal_core::memory::Charge;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::port::SessionHandle;
-use glocal_core::routes::BrokerIndex;
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;

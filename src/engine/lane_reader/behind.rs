@@ -10,8 +10,8 @@ use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
 use glocal_core::name::Class;
+use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_core::work::Work;
 use glocal_wire::frame::is_data;
 
 use super::Lane;

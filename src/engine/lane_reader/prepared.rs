@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::loss_report::{self, Counts};
+use glocal_core::delivery::loss_report::{self, Counts};
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Destination, OwnedName};
-use glocal_core::routes::BrokerIndex;
+use glocal_core::quota::work::Work;
 use glocal_core::table::Withholding;
 use glocal_core::tenant::Tenant;
-use glocal_core::work::Work;
 use glocal_wire::data::{DataFrame, PlainRelay};
 use glocal_wire::frame::FrameLimits;
 use smallvec::SmallVec;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
+use glocal_core::delivery::reliable::outgoing::Step as Back;
 use glocal_core::limits::{PACKET_BYTES_DEFAULT, PACKET_OVERHEAD_BYTES};
 use glocal_core::name::Destination;
 use glocal_core::name::RawName;
-use glocal_core::rate::TokenBucket;
-use glocal_core::reliable::outgoing::Step as Back;
-use glocal_core::sched::ClassConfig;
+use glocal_core::queue::sched::ClassConfig;
+use glocal_core::quota::rate::TokenBucket;
 use glocal_wire::slice::{SliceEvent, SliceReader};
 use proptest::prelude::*;
 

@@ -1,6 +1,6 @@
 //! Tests of NATS sessions next to native sessions on the same broker.
 
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
 use glocal_core::limits::{OWN_SEARCH_NODES_MAX, TURN_WORK, WORK_DECISION};
 
 use super::*;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::incoming::{Deliverer, Place, Verdict};
+use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
 use glocal_core::name::QueueGroup;
-use glocal_core::reliable::incoming::{Deliverer, Place, Verdict};
-use glocal_core::reliable::outgoing::Step;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;

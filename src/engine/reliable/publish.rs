@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::{Receipt, Wanted};
 use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
-use glocal_core::reliable::outgoing::{Receipt, Wanted};
-use glocal_core::routes::Routes;
+use glocal_core::mesh::routes::Routes;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use smallvec::SmallVec;
@@ -18,7 +18,7 @@ use crate::flows::{Flow, Requester, StoredMessage, Waiting};
 use crate::forward::relay_to;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 
 /// A window or a lane has no room. The publisher must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
+use glocal_core::delivery::reliable::outgoing::{Groups, Sending};
 use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, UNSERVED_GROUPS_MAX};
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, QueueGroup};
-use glocal_core::reliable::outgoing::{Groups, Sending};
-use glocal_core::routes::BrokerIndex;
 use glocal_core::time::Time;
 use glocal_wire::control::Unserved;
 use smallvec::SmallVec;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Sending, Wanted, Way};
 use glocal_core::home::HomeGroup;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
-use glocal_core::reliable::outgoing::{AckError, Groups, Orphan, Sending, Wanted, Way};
-use glocal_core::routes::BrokerIndex;
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;

@@ -1,8 +1,8 @@
 //! Tests of native sessions: all frames in all states, and decisions of the policy.
 
+use glocal_core::access::identity::Role;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Role;
 use glocal_wire::control::{Ping, Pong, Subscribed, Unsubscribe};
 
 use super::*;

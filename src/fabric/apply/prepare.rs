@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::{CONFIG_BYTES_MAX, PEM_BYTES_MAX};
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
@@ -320,7 +320,8 @@ impl Work<'_> {
         let existing = self.read(&path, PEM_BYTES_MAX.max(pem.len()))?;
         // Editors and version control change line ends and encodings, which every reader of the file accepts.
         let is_same = |bytes: &[u8]| {
-            glocal_core::pem::certificates(bytes).is_ok_and(|text| text.as_bytes().trim_ascii() == pem.trim_ascii())
+            glocal_core::access::pem::certificates(bytes)
+                .is_ok_and(|text| text.as_bytes().trim_ascii() == pem.trim_ascii())
         };
         let what = "root certificate".to_owned();
         match existing {

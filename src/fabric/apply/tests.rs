@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 
-use glocal_core::bundle::{Bundle, Connection};
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::Role;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Role;
 use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
 use glocal_pki::{HeadError, Roots, Usage, VerifiedChain, verify};
 use glocal_wire::bundle::Envelope;

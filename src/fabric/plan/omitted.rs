@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::bundle::StreamTerms;
+use glocal_core::access::bundle::StreamTerms;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_settings::Problem;
 

@@ -7,14 +7,14 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use glocal_core::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
 use glocal_core::limits::{
     CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT, MEMORY_BYTES_MAX,
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
     TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX, VALIDITY_DAYS_MAX,
 };
 use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
 

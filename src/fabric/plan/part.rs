@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use glocal_core::bundle::{Revocation, SectionDigest, TenantAnswer, TenantPart};
+use glocal_core::access::bundle::{Revocation, SectionDigest, TenantAnswer, TenantPart};
 use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::Label;
 use glocal_settings::ConfigErrors;

@@ -1,5 +1,5 @@
-use glocal_core::bundle::{Revocation, TenantAnswer, TenantPart};
-use glocal_core::identity::KeyId;
+use glocal_core::access::bundle::{Revocation, TenantAnswer, TenantPart};
+use glocal_core::access::identity::KeyId;
 
 use super::*;
 use crate::fixtures;

@@ -13,7 +13,7 @@ fn fabric() -> tempfile::TempDir {
     dir
 }
 
-fn head_of(dir: &Path, path: &str) -> (Envelope, glocal_core::bundle::Bundle) {
+fn head_of(dir: &Path, path: &str) -> (Envelope, glocal_core::access::bundle::Bundle) {
     let envelope = bundle::read(&dir.join(path)).unwrap();
     let roots = issue::read_roots(&dir.join("root/root.pem")).unwrap();
     let checked = bundle::verify(&envelope, &roots, UnixTime(NOW.0 + 86_400)).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::identity::Principal;
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX};
 use glocal_wire::control::Control;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::{BRIDGE_FRAMES_WAITING_MAX, BRIDGE_REFUSALS_MAX, CONTROL_BYTES_MAX};
+use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
-use glocal_core::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::link::Link;
 use glocal_engine::link_state;

@@ -9,10 +9,10 @@
 
 use std::sync::Arc;
 
-use glocal_core::edge::TenantSet;
-use glocal_core::identity::{KeyId, Principal};
+use glocal_core::access::identity::{KeyId, Principal};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{TENANT_ATTACHES_MAX, TENANT_ATTACHES_PER_MINUTE_MAX};
+use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 use glocal_engine::dedicated::Dedicated;
 use glocal_engine::link::Link;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::{select_all, select_ok};
 use glocal_core::deny::Deny;
-use glocal_core::edge::EdgeKey;
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
+use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::HostPort;
 use glocal_engine::redial::Redial;
 

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
-use glocal_core::bundle::{Holding, Piece};
+use glocal_core::access::bundle::{Holding, Piece};
 use glocal_core::name::TenantId;
 use glocal_engine::allowance::Allowance;
 use glocal_engine::driver::{Change, Command};

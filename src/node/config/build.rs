@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use glocal_core::access::sink::Sink;
 use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
-use glocal_core::rate::RateBounds;
-use glocal_core::sink::Sink;
+use glocal_core::quota::rate::RateBounds;
 use glocal_settings::join;
 
 use super::glob::TenantSet;

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use glocal_core::access::pem::looks_like_key;
+use glocal_core::access::sink::Sink;
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId, check_host};
-use glocal_core::pem::looks_like_key;
-use glocal_core::sink::Sink;
 use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{Raw, RawValue, shown, suggest};
 

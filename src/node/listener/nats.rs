@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use glocal_core::identity::Principal;
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};

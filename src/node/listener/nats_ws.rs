@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Escaped;
-use glocal_core::identity::Principal;
 use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::nats::{Listening, NatsSession, info};
 use tokio::net::TcpStream;

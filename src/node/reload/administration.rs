@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use glocal_core::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, successor};
-use glocal_core::identity::Principal;
+use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, successor};
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS};
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;

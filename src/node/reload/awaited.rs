@@ -1,4 +1,4 @@
-//! Reports to operators about tenants that await newer sections (`glocal_core::bundle::Holding`).
+//! Reports to operators about tenants that await newer sections (`glocal_core::access::bundle::Holding`).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -44,7 +44,7 @@ pub fn sources(neighbours: &[String]) -> String {
 #[must_use]
 pub fn awaited(context: &Context) -> Vec<AwaitedSection> {
     let (holding, config) = (context.reloader.holding(), context.config());
-    let of = |section: glocal_core::bundle::Awaited<'_>| {
+    let of = |section: glocal_core::access::bundle::Awaited<'_>| {
         let edges = config.edges.iter().filter(|edge| section.edges.contains(&edge.name));
         let carrying = edges.filter(|edge| edge.tenants.matches(section.tenant));
         AwaitedSection {

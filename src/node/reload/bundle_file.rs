@@ -3,7 +3,7 @@
 //! A file that is older than the bundle in force is normal: the re-signer renews bundles, and neighbours pass on newer ones. Such a
 //! file counts as refused only if the operator expects contents from it that are not in force.
 
-use glocal_core::bundle::{Holding, Standing};
+use glocal_core::access::bundle::{Holding, Standing};
 use glocal_core::time::UnixTime;
 
 use super::stored::is_only_old;

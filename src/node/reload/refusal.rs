@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::bundle::Standing;
+use glocal_core::access::bundle::Standing;
 use glocal_core::count::Counter;
 use glocal_core::deny::Escaped;
 use glocal_core::time::Time;

@@ -1,10 +1,10 @@
 //! Renews the bundle's signature, if the bundle names this node as the re-signer.
 //!
-//! `glocal_core::bundle::resign` decides the time and the contents. This module ensures that no crash harms the fabric.
+//! `glocal_core::access::bundle::resign` decides the time and the contents. This module ensures that no crash harms the fabric.
 //! It verifies the current bundle again, reserves the next version on disk, and signs it. Then it verifies the result
 //! like a bundle from a peer, and applies it like any newer bundle. A reserved version is therefore signed at most once.
 
-use glocal_core::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign, resign_pause_ms};
+use glocal_core::access::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign, resign_pause_ms};
 use glocal_core::count::Counter;
 use glocal_core::limits::RELOAD_RETRY_MS_MAX;
 use glocal_core::time::{Time, UnixTime};

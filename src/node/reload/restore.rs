@@ -1,9 +1,9 @@
 //! Signs the changes of tenants' administrators again, if an operator's newer bundle lacks them
-//! (`glocal_core::bundle::TenantChanges`).
+//! (`glocal_core::access::bundle::TenantChanges`).
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Piece, Restored, amendment};
+use glocal_core::access::bundle::{Piece, Restored, amendment};
 use glocal_core::name::TenantId;
 use glocal_wire::bundle::encode_section;
 

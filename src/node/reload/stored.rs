@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
+use glocal_core::access::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::bundle::BundleState;
+use glocal_core::access::bundle::BundleState;
 
 use super::Reloader;
 use super::awaited::Notices;

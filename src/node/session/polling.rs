@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Context as TaskContext;
 
-use glocal_core::busy_poll::{BusyPoll, Outcome};
 use glocal_core::count::Counter;
 use glocal_core::limits::BUSY_POLL_SESSIONS_MAX;
+use glocal_core::quota::busy_poll::{BusyPoll, Outcome};
 
 use crate::clock::Clock;
 

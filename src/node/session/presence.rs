@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::identity::Principal;
-use glocal_core::memory::Reserved;
+use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
-use glocal_core::memory::{Account as Memory, Reserved};
-use glocal_core::port::SessionHandle;
-use glocal_core::sched::Drops;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::Drops;
+use glocal_core::quota::memory::{Account as Memory, Reserved};
 use glocal_engine::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

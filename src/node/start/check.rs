@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{

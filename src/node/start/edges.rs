@@ -1,6 +1,6 @@
 //! Completion of a configuration's edges from the bundle.
 
-use glocal_core::bundle::{Bundle, EdgeEntry};
+use glocal_core::access::bundle::{Bundle, EdgeEntry};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
 use glocal_core::name::{HostPort, Label, NodeId};
 
@@ -85,8 +85,8 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
 mod tests {
     use std::path::Path;
 
-    use glocal_core::bundle::{Head, Section};
-    use glocal_core::identity::KeyId;
+    use glocal_core::access::bundle::{Head, Section};
+    use glocal_core::access::identity::KeyId;
 
     use super::*;
     use crate::config::compile;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_core::routes::BrokerIndex;
 use glocal_engine::home::{self as mesh, Arrival, Caller, News, Report, Request, Taken};
 use glocal_stream::keeper::{Address, Answer, Operation, Rights, Target};
 

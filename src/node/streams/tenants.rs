@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::StreamTerms;
+use glocal_core::access::bundle::StreamTerms;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{HOME_INTEREST_MS_MAX, HOME_OPENING_MAX};
 use glocal_core::name::{RawFilter, TenantId};

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
+use glocal_core::access::identity::{LeafName, certificate_facts, leaf_name, put_leaf_first};
+use glocal_core::access::pem::PemError;
 use glocal_core::deny::Deny;
-use glocal_core::identity::{LeafName, certificate_facts, leaf_name, put_leaf_first};
 use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, PEM_BYTES_MAX, PEM_CERTIFICATES_MAX};
 use glocal_core::name::{Label, NodeId, TenantId};
-use glocal_core::pem::PemError;
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
 use rustls::sign::CertifiedKey;
@@ -251,7 +251,7 @@ fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, 
 }
 
 fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Flaw> {
-    let pem = glocal_core::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
+    let pem = glocal_core::access::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))
 }
 
@@ -269,7 +269,7 @@ fn certified_key(
 
 /// Returns all certificates of a PEM text, at least one.
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
-    let pem = glocal_core::pem::certificates(pem).map_err(|error| Flaw::NotPem(error.to_string()))?;
+    let pem = glocal_core::access::pem::certificates(pem).map_err(|error| Flaw::NotPem(error.to_string()))?;
     let mut found = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;

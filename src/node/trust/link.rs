@@ -1,8 +1,8 @@
 //! Cryptography of link state: the link key of this node's incarnation, and verification of other brokers' records.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use glocal_core::mesh::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
 use glocal_core::name::{Label, NodeId};
-use glocal_core::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
 use rustls_pki_types::CertificateDer;
 
 use super::{NodeIdentity, Usage, unix_now};

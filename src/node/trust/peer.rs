@@ -1,6 +1,6 @@
 //! Certificates that a peer has presented. They are kept during the connection, so that they can be checked again.
 
-use glocal_core::identity::KeyId;
+use glocal_core::access::identity::KeyId;
 use rustls_pki_types::CertificateDer;
 
 /// Chain that a peer has presented in its handshake, leaf first; empty if it has presented none.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::count::Counter;
 use glocal_core::deny::Deny;
 use glocal_core::limits::REFUSAL_LOGS_PER_SECOND;
-use glocal_core::rate::LineLimit;
+use glocal_core::quota::rate::LineLimit;
 use rustls::{AlertDescription, CertificateError, OtherError};
 
 use crate::clock::Clock;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::bundle::{BundleError, Earlier, Head, Piece, SignedHead};
+use glocal_core::access::bundle::{BundleError, Earlier, Head, Piece, SignedHead};
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;

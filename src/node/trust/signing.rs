@@ -8,7 +8,7 @@ use std::path::Path;
 
 use aws_lc_rs::signature::Ed25519KeyPair;
 use bytes::Bytes;
-use glocal_core::bundle::Head;
+use glocal_core::access::bundle::Head;
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_pki::{BundleKey, Roots};
@@ -37,7 +37,7 @@ impl std::fmt::Debug for BundleSigner {
 pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
     let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode() & 0o7777);
     match mode {
-        Ok(mode) if !glocal_core::pem::is_open_to_everybody(mode) => Ok(()),
+        Ok(mode) if !glocal_core::access::pem::is_open_to_everybody(mode) => Ok(()),
         Ok(mode) => Err(Flaw::Exposed(mode).of(file.display())),
         Err(error) => Err(Flaw::KeyUnreadable(error).of(file.display())),
     }
@@ -62,7 +62,7 @@ impl BundleSigner {
         let der = found.first().ok_or_else(|| Flaw::NoLeaf.of(&file))?;
         let verified = BundleKey::verify(der, roots, now).map_err(|error| Flaw::Uncertified(error).of(&file))?;
         let (key_file, pem) = key;
-        let pem = glocal_core::pem::private_key(pem.as_bytes())
+        let pem = glocal_core::access::pem::private_key(pem.as_bytes())
             .map_err(|error| Flaw::KeyNotPem(error.to_string()).of(key_file))?;
         let private = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
         let pair = private.and_then(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_pkcs8_der()).ok());

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Bundle, Connection};
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
-use glocal_core::identity::{Principal, leaf_name};
 use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;

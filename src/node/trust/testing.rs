@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::bundle::{Bundle, EdgeEntry, Head, IssuerEntry, NodeEntry, Section};
+use glocal_core::access::bundle::{Bundle, EdgeEntry, Head, IssuerEntry, NodeEntry, Section};
+use glocal_core::access::identity::KeyId;
 use glocal_core::deny::Deny;
-use glocal_core::identity::KeyId;
 use glocal_core::time::UnixTime;
 use glocal_pki::{key_id, sha256};
 use glocal_wire::bundle::{Envelope, encode_head, encode_section};

@@ -1,5 +1,5 @@
-use glocal_core::bundle::{IssuerEntry, Revocation, Section};
-use glocal_core::identity::leaf_name;
+use glocal_core::access::bundle::{IssuerEntry, Revocation, Section};
+use glocal_core::access::identity::leaf_name;
 use rcgen::{CertifiedIssuer, DnType, KeyPair};
 
 use super::credential::roots_from_pem;
@@ -285,7 +285,7 @@ fn bundles_only_move_forward() {
     let trust =
         Trust::new(fabric.roots(), second.clone(), fabric.identity("region-a/a1"), options, unix_now()).unwrap();
     assert!(renew(&trust, second).is_ok(), "the same bundle again");
-    let renewed = |change: fn(&mut glocal_core::bundle::Head, &mut Vec<Section>)| {
+    let renewed = |change: fn(&mut glocal_core::access::bundle::Head, &mut Vec<Section>)| {
         renew(&trust, fabric.bundle(change)).map(|_| ())
     };
     assert!(matches!(renewed(|_, _| ()), Err(TrustError::OlderBundle { epoch: 1, version: 1 })));

@@ -3,8 +3,8 @@
 //! The port decides the type of a connection: clients on native ports, and brokers on the bridge port. A dialler accepts
 //! one broker only. Host names are never compared. The URI SAN identifies a broker.
 
+use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::identity::Principal;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -3,7 +3,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-use glocal_core::bundle::Section;
+use glocal_core::access::bundle::Section;
 use glocal_core::tenant::Tenants;
 
 use super::*;

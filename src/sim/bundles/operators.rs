@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::bundle::Piece;
+use glocal_core::access::bundle::Piece;
 use glocal_core::name::Label;
 
 use super::{Edge, World};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::bundle::{Piece, Section, SignedHead};
-use glocal_core::identity::KeyId;
+use glocal_core::access::bundle::{Piece, Section, SignedHead};
+use glocal_core::access::identity::KeyId;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{encode_head, encode_section};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::bundle::{Head, Holding};
+use glocal_core::access::bundle::{Head, Holding};
 use glocal_core::limits::BUNDLE_AWAIT_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, FOLLOW_MS};
 

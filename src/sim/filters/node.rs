@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::name::{Class, RawName};
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 use glocal_core::time::Time;
 
 use super::site::{Site, sites};

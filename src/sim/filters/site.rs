@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use glocal_core::bundle::{Head, Section};
-use glocal_core::edge::EdgeKey;
-use glocal_core::identity::Role;
-use glocal_core::inbox::Inbox;
+use glocal_core::access::bundle::{Head, Section};
+use glocal_core::access::identity::Role;
+use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::{Filter, Label, NodeId, QueueGroup, TenantId};
 use glocal_core::policy::{Permit, Read};
-use glocal_core::port::SessionHandle;
-use glocal_core::sched::{Drops, HdwrrConfig, SessionLanes};
+use glocal_core::queue::inbox::Inbox;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::{Drops, HdwrrConfig, SessionLanes};
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver};

@@ -1,8 +1,8 @@
 //! Brokers with bridges between them, and a clock.
 
 use bytes::Bytes;
-use glocal_core::port::SessionHandle;
-use glocal_core::sched::Drops;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::driver::FOLLOW_MS;
 use glocal_engine::session::Effects;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::identity::Role;
+use glocal_core::access::identity::Role;
 use glocal_core::limits::MAX_PAYLOAD_BYTES_CEILING;
 use glocal_core::name::TenantId;
-use glocal_core::port::SessionHandle;
+use glocal_core::queue::port::SessionHandle;
 use glocal_core::time::Time;
 use glocal_engine::machine::Machine as _;
 use glocal_engine::nats::{Listening, NatsSession, info};

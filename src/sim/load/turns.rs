@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use glocal_core::limits::{PUBLISHER_IDLE_MS, SUBSCRIPTIONS_ENDED_MAX};
-use glocal_core::sched::Drops;
+use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
 

@@ -6,7 +6,7 @@ use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS,
     UNDECIDED_BYTES_MAX,
 };
-use glocal_core::memory::Reserved;
+use glocal_core::quota::memory::Reserved;
 use glocal_core::time::Time;
 
 use crate::Now;

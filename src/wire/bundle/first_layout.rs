@@ -7,10 +7,10 @@
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::EncodeError;
-use glocal_core::bundle::{EdgeTerms, Grant, Head, NodeEntry, Section, SectionDigest, SectionEntry};
-use glocal_core::identity::KeyId;
+use glocal_core::access::bundle::{EdgeTerms, Grant, Head, NodeEntry, Section, SectionDigest, SectionEntry};
+use glocal_core::access::identity::KeyId;
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 
 use super::form::{Fault, Form, Layout, fields};
 

@@ -4,13 +4,13 @@ use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use glocal_core::bundle::{
+use glocal_core::access::bundle::{
     Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Grant, Head, IssuerEntry, NodeEntry, Revocation,
     Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm, TenantPart, TenantRequest,
 };
-use glocal_core::identity::KeyId;
+use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 
 /// Encoding version of the second layout. Any change of a body needs a new version. The next one is 4, because sections of the

@@ -1,7 +1,7 @@
-//! Requests of tenants' administrators and their answers: see `glocal_core::bundle::TenantRequest`.
+//! Requests of tenants' administrators and their answers: see `glocal_core::access::bundle::TenantRequest`.
 
 use bincode::{Decode, Encode};
-use glocal_core::bundle::{TenantAnswer, TenantRequest};
+use glocal_core::access::bundle::{TenantAnswer, TenantRequest};
 use glocal_core::limits::{TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX};
 
 use super::form::Versioned;

@@ -1,12 +1,12 @@
 use super::*;
 use crate::fixtures::{filter, label, node, tenant};
-use glocal_core::bundle::{
+use glocal_core::access::bundle::{
     AgentRule, Bundle, EdgeEntry, EdgeTerms, Grant, IssuerEntry, NodeEntry, Revocation, SectionEntry, SectionId,
     TenantAnswer, TenantChange, TenantPart, TenantRequest,
 };
-use glocal_core::identity::KeyId;
+use glocal_core::access::identity::KeyId;
 use glocal_core::name::HostPort;
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use proptest::prelude::*;
 
@@ -41,8 +41,8 @@ fn full_section() -> Section {
             filter: filter("*.secret"),
         }],
         owner_only_replies: true,
-        administrators: glocal_core::bundle::Administrators { agents: vec![node("ra/x")], revision: 300 },
-        streams: Some(glocal_core::bundle::StreamTerms::new(node("ra/n1"))),
+        administrators: glocal_core::access::bundle::Administrators { agents: vec![node("ra/x")], revision: 300 },
+        streams: Some(glocal_core::access::bundle::StreamTerms::new(node("ra/n1"))),
         ..Section::new(tenant("acme"), [9; 32])
     }
 }
@@ -236,7 +236,7 @@ fn newer_versions_are_refused_by_name() {
 #[test]
 fn a_head_without_ids_keeps_the_first_layout() {
     let mut head = full_head();
-    head.nodes[0].clients = glocal_core::bundle::ClientAddresses::default();
+    head.nodes[0].clients = glocal_core::access::bundle::ClientAddresses::default();
     head.sections = vec![SectionEntry { id: None, ..listed(3) }];
     assert_eq!(decode_head(&encode_head(&head).unwrap()).unwrap(), head);
 }

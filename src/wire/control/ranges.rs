@@ -7,8 +7,8 @@ use glocal_core::limits::{
     QUEUE_GROUP_BYTES_MAX, RAW_BYTES_MAX, ROLE_BYTES_MAX, ROUTED_BYTES_MAX, TEXT_BYTES_MAX, UID_BYTES_MAX,
     UNSERVED_GROUPS_MAX,
 };
+use glocal_core::mesh::topology::BUCKETS;
 use glocal_core::name::{Class, ClassSet};
-use glocal_core::topology::BUCKETS;
 
 use super::*;
 

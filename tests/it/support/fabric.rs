@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, PemSource, Scheme};
-use glocal_core::bundle::Head;
+use glocal_core::access::bundle::Head;
 use glocal_fabric::issue::open_ca;
 use glocal_fabric::pki::{self, Ca, LeafKind, LeafRequest};
 use glocal_fabric::testing::{Forge, Forged};

@@ -9,12 +9,12 @@ use std::ops::Deref;
 
 use super::super::mesh::Mesh;
 use super::{Presences, TenantPresence};
-use crate::edge::EdgeKey;
-use crate::interest::presence::{Presence, Record, Subject};
 use crate::keys::TenantKey;
 use crate::limits::{PRESENCE_COMPARE_MS, PRESENCE_SUMS_MAX};
-use crate::topology::NeighbourMessage;
-use crate::topology::digest::hash;
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::interest::presence::{Presence, Record, Subject};
+use crate::mesh::topology::NeighbourMessage;
+use crate::mesh::topology::digest::hash;
 
 /// Presence by tenant. Every mutable access marks the tenant's share as outdated.
 #[derive(Debug, Default)]

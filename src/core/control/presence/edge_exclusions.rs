@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use super::super::RecordError;
 use super::super::mesh::{Carried, Mesh};
 use super::Presences;
-use crate::edge::EdgeKey;
-use crate::interest::presence::{EdgeExclusion, Presence, Subject};
 use crate::keys::TenantKey;
-use crate::routes::BrokerIndex;
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::interest::presence::{EdgeExclusion, Presence, Subject};
+use crate::mesh::routes::BrokerIndex;
 
 impl Presences {
     /// Announces the tenants for which this end excludes an edge, if that has changed since the last statement.

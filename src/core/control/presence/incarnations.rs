@@ -8,10 +8,10 @@
 use super::super::RecordError;
 use super::super::mesh::Mesh;
 use super::{Moved, Presences};
-use crate::edge::EdgeKey;
-use crate::interest::presence::{Freshness, Presence, Subject};
 use crate::keys::TenantKey;
-use crate::routes::BrokerIndex;
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::interest::presence::{Freshness, Presence, Subject};
+use crate::mesh::routes::BrokerIndex;
 
 impl Presences {
     /// Returns the incarnation of another broker; zero if none is known.

@@ -1,12 +1,12 @@
 //! Tests of changes: their effects on lanes, sessions and peers of one broker.
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::bundle::{Bundle, EdgeTerms, Section};
+use glocal_core::access::bundle::{Bundle, EdgeTerms, Section};
+use glocal_core::access::identity::KeyId;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::identity::KeyId;
 use glocal_core::limits::{BRIDGE_REFUSALS_MAX, NARROWING_MS_MAX};
 use glocal_core::name::Class;
-use glocal_core::sched::QueuedFrame;
+use glocal_core::queue::sched::QueuedFrame;
 use glocal_wire::slice::{SliceEvent, SliceReader};
 
 use super::*;
@@ -165,10 +165,10 @@ fn of_bulk(reader: &crate::testing::Client) -> usize {
         for (class, byte) in [(Class::Live, b'l'), (Class::Bulk, b'b')] {
             for _ in 0..64 {
                 let frame = QueuedFrame::new(Bytes::from(vec![byte; 1024]));
-                assert_eq!(lanes.push(class, frame, NOW), glocal_core::sched::Pushed::Queued);
+                assert_eq!(lanes.push(class, frame, NOW), glocal_core::queue::sched::Pushed::Queued);
             }
         }
-        let (mut out, mut drops) = (Vec::new(), glocal_core::sched::Drops::new());
+        let (mut out, mut drops) = (Vec::new(), glocal_core::queue::sched::Drops::new());
         assert_eq!(lanes.fill(27 * 1200, NOW, &mut out, &mut drops), 27 * 1200);
         lanes.clear_classes(&mut drops);
         out.iter().flat_map(|part| part.iter()).filter(|byte| **byte == b'b').count()

@@ -81,7 +81,7 @@ fn a_narrowing_ends_open_lanes() {
     let whole = relayed(1, OWN).encode();
     arrive(&mut node, &mut reader, &slice(1, None, &whole[..10])).unwrap();
     let edge = node.key(0);
-    let effective = glocal_core::edge::TenantSet::default();
+    let effective = glocal_core::mesh::edge::TenantSet::default();
     node.driver.apply(Command::EdgeUp { edge, effective, peer_incarnation: 7 });
     node.driver.commit(NOW);
     arrive(&mut node, &mut reader, &slice(1, None, &whole[10..])).unwrap();
@@ -216,7 +216,7 @@ fn frames_of_other_streams_end_the_bridge() {
     let mut liar = Node::new(1);
     liar.up(0, 0);
     let edge = Arc::clone(liar.link(0).edge());
-    let peer = crate::testing::principal("tenantA", "alice", glocal_core::identity::Role::Tenant);
+    let peer = crate::testing::principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
     let mut reader = LaneReader::new(Arc::new(Incoming::new(Arc::clone(&liar.shared), edge, peer, Carries::All)));
     let lane = [announce(), relayed(1, OWN).encode()].concat();
     arrive(&mut liar, &mut reader, &slice(1, Some((Class::Live, "tenantA")), &lane)).unwrap();

@@ -1,6 +1,6 @@
 //! Tests of Cresco's names.
 
-use glocal_core::naming::NamingMode;
+use glocal_core::access::naming::NamingMode;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Rate limits of NATS sessions, and their error messages.
 
 use glocal_core::limits::{RATE_TEXTS_PER_SECOND, SESSION_COMMANDS_BURST, SESSION_COMMANDS_PER_S};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 
 use super::*;
 

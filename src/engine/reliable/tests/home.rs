@@ -1,15 +1,15 @@
 //! Messages between clients and the home of their tenant, which is region-b.
 
 use bytes::Bytes;
-use glocal_core::bundle::{AgentRule, Section, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, Section, StreamTerms};
+use glocal_core::access::naming::NamingMode;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     HOME_COPIES_MAX, HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX,
     HOME_TAKEN_BYTES_MAX, REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
 };
 use glocal_core::name::RawName;
-use glocal_core::naming::NamingMode;
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 
 use super::*;
 use crate::advisory::Advisor;
@@ -288,7 +288,7 @@ fn nats_clients_see_stored_subjects_and_statuses_in_every_naming_mode() {
         let shared = Arc::clone(&line.nodes[A].shared);
         let info = info(&shared, &Listening { host: String::new(), port: 1 }, 1, "");
         assert!(info.jetstream);
-        let alice = principal("tenantA", "alice", glocal_core::identity::Role::Tenant);
+        let alice = principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
         let mut alice = Client::new(NatsSession::new(shared, alice, info, false, None));
         let connect = "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB _INBOX.* 1\r\nSUB $JS.EVENT.> 2\r\n";
         alice.feed(&mut line.nodes[A], format!("{connect}PUB {PULL} _INBOX.a 0\r\n\r\n").as_bytes()).unwrap();

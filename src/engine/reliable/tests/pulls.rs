@@ -17,7 +17,7 @@ impl Line {
     fn nats_puller(&mut self, body: &str) -> Client<crate::nats::NatsSession> {
         let shared = Arc::clone(&self.nodes[A].shared);
         let info = crate::nats::info(&shared, &crate::nats::Listening { host: String::new(), port: 1 }, 1, "");
-        let alice = crate::testing::principal("tenantA", "alice", glocal_core::identity::Role::Tenant);
+        let alice = crate::testing::principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
         let mut alice = Client::new(crate::nats::NatsSession::new(shared, alice, info, false, None));
         let connect = "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB _INBOX.a 1\r\n";
         let pull = format!("{connect}PUB {PULL} _INBOX.a {}\r\n{body}\r\n", body.len());

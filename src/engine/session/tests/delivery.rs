@@ -275,7 +275,7 @@ fn a_delivery_does_not_hold_the_memory_of_a_large_read() {
     a.feed(&mut node, &burst).unwrap();
     let mut parts = Vec::new();
     let port = b.session.port().unwrap();
-    port.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut glocal_core::sched::Drops::new()));
+    port.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut glocal_core::queue::sched::Drops::new()));
     let part = BytesMut::from(parts.pop().unwrap());
     assert!(parts.is_empty() && part.capacity() <= 2 * part.len(), "{} bytes for {}", part.capacity(), part.len());
 }

@@ -1,6 +1,6 @@
 //! Prepared copies give the same result as publishes that are processed one by one.
 
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::Time;
 use glocal_wire::data::DataHead;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! Rate limits of a session and its tenant.
 
 use glocal_core::limits::{RATE_TEXTS_PER_SECOND, RELIABLE_WAIT_MS_MAX};
-use glocal_core::rate::RateLimits;
+use glocal_core::quota::rate::RateLimits;
 
 use super::*;
 

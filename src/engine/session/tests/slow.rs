@@ -1,7 +1,7 @@
 //! Publishers that are faster than their subscribers, in class `live`.
 
 use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
-use glocal_core::sched::Drops;
+use glocal_core::queue::sched::Drops;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use glocal_core::limits::{DELIVERY_SUBS_MAX, TURN_WORK, UNCHARGED_LISTS_MAX, WORK_SESSION_COPY};
-use glocal_core::work::Work;
+use glocal_core::quota::work::Work;
 
 use super::*;
 

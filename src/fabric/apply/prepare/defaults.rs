@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::{BUNDLE_BYTES_MAX, PEM_BYTES_MAX};
 use glocal_core::name::{NodeId, TenantId};
 

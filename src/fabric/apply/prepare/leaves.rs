@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::{Bundle, Connection};
-use glocal_core::identity::{KeyId, LeafName, leaf_name};
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::time::UnixTime;
 use rustls_pki_types::{CertificateDer, ServerName};

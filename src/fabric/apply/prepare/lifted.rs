@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::bundle::{Bundle, Section};
+use glocal_core::access::bundle::{Bundle, Section};
 
 use super::Work;
 use super::signing::Known;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::bundle::{Bundle, Revocation};
-use glocal_core::identity::LeafName;
+use glocal_core::access::bundle::{Bundle, Revocation};
+use glocal_core::access::identity::LeafName;
 use glocal_core::name::{Label, TenantId};
 use glocal_settings::suggest;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use glocal_core::bundle::{Bundle, BundleState, is_operator_version};
+use glocal_core::access::bundle::{Bundle, BundleState, is_operator_version};
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_pki::BundleKey;

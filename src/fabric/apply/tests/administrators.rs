@@ -1,6 +1,6 @@
 //! Applying a plan after administrators have changed their tenant's section.
 
-use glocal_core::bundle::{AgentRule, Revocation, TenantPart};
+use glocal_core::access::bundle::{AgentRule, Revocation, TenantPart};
 use glocal_wire::bundle::{decode_head, decode_section, encode_head, encode_section};
 use rcgen::SigningKey as _;
 

@@ -1,6 +1,6 @@
 //! Homes of streams in plans, and their generations in bundles.
 
-use glocal_core::bundle::StreamTerms;
+use glocal_core::access::bundle::StreamTerms;
 use glocal_core::name::TenantId;
 
 use super::*;

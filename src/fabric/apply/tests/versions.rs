@@ -35,7 +35,7 @@ fn a_version_that_brokers_may_have_refused_is_replaced_although_the_plan_is_unch
     use rcgen::SigningKey as _;
     let fabric = Fabric::new();
     let mut envelope = fabric.envelope("bundle/bundle.glocal");
-    let head = glocal_core::bundle::Head { version: 2, ..fabric.bundle("bundle/bundle.glocal").head().clone() };
+    let head = glocal_core::access::bundle::Head { version: 2, ..fabric.bundle("bundle/bundle.glocal").head().clone() };
     let key = pki::key_from_pem(&String::from_utf8(fabric.read("bundle/bundle.key")).unwrap()).unwrap();
     envelope.head = glocal_wire::bundle::encode_head(&head).unwrap();
     envelope.signature = key.sign(&envelope.head).unwrap();

@@ -1,6 +1,6 @@
 //! Tests that all forms of a size, a duration or a time give the same plan.
 
-use glocal_core::bundle::TenantAnswer;
+use glocal_core::access::bundle::TenantAnswer;
 
 use super::Plan;
 use crate::plan::{parse_part, render_part};

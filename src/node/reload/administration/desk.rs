@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use glocal_core::bundle::{TENANT_REQUESTS, TenantAnswer, TenantRequest};
-use glocal_core::identity::Principal;
+use glocal_core::access::bundle::{TENANT_REQUESTS, TenantAnswer, TenantRequest};
+use glocal_core::access::identity::Principal;
 use glocal_core::limits::{
     RELIABLE_TICK_MS, TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS,
 };
 use glocal_core::name::{Class, REPLY_TOKEN, TenantId};
-use glocal_core::rate::TokenBucket;
-use glocal_core::sched::{Drops, SessionLanes};
+use glocal_core::queue::sched::{Drops, SessionLanes};
+use glocal_core::quota::rate::TokenBucket;
 use glocal_engine::client::Effects;
 use glocal_engine::driver::Command;
 use glocal_engine::machine::Machine;

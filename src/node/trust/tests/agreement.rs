@@ -1,6 +1,6 @@
 //! Tests that a broker and `glocal pki verify` give the same verdict on every chain, with the same principal or reason.
 
-use glocal_core::bundle::{Head, Revocation};
+use glocal_core::access::bundle::{Head, Revocation};
 use glocal_fabric::explain::explain;
 use glocal_wire::bundle::Envelope;
 use rcgen::ExtendedKeyUsagePurpose;

@@ -1,6 +1,6 @@
 //! Tests for signed bundle files.
 
-use glocal_core::bundle::BundleError;
+use glocal_core::access::bundle::BundleError;
 
 use super::*;
 

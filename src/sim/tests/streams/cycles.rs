@@ -95,7 +95,7 @@ fn the_ids_of_all_tenants_stay_within_the_memory_of_the_broker_and_leave_room_fo
         (0..2500).for_each(|id| _ = world.send(tenant, "q.a", &format!("Nats-Msg-Id: {id}"), ""));
         world.pass(2000);
         assert_eq!(world.received.pop().unwrap().json()["error"]["err_code"], 10028);
-        assert!(glocal_core::memory::Reserved::new(world.pool.account(tenant).unwrap()).resize(64 * 1024));
+        assert!(glocal_core::quota::memory::Reserved::new(world.pool.account(tenant).unwrap()).resize(64 * 1024));
     }
     assert!((1 << 19..1 << 20).contains(&world.pool.reserved()));
     world.pass(130_000);

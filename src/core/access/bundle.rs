@@ -1,0 +1,317 @@
+//! The signed bundle as a checked value.
+//!
+//! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue which leaves,
+//! which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.
+
+use crate::access::identity::KeyId;
+use crate::limits::MAX_PAYLOAD_BYTES_DEFAULT;
+use crate::name::{Label, NodeId, TenantId};
+use crate::quota::rate::RateLimits;
+use crate::time::UnixTime;
+
+mod administration;
+mod admission;
+mod checked;
+mod elsewhere;
+mod error;
+mod holding;
+mod older;
+mod resign;
+mod revocations;
+mod rules;
+mod streams;
+mod tenant_changes;
+mod terms;
+mod versions;
+
+pub use administration::{
+    Administrators, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
+};
+pub use admission::Connection;
+pub use checked::{Bundle, BundleState};
+pub use elsewhere::ClientAddresses;
+pub use error::BundleError;
+pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
+pub use older::NotInForce;
+pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
+pub use streams::StreamTerms;
+pub use tenant_changes::{Restored, TenantChanges};
+pub use terms::EdgeTerms;
+pub use versions::{is_operator_version, operator_version};
+
+/// SHA-256 of one section's bytes.
+pub type SectionDigest = [u8; 32];
+
+/// Id of a tenant's section. It is the same in every version, and looks random to brokers that do not hold the section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SectionId(pub [u8; 16]);
+
+/// Entry of a section in the head. It does not reveal the tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SectionEntry {
+    /// SHA-256 of this version's bytes.
+    pub digest: SectionDigest,
+    /// Id of the section, the same in every version. Heads of the first layout have none.
+    pub id: Option<SectionId>,
+}
+
+/// Relation of tenant ids to `O=`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TenantIdForm {
+    /// The id is the O itself.
+    #[default]
+    Plain,
+    /// The id is `tn-` and a keyed hash of the O.
+    Opaque,
+}
+
+/// Contents of a head, which every broker of the fabric holds. Superusers are the only tenants that it names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// The fabric's name.
+    pub fabric: Label,
+    /// Epoch of the bundle key; orders bundles before the version.
+    pub epoch: u64,
+    /// Version within the epoch.
+    pub version: u64,
+    /// Keys of the fabric's roots.
+    pub roots: Vec<KeyId>,
+    /// Brokers with the keys that may issue their leaves.
+    pub nodes: Vec<NodeEntry>,
+    /// Tenants whose clients are superusers.
+    pub superusers: Vec<TenantId>,
+    /// Edges between brokers, without their tenants.
+    pub edges: Vec<EdgeEntry>,
+    /// Largest payload of one message, in bytes, fabric-wide.
+    pub max_payload_bytes: u32,
+    /// Relation of tenant ids to `O=`.
+    pub tenant_id_form: TenantIdForm,
+    /// The only broker that may renew the bundle by signing the same contents again.
+    pub resigner: Option<NodeId>,
+    /// Revoked leaves of brokers. Those of agents are in their tenant's section, which only some brokers hold.
+    pub revocations: Vec<Revocation>,
+    /// One entry per tenant section, by digest in strictly ascending order.
+    pub sections: Vec<SectionEntry>,
+    /// Time of the signature.
+    pub issued: UnixTime,
+    /// Time of expiry.
+    pub expires: UnixTime,
+}
+
+impl Head {
+    /// Returns the middle of the head's validity. From then on the head should be signed again.
+    #[must_use]
+    pub const fn half_life(&self) -> UnixTime {
+        let (issued, expires) = (self.issued.0, self.expires.0);
+        UnixTime(issued.saturating_add(expires.saturating_sub(issued) / 2))
+    }
+
+    /// Returns the entry of the section with this digest.
+    #[must_use]
+    pub fn section(&self, digest: &SectionDigest) -> Option<&SectionEntry> {
+        // The order is checked with the other invariants; an unsorted list only refuses more.
+        let at = self.sections.binary_search_by(|entry| entry.digest.cmp(digest)).ok()?;
+        self.sections.get(at)
+    }
+
+    /// Replaces the digest of a changed section. Its id stays.
+    pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest) {
+        self.sections.iter_mut().filter(|entry| entry.digest == *old).for_each(|entry| entry.digest = new);
+        self.sections.sort_unstable_by_key(|entry| entry.digest);
+    }
+
+    /// Replaces the list of sections by entries for these.
+    pub fn list<'s>(&mut self, sections: impl IntoIterator<Item = (SectionDigest, &'s Section)>) {
+        let entry = |(digest, section): (_, &Section)| SectionEntry { digest, id: Some(section.id()) };
+        self.sections = sections.into_iter().map(entry).collect();
+        self.sections.sort_unstable_by_key(|entry| entry.digest);
+    }
+
+    /// Returns a head with no brokers, tenants or edges: version 1 of epoch 1.
+    #[must_use]
+    pub const fn empty(fabric: Label, issued: UnixTime, expires: UnixTime) -> Self {
+        Self {
+            fabric,
+            epoch: 1,
+            version: 1,
+            roots: Vec::new(),
+            nodes: Vec::new(),
+            superusers: Vec::new(),
+            edges: Vec::new(),
+            max_payload_bytes: MAX_PAYLOAD_BYTES_DEFAULT,
+            tenant_id_form: TenantIdForm::Plain,
+            resigner: None,
+            revocations: Vec::new(),
+            sections: Vec::new(),
+            issued,
+            expires,
+        }
+    }
+}
+
+/// A broker and the keys that may issue its leaf.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeEntry {
+    /// The broker.
+    pub node: NodeId,
+    /// Tenant in the broker's leaf: the operator's organisation.
+    pub tenant: TenantId,
+    /// Keys of the CAs that may issue its leaf.
+    pub issuers: Vec<KeyId>,
+    /// Addresses for clients.
+    pub clients: ClientAddresses,
+}
+
+impl NodeEntry {
+    /// Returns a broker without addresses for clients.
+    #[must_use]
+    pub fn new(node: NodeId, tenant: TenantId, issuers: Vec<KeyId>) -> Self {
+        Self { node, tenant, issuers, clients: ClientAddresses::default() }
+    }
+}
+
+/// Connection between two brokers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EdgeEntry {
+    /// The edge's name, unique in the fabric.
+    pub name: Label,
+    /// One end, the lesser node id.
+    pub a: NodeId,
+    /// The other end.
+    pub b: NodeId,
+}
+
+/// Contents of one tenant's section.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Section {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// Random bytes, the same in every version. The first 16 are the section's id in the head. The rest is secret, so that tenant
+    /// names cannot be guessed by comparing digests.
+    pub nonce: [u8; 32],
+    /// CAs that may issue this tenant's agents, with their regions.
+    pub issuers: Vec<IssuerEntry>,
+    /// Names of the edges that may carry this tenant.
+    pub edges: Vec<Label>,
+    /// Rights of other tenants on this tenant's names.
+    pub grants: Vec<Grant>,
+    /// Share of every edge, at least 1.
+    pub weight: u32,
+    /// Maximum number of sessions on one node; zero for the node's own limit.
+    pub sessions_max: u32,
+    /// Rate limits for publishing through one node, for the tenant and for each of its sessions.
+    pub limits: RateLimits,
+    /// Weights of the tenant's classes, and its bandwidth caps on every edge.
+    pub terms: EdgeTerms,
+    /// Maximum memory of all the tenant's sessions on one node, in bytes; `None` for the node's own limit.
+    pub memory_bytes: Option<u64>,
+    /// Revoked certificates of agents.
+    pub revocations: Vec<Revocation>,
+    /// The tenant's own allow and deny rules. Deny wins.
+    pub rules: Vec<AgentRule>,
+    /// True if only the agent itself may subscribe to its reply subjects `_INBOX.<region>.<agent>.…`.
+    pub owner_only_replies: bool,
+    /// Agents that may change the section's [`TenantPart`].
+    pub administrators: Administrators,
+    /// Home and quotas of the tenant's durable streams; `None` if it cannot have any.
+    pub streams: Option<StreamTerms>,
+}
+
+impl Section {
+    /// Returns the id of this section in heads.
+    #[must_use]
+    pub fn id(&self) -> SectionId {
+        SectionId(self.nonce.first_chunk().copied().unwrap_or_default())
+    }
+
+    /// Returns a section that allows nothing yet.
+    #[must_use]
+    pub const fn new(tenant: TenantId, nonce: [u8; 32]) -> Self {
+        Self {
+            tenant,
+            nonce,
+            issuers: Vec::new(),
+            edges: Vec::new(),
+            grants: Vec::new(),
+            weight: 1,
+            sessions_max: 0,
+            limits: RateLimits::NONE,
+            terms: EdgeTerms::DEFAULT,
+            memory_bytes: None,
+            revocations: Vec::new(),
+            rules: Vec::new(),
+            owner_only_replies: false,
+            administrators: Administrators { agents: Vec::new(), revision: 0 },
+            streams: None,
+        }
+    }
+}
+
+/// A CA that may issue agents of the section's tenant in the named regions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IssuerEntry {
+    /// The CA's key.
+    pub key: KeyId,
+    /// Regions (`OU=`) it may write into leaves of this tenant.
+    pub regions: Vec<Label>,
+}
+
+/// Grant: clients of `tenant` may subscribe to `filter` in the section's tenant, publish to it, or both.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The grant's name, for logs.
+    pub name: Label,
+    /// The tenant that receives the right.
+    pub tenant: TenantId,
+    /// True if the grant is for subscribing.
+    pub read: bool,
+    /// True if the grant is for publishing.
+    pub write: bool,
+    /// Raw filter of the grant, in any class.
+    pub filter: crate::name::RawFilter,
+    /// End of the grant; `None` if it has none.
+    pub expires: Option<UnixTime>,
+}
+
+/// A revocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Revocation {
+    /// One certificate.
+    Serial {
+        /// Key that issued it.
+        issuer: KeyId,
+        /// Its serial number, big-endian, without leading zeros.
+        serial: Vec<u8>,
+    },
+    /// All certificates of one agent or of a whole region that were issued before a date. It also covers certificates that a
+    /// thief has renewed.
+    IssuedBefore {
+        /// The region.
+        region: Label,
+        /// The agent; `None` for all.
+        agent: Option<Label>,
+        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes, but
+        /// must not date a replacement back beyond this time.
+        before: UnixTime,
+    },
+}
+
+/// One line of a tenant's own rules.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AgentRule {
+    /// The region it applies to; `None` for all.
+    pub region: Option<Label>,
+    /// The agent it applies to; `None` for all.
+    pub agent: Option<Label>,
+    /// True if the rule denies. An agent with allow rules may use only names that one of them covers.
+    pub deny: bool,
+    /// True if the rule is for publishing, false for subscribing and delivery.
+    pub write: bool,
+    /// Raw filter of the rule.
+    pub filter: crate::name::RawFilter,
+}
+
+#[cfg(test)]
+mod succession_tests;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! Changes of a section by administrators of its tenant, without the fabric's operator.
+//!
+//! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the tenant itself. A
+//! request cannot express any other change. The re-signer verifies each request, signs the changed section, and spreads it like every
+//! newer bundle.
+//!
+//! A change names the digest of the section that it replaces. Each change gives the section another revision, so this digest was in
+//! force only once. A request therefore takes effect at most once, and never undoes the change of another administrator.
+
+use super::{AgentRule, Bundle, BundleError, Grant, Revocation, Section, SectionDigest};
+use crate::access::identity::{Principal, Role};
+use crate::limits::TENANT_REQUEST_SECONDS_MAX;
+use crate::name::{NodeId, REPLY_TOKEN, RawFilter, RawName};
+use crate::time::UnixTime;
+
+/// Raw name to which administrators send their requests. It is an inbox without an owner, because no region begins with `$`.
+/// Agents of the tenant can therefore write to it, but only the re-signer and superusers can read it.
+pub const TENANT_REQUESTS: &str = "inbox.$fabric.tenant";
+
+/// Administrators of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Administrators {
+    /// Agents of the tenant, `<region>/<agent>`.
+    pub agents: Vec<NodeId>,
+    /// Number of their changes. No two versions of the section are therefore equal, so that no request can be repeated.
+    pub revision: u64,
+}
+
+/// Part of a section that its tenant's administrators may change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TenantPart {
+    /// Rights of other tenants on the tenant's names.
+    pub grants: Vec<Grant>,
+    /// Rules for the tenant's own agents.
+    pub rules: Vec<AgentRule>,
+    /// True if only the agent itself may subscribe to its reply subjects.
+    pub owner_only_replies: bool,
+    /// Revoked certificates of the tenant's agents. A change can only add some.
+    pub revocations: Vec<Revocation>,
+}
+
+/// Request of an administrator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantRequest {
+    /// Time of the request.
+    pub at: UnixTime,
+    /// Wanted change, or `None` to read the section only.
+    pub change: Option<TenantChange>,
+}
+
+/// Change of a tenant's part of its section.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantChange {
+    /// Digest of the section that is changed.
+    pub base: SectionDigest,
+    /// New values.
+    pub part: TenantPart,
+}
+
+/// Answer of the re-signer to a request: the section that is now in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TenantAnswer {
+    /// Version of the bundle.
+    pub version: u64,
+    /// Digest of the section.
+    pub digest: SectionDigest,
+    /// The tenant's part.
+    pub part: TenantPart,
+}
+
+/// Reason to refuse a request. Its text is for the administrator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TenantRefusal {
+    /// The sender is not listed in the section.
+    #[error("this agent is no administrator of its tenant; the fabric's operator names them in the plan")]
+    NotAdministrator,
+    /// The request is too old, or a clock is wrong.
+    #[error("the request was made at {0}, more than {TENANT_REQUEST_SECONDS_MAX} s from the re-signer's time")]
+    Time(UnixTime),
+    /// The change was made for another version of the section.
+    #[error("the section has changed since it was read; read it again, and repeat the change")]
+    Outdated,
+    /// The rules would keep the administrator from sending further requests.
+    #[error(
+        "with these rules you could send no further request: you must be able to write {TENANT_REQUESTS} and read {0}"
+    )]
+    LockOut(String),
+    /// The date is in the future. New certificates would be revoked, too.
+    #[error("certificates can be revoked until now, not until {0}")]
+    Future(UnixTime),
+    /// The new section breaks an invariant.
+    #[error(transparent)]
+    Contents(#[from] BundleError),
+}
+
+impl TenantRequest {
+    /// Checks that `sender` may make this request. The caller has verified its signature and admitted its certificate.
+    ///
+    /// # Errors
+    /// [`TenantRefusal::NotAdministrator`] or [`TenantRefusal::Time`].
+    pub fn check(&self, section: &Section, sender: &Principal, now: UnixTime) -> Result<(), TenantRefusal> {
+        let named = sender.named().filter(|_| section.tenant == *sender.tenant());
+        let is_named =
+            |(region, agent)| section.administrators.agents.iter().any(|a| a.region() == region && a.agent() == agent);
+        if !named.is_some_and(is_named) {
+            return Err(TenantRefusal::NotAdministrator);
+        }
+        let is_timely = self.at.0.abs_diff(now.0) <= TENANT_REQUEST_SECONDS_MAX.unsigned_abs();
+        if is_timely { Ok(()) } else { Err(TenantRefusal::Time(self.at)) }
+    }
+}
+
+impl Section {
+    /// Returns the part that administrators may change.
+    #[must_use]
+    pub fn part(&self) -> TenantPart {
+        TenantPart {
+            grants: self.grants.clone(),
+            rules: self.rules.clone(),
+            owner_only_replies: self.owner_only_replies,
+            revocations: self.revocations.clone(),
+        }
+    }
+
+    /// Returns the section with another tenant's part, in a fixed order. Its own revocations stay in force.
+    #[must_use]
+    pub fn with_part(&self, part: TenantPart, revision: u64) -> Self {
+        let TenantPart { mut grants, mut rules, owner_only_replies, revocations: new } = part;
+        grants.sort_by(|x, y| x.name.cmp(&y.name));
+        rules.sort_unstable();
+        rules.dedup();
+        let mut revocations = self.revocations.clone();
+        for revocation in new {
+            if !revocations.contains(&revocation) {
+                revocations.push(revocation);
+            }
+        }
+        let administrators = Administrators { revision, ..self.administrators.clone() };
+        Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() }
+    }
+}
+
+impl Bundle {
+    /// Returns the section of the administrator's tenant after a change.
+    ///
+    /// # Errors
+    /// The reason to refuse the change.
+    pub fn changed(
+        &self,
+        administrator: &Principal,
+        change: &TenantChange,
+        now: UnixTime,
+    ) -> Result<Section, TenantRefusal> {
+        let entry = self.tenant(administrator.tenant()).filter(|entry| entry.digest == change.base);
+        // An old section may await its successor here.
+        let entry =
+            entry.filter(|entry| self.head().section(&entry.digest).is_some()).ok_or(TenantRefusal::Outdated)?;
+        let is_new = |revocation: &&Revocation| !entry.section.revocations.contains(revocation);
+        for revocation in change.part.revocations.iter().filter(is_new) {
+            if let Revocation::IssuedBefore { before, .. } = revocation
+                && before.0 > now.0.saturating_add(TENANT_REQUEST_SECONDS_MAX)
+            {
+                return Err(TenantRefusal::Future(*before));
+            }
+        }
+        let section =
+            entry.section.with_part(change.part.clone(), entry.section.administrators.revision.saturating_add(1));
+        self.check_section(&section)?;
+        section.check_reach(administrator)?;
+        Ok(section)
+    }
+}
+
+impl Section {
+    /// Checks that an administrator can still send requests and read the answers.
+    fn check_reach(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
+        let replies = match administrator.named().filter(|_| self.owner_only_replies) {
+            Some((region, agent)) => format!("{REPLY_TOKEN}.{region}.{agent}."),
+            None => format!("{REPLY_TOKEN}."),
+        };
+        let may = |write, name: &str| {
+            let name = RawName::parse(name.as_bytes());
+            let fits = |filter: &RawFilter| name.is_ok_and(|name| filter.matches(name));
+            self.check_rules(administrator, write, fits).is_ok()
+        };
+        // Rules do not apply to superusers.
+        let is_free = administrator.role() != Role::Tenant;
+        if is_free || (may(true, TENANT_REQUESTS) && may(false, &format!("{replies}x"))) {
+            Ok(())
+        } else {
+            Err(TenantRefusal::LockOut(replies + ">"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

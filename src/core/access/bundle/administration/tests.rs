@@ -1,0 +1,115 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::access::bundle::Head;
+use crate::access::identity::KeyId;
+use crate::fixtures::{filter, grant, label, node, principal, section};
+
+const NOW: UnixTime = UnixTime(1_000);
+const DIGEST: SectionDigest = [1; 32];
+
+/// Returns a bundle in which `r/alice` is the administrator of `acme`.
+fn bundle(change: impl FnOnce(&mut Section)) -> Bundle {
+    let mut acme = section("acme", &[]);
+    acme.administrators.agents = vec![node("r/alice")];
+    change(&mut acme);
+    let mut head = Head::empty(label("demo"), UnixTime(0), UnixTime(2_000));
+    head.roots = vec![KeyId([1; 32])];
+    head.list([(DIGEST, &acme)]);
+    Bundle::assemble(head, vec![(DIGEST, acme)]).unwrap()
+}
+
+fn alice() -> Arc<Principal> {
+    principal("acme", "r", "alice", Role::Tenant)
+}
+
+fn rule(deny: bool, write: bool, names: &str) -> AgentRule {
+    AgentRule { region: None, agent: None, deny, write, filter: filter(names) }
+}
+
+fn revoked(agent: &str, before: i64) -> Revocation {
+    Revocation::IssuedBefore { region: label("r"), agent: Some(label(agent)), before: UnixTime(before) }
+}
+
+fn changed(bundle: &Bundle, base: SectionDigest, part: TenantPart) -> Result<Section, TenantRefusal> {
+    bundle.changed(&alice(), &TenantChange { base, part }, NOW)
+}
+
+#[test]
+fn only_a_named_administrator_of_the_tenant_is_heard_and_only_in_time() {
+    let bundle = bundle(|_| {});
+    let check = |sender: &Principal, at| {
+        TenantRequest { at: UnixTime(at), change: None }.check(bundle.section("acme").unwrap(), sender, NOW)
+    };
+    assert_eq!(check(&alice(), 1_000), Ok(()));
+    assert_eq!(check(&principal("acme", "r", "alice", Role::Superuser), 700), Ok(()));
+    for (id, region, agent) in
+        [("acme", "r", "bob"), ("acme", "s", "alice"), ("other", "r", "alice"), ("acme", "r", "")]
+    {
+        let sender = principal(id, region, agent, Role::Tenant);
+        assert_eq!(check(&sender, 1_000), Err(TenantRefusal::NotAdministrator), "{id} {region}/{agent}");
+    }
+    for at in [699, 1_301, i64::MIN, i64::MAX] {
+        assert_eq!(check(&alice(), at), Err(TenantRefusal::Time(UnixTime(at))));
+    }
+}
+
+#[test]
+fn a_change_replaces_the_tenants_part_and_nothing_else() {
+    let old = revoked("bob", 5);
+    let bundle = bundle(|acme| {
+        (acme.weight, acme.administrators.revision, acme.revocations) = (7, 4, vec![old.clone()]);
+        acme.rules = vec![rule(true, true, "old")];
+        acme.streams = Some(crate::access::bundle::StreamTerms::new(node("r/n")));
+    });
+    let part = TenantPart {
+        grants: vec![grant("z", "other", "read", "z"), grant("a", "nobody", "any", "a.>")],
+        rules: vec![rule(true, true, "b"), rule(true, true, "a"), rule(true, true, "b")],
+        owner_only_replies: true,
+        revocations: vec![revoked("carl", 1_000)],
+    };
+    let new = changed(&bundle, DIGEST, part.clone()).unwrap();
+    let expected = Section {
+        grants: part.grants.iter().rev().cloned().collect(),
+        rules: vec![rule(true, true, "a"), rule(true, true, "b")],
+        owner_only_replies: true,
+        revocations: vec![old, revoked("carl", 1_000)],
+        administrators: Administrators { agents: vec![node("r/alice")], revision: 5 },
+        ..bundle.section("acme").unwrap().clone()
+    };
+    assert_eq!(new, expected);
+    assert_eq!(expected.with_part(expected.part(), 5), expected);
+}
+
+#[test]
+fn a_change_of_another_version_is_refused() {
+    assert_eq!(changed(&bundle(|_| {}), [2; 32], TenantPart::default()), Err(TenantRefusal::Outdated));
+}
+
+#[test]
+fn a_change_cannot_break_the_section_or_revoke_the_future() {
+    let bundle = bundle(|acme| acme.revocations = vec![revoked("x", i64::MAX)]);
+    let refused = |part| changed(&bundle, DIGEST, part).unwrap_err();
+    let own = TenantPart { grants: vec![grant("own", "acme", "read", "a")], ..TenantPart::default() };
+    assert!(matches!(refused(own), TenantRefusal::Contents(BundleError::GrantToSelf(..))));
+    let future = TenantPart { revocations: vec![revoked("bob", 1_301)], ..TenantPart::default() };
+    assert_eq!(refused(future), TenantRefusal::Future(UnixTime(1_301)));
+    let known = TenantPart { revocations: vec![revoked("x", i64::MAX)], ..TenantPart::default() };
+    assert!(changed(&bundle, DIGEST, known).is_ok(), "the operator has revoked it");
+}
+
+#[test]
+fn administrators_cannot_lock_themselves_out() {
+    let bundle = bundle(|_| {});
+    let part = |rules: &[AgentRule], owner_only_replies| {
+        let part = TenantPart { rules: rules.to_vec(), owner_only_replies, ..TenantPart::default() };
+        changed(&bundle, DIGEST, part).map(drop)
+    };
+    let locked = |replies: &str| Err(TenantRefusal::LockOut(replies.to_owned()));
+    assert_eq!(part(&[rule(true, true, "inbox.>")], false), locked("_INBOX.>"));
+    assert_eq!(part(&[rule(false, true, "orders.>")], false), locked("_INBOX.>"));
+    assert_eq!(part(&[rule(true, false, "_INBOX.>")], true), locked("_INBOX.r.alice.>"));
+    assert_eq!(part(&[rule(false, false, "_INBOX.r.alice.>")], false), locked("_INBOX.>"));
+    assert_eq!(part(&[rule(false, false, "_INBOX.r.alice.>")], true), Ok(()));
+    assert_eq!(part(&[rule(true, true, "orders.>"), rule(true, false, "a")], false), Ok(()));
+}

@@ -1,0 +1,161 @@
+//! Rules of a tenant's own section: allow and deny lists, grants, and owners of inboxes and reply subjects.
+
+use std::fmt;
+
+use super::{AgentRule, Grant, Section};
+use crate::access::identity::{Principal, Role};
+use crate::deny::Deny;
+use crate::name::{Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
+use crate::time::UnixTime;
+
+impl Grant {
+    /// Returns the word for its access: `read`, `write` or `any`.
+    #[must_use]
+    pub const fn access(&self) -> &'static str {
+        match (self.read, self.write) {
+            (true, true) => "any",
+            (false, true) => "write",
+            (_, false) => "read",
+        }
+    }
+
+    /// Returns true if the grant has ended.
+    #[must_use]
+    pub fn has_expired(&self, now: UnixTime) -> bool {
+        self.expires.is_some_and(|end| end <= now)
+    }
+}
+
+impl fmt::Display for Grant {
+    /// Writes `read weather.> by tenantB until 2026-05-01T00:00:00Z`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} by {}", self.access(), self.filter, self.tenant)?;
+        self.expires.map_or(Ok(()), |end| write!(f, " until {end}"))
+    }
+}
+
+impl AgentRule {
+    /// Returns the word for its effect: `allow` or `deny`.
+    #[must_use]
+    pub const fn effect(&self) -> &'static str {
+        if self.deny { "deny" } else { "allow" }
+    }
+
+    /// Returns the word for its access: `read` or `write`.
+    #[must_use]
+    pub const fn access(&self) -> &'static str {
+        if self.write { "write" } else { "read" }
+    }
+}
+
+impl fmt::Display for AgentRule {
+    /// Writes `deny write orders.> by alice in region-a`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.effect(), self.access(), self.filter)?;
+        self.agent.iter().try_for_each(|agent| write!(f, " by {agent}"))?;
+        self.region.iter().try_for_each(|region| write!(f, " in {region}"))
+    }
+}
+
+impl Section {
+    /// Checks the tenant's own allow and deny rules. Deny wins. An agent with allow rules of this kind needs one that matches.
+    pub(crate) fn check_rules(
+        &self,
+        principal: &Principal,
+        write: bool,
+        fits: impl Fn(&RawFilter) -> bool,
+    ) -> Result<(), Deny> {
+        let (mut has_allow, mut allowed) = (false, false);
+        for rule in self.rules.iter().filter(|r| r.write == write && applies(r, principal)) {
+            match (rule.deny, fits(&rule.filter)) {
+                (true, true) => return Err(Deny::DenyList),
+                (true, false) => {}
+                (false, fit) => {
+                    has_allow = true;
+                    allowed |= fit;
+                }
+            }
+        }
+        if has_allow && !allowed { Err(Deny::NotInAllowList) } else { Ok(()) }
+    }
+
+    /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip messages for
+    /// one of its clients, so unlike for a subscription, a deny rule that only overlaps the filter refuses it.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_stored(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
+        if self
+            .rules
+            .iter()
+            .any(|rule| rule.deny && !rule.write && applies(rule, principal) && rule.filter.overlaps(filter))
+        {
+            return Err(Deny::DenyList);
+        }
+        self.check_rules(principal, false, |rule| rule.covers(filter))
+    }
+
+    /// Returns the first grant that gives `caller` this access.
+    pub(crate) fn grant(&self, caller: &TenantId, write: bool, fits: impl Fn(&RawFilter) -> bool) -> Option<&Grant> {
+        let covers = |g: &&Grant| if write { g.write } else { g.read };
+        self.grants.iter().filter(covers).find(|g| g.tenant == *caller && fits(&g.filter))
+    }
+
+    /// Checks that a filter covers only the principal's own inboxes and, if the tenant requires it, only its own reply subjects.
+    pub(crate) fn check_owners(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
+        if filter.inbox_owner().is_some_and(|owner| !self.is_owner(principal, owner)) {
+            return Err(Deny::InboxOwner);
+        }
+        self.check_reply_owner(principal, filter.tokens())
+    }
+
+    /// Checks that a reply subject belongs to the principal, if the tenant requires it.
+    pub(crate) fn check_reply_owner<'n>(
+        &self,
+        principal: &Principal,
+        mut tokens: impl Iterator<Item = &'n str>,
+    ) -> Result<(), Deny> {
+        if !self.owner_only_replies || tokens.next() != Some(REPLY_TOKEN) {
+            return Ok(());
+        }
+        let owner = tokens.next().zip(tokens.next());
+        if owner.is_some_and(|owner| self.is_owner(principal, owner)) { Ok(()) } else { Err(Deny::ReplyOwner) }
+    }
+
+    fn is_owner(&self, principal: &Principal, (region, agent): (&str, &str)) -> bool {
+        self.tenant == *principal.tenant()
+            && principal.named().is_some_and(|(r, a)| r.as_str() == region && a.as_str() == agent)
+    }
+
+    /// Checks that a session of `principal` may receive `raw`. A wide filter can match names that the principal may not read,
+    /// so this is checked at delivery as well as at subscription.
+    ///
+    /// # Errors
+    /// The reason for withholding the message.
+    pub fn check_delivery(&self, principal: &Principal, raw: RawName<'_>) -> Result<(), Deny> {
+        let is_own = self.tenant == *principal.tenant();
+        let is_checked = match principal.role() {
+            Role::Tenant => true,
+            Role::Unchecked => !is_own,
+            Role::Superuser | Role::Internal | Role::Node => false,
+        };
+        if !is_checked {
+            return Ok(());
+        }
+        if raw.inbox_owner().is_some_and(|owner| !self.is_owner(principal, owner)) {
+            return Err(Deny::InboxOwner);
+        }
+        self.check_reply_owner(principal, raw.tokens())?;
+        if is_own { self.check_rules(principal, false, |f| f.matches(raw)) } else { Ok(()) }
+    }
+}
+
+fn applies(rule: &AgentRule, principal: &Principal) -> bool {
+    // For a principal without region or agent, a deny rule that names one applies and an allow rule does not.
+    let part = |wanted: &Option<Label>, have: Option<&Label>| match (wanted, have) {
+        (None, _) => true,
+        (Some(wanted), Some(have)) => wanted == have,
+        (Some(_), None) => rule.deny,
+    };
+    part(&rule.region, principal.region()) && part(&rule.agent, principal.agent())
+}

@@ -1,0 +1,212 @@
+//! Names that clients may write besides raw and qualified ones: Cresco's flat names, names without a class, and names that all
+//! tenants share.
+//!
+//! [`Naming::translate`] turns them into ordinary names before anything else looks at them. So policy decides about qualified
+//! names only, and every broker uses the same name for a message, in whatever mode it runs.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use crate::access::bundle::TENANT_REQUESTS;
+use crate::access::identity::Principal;
+use crate::deny::{Access, Deny};
+use crate::home::STREAMS_PREFIX;
+use crate::limits::LABEL_BYTES_MAX;
+use crate::name::{ADVISORY_TOKEN, Class, Filter, INBOX_TOKEN, Label, NameForm, REPLY_TOKEN, TenantId, qualified_rest};
+
+/// Naming mode of a broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NamingMode {
+    /// Raw names belong to the caller's tenant. There are no flat names.
+    #[default]
+    Namespaced,
+    /// Flat names by Cresco's rules.
+    Flat,
+    /// Flat and namespaced names together.
+    Transition,
+    /// As `Namespaced`, but names that `Transition` would map are refused instead of being read as raw names.
+    Strict,
+}
+
+/// Translation of the names that clients write.
+#[derive(Clone, Debug, Default)]
+pub struct Naming {
+    mode: NamingMode,
+    /// Names that all tenants share, each with all names below it.
+    shared: BTreeSet<String>,
+    /// Regions of the fabric's brokers. Every broker knows them, so all brokers read a flat name in the same way.
+    regions: BTreeSet<Label>,
+}
+
+/// Name or filter after the translation.
+#[derive(Debug)]
+pub struct Translated<'t> {
+    /// Raw or qualified text.
+    pub text: Cow<'t, [u8]>,
+    /// Form in which the client expects names; `None` for the form of the text.
+    pub form: Option<NameForm>,
+}
+
+impl<'t> Translated<'t> {
+    const fn unchanged(text: &'t [u8], form: Option<NameForm>) -> Self {
+        Self { text: Cow::Borrowed(text), form }
+    }
+
+    pub(crate) fn new(text: String, form: NameForm) -> Self {
+        Self { text: Cow::Owned(text.into_bytes()), form: Some(form) }
+    }
+
+    /// Parses a filter of a client of tenant `own`.
+    ///
+    /// # Errors
+    /// The first error in the filter.
+    pub fn filter(&self, own: &TenantId) -> Result<Filter, Deny> {
+        let filter = Filter::qualify(own, &self.text)?;
+        Ok(match self.form {
+            Some(form) => filter.read_as(form),
+            None => filter,
+        })
+    }
+}
+
+impl Naming {
+    /// Returns the naming of a broker. `regions` are those of all brokers in the fabric.
+    #[must_use]
+    pub fn new(
+        mode: NamingMode,
+        shared: impl IntoIterator<Item = String>,
+        regions: impl IntoIterator<Item = Label>,
+    ) -> Self {
+        Self { mode, shared: shared.into_iter().collect(), regions: regions.into_iter().collect() }
+    }
+
+    /// Removes shared names that belong to a tenant or are the inbox of an agent, and returns them. They would open the flat names of
+    /// this tenant or agent to all tenants.
+    pub fn close(&mut self, is_tenant: impl Fn(&str) -> bool) -> Vec<String> {
+        let names = std::mem::take(&mut self.shared);
+        let is_owned = |name: &String| {
+            let first = name.split('.').next().unwrap_or(name);
+            is_tenant(first) || !matches!(self.inbox(first), Ok(None))
+        };
+        let (owned, shared): (BTreeSet<_>, BTreeSet<_>) = names.into_iter().partition(is_owned);
+        self.shared = shared;
+        owned.into_iter().collect()
+    }
+
+    /// Returns true if all tenants share a name, or all names that a filter matches.
+    #[must_use]
+    pub fn shares(&self, text: &str) -> bool {
+        let mut above = text.match_indices('.').filter_map(|(dot, _)| text.get(..dot));
+        !self.shared.is_empty() && (self.shared.contains(text) || above.any(|name| self.shared.contains(name)))
+    }
+
+    /// Returns true if flat names are mapped or refused, instead of being read as raw names.
+    pub(crate) fn knows_flat_names(&self) -> bool {
+        self.mode != NamingMode::Namespaced
+    }
+
+    /// Translates a name or filter as a client wrote it. `class` is the token for a name without a class: a class, or `*`.
+    ///
+    /// # Errors
+    /// [`Deny::FlatName`] for a flat name in strict mode, [`Deny::AmbiguousFlatName`] if it could be the inbox of two agents.
+    pub(crate) fn translate<'t>(&self, text: &'t [u8], class: &str) -> Result<Translated<'t>, Deny> {
+        // The parser refuses other bytes afterwards.
+        let Ok(name) = std::str::from_utf8(text) else { return Ok(Translated::unchanged(text, None)) };
+        if self.shares(name) {
+            return Ok(Translated::new(format!("T.{}.{class}.{name}", TenantId::SHARED), NameForm::Raw));
+        }
+        let is_flat = self.mode == NamingMode::Flat;
+        match (self.mode, qualified_rest(text).is_some()) {
+            (NamingMode::Namespaced, _) => Ok(Translated::unchanged(text, None)),
+            (_, true) => self.add_class(name, class),
+            (_, false) => match self.inbox(name)? {
+                Some(inbox) => self.mapped(inbox, NameForm::Flat),
+                None => Ok(Translated::unchanged(text, is_flat.then_some(NameForm::Flat))),
+            },
+        }
+    }
+
+    /// Returns the result for a name that exists only in Cresco's form.
+    ///
+    /// # Errors
+    /// [`Deny::FlatName`] in strict mode.
+    pub(crate) fn mapped<'t>(&self, text: String, form: NameForm) -> Result<Translated<'t>, Deny> {
+        if self.mode == NamingMode::Strict { Err(Deny::FlatName) } else { Ok(Translated::new(text, form)) }
+    }
+
+    /// Adds the class to `T.<tenant>.<name>`. The name has no class if its third token is none.
+    fn add_class<'t>(&self, name: &'t str, class: &str) -> Result<Translated<'t>, Deny> {
+        let mut parts = name.splitn(3, '.').skip(1);
+        let (Some(tenant), Some(rest)) = (parts.next(), parts.next()) else {
+            return Ok(Translated::unchanged(name.as_bytes(), None));
+        };
+        let third = rest.split('.').next().unwrap_or(rest);
+        let is_composite = rest.contains(',');
+        if Class::from_name(third).is_some() || matches!(third, "*" | ">") || is_composite {
+            return Ok(Translated::unchanged(name.as_bytes(), None));
+        }
+        let inbox = self.inbox(rest)?;
+        let text = format!("T.{tenant}.{class}.{}", inbox.as_deref().unwrap_or(rest));
+        self.mapped(text, NameForm::Classless)
+    }
+
+    /// Returns `inbox.<region>.<agent>` for `<region>_<agent>`, and `None` for all other names.
+    fn inbox(&self, name: &str) -> Result<Option<String>, Deny> {
+        if name.len() > 2 * LABEL_BYTES_MAX + 1 {
+            return Ok(None);
+        }
+        let splits = name.match_indices('_').filter_map(|(at, _)| Some((name.get(..at)?, name.get(at + 1..)?)));
+        let mut fits = splits.filter(|(region, agent)| self.regions.contains(*region) && Label::parse(agent).is_ok());
+        match (fits.next(), fits.next()) {
+            (Some(_), Some(_)) => Err(Deny::AmbiguousFlatName),
+            (found, _) => Ok(found.map(|(region, agent)| format!("{INBOX_TOKEN}.{region}.{agent}"))),
+        }
+    }
+
+    /// Checks a name or filter that a client wrote without a tenant, by Cresco's rules for flat fabrics. In other modes all names
+    /// pass.
+    ///
+    /// # Errors
+    /// [`Deny::InboxOwner`] for reading the inbox of another agent in the region, otherwise [`Deny::OutsideTenant`].
+    pub(crate) fn check_flat(&self, principal: &Principal, access: Access, raw: &str) -> Result<(), Deny> {
+        if self.mode != NamingMode::Flat {
+            return Ok(());
+        }
+        let mut tokens = raw.split('.');
+        let first = tokens.next().unwrap_or(raw);
+        // Requests to the fabric and the names of JetStream belong to the protocol.
+        if (raw == TENANT_REQUESTS && access == Access::Write) || raw.starts_with(STREAMS_PREFIX) {
+            return Ok(());
+        }
+        // So do reply subjects and advisories.
+        if first == principal.tenant().as_str() || first == REPLY_TOKEN || first == ADVISORY_TOKEN {
+            return Ok(());
+        }
+        let inbox = (first == INBOX_TOKEN).then(|| (tokens.next(), tokens.next(), tokens.next()));
+        let (Some((Some(region), Some(agent), None)), Some(own)) = (inbox, principal.named()) else {
+            return Err(Deny::OutsideTenant);
+        };
+        match (region == own.0.as_str(), agent == own.1.as_str() || access == Access::Write) {
+            (true, true) => Ok(()),
+            (true, false) => Err(Deny::InboxOwner),
+            (false, _) => Err(Deny::OutsideTenant),
+        }
+    }
+
+    /// Checks that a subscription, possibly an older one, does not depend on a mapping that this mode does not have.
+    ///
+    /// # Errors
+    /// [`Deny::FlatName`].
+    pub(crate) fn check_form(&self, filter: &Filter) -> Result<(), Deny> {
+        let is_mapped = match filter.form() {
+            NameForm::Raw | NameForm::Qualified => false,
+            NameForm::Flat => filter.raw().inbox_owner().is_some(),
+            NameForm::Classless => true,
+        };
+        let maps = matches!(self.mode, NamingMode::Flat | NamingMode::Transition);
+        if is_mapped && !maps { Err(Deny::FlatName) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,340 @@
+//! End-to-end loss reports for unacknowledged classes: `live` and `tele`.
+//!
+//! A broker that crashes, or a bridge that fails, loses the messages that it holds, and a crashed broker also loses its
+//! counters. So the broker at which messages entered counts the copies in its lanes for each other broker. From time to
+//! time it sends a question through the same lanes, behind these copies: how many have arrived? Copies that are missing
+//! in two answers in a row are lost. They are counted once, wherever they were lost. [`Sent`] is the side that asks,
+//! [`Counts`] the other one.
+//!
+//! This never touches or slows a message: a copy costs one addition at either end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use crate::count::Counter;
+use crate::limits::{LOSS_REPORT_AGAIN_MS, LOSS_REPORT_GIVE_UP_MS, LOSS_REPORT_MS};
+use crate::mesh::routes::BrokerIndex;
+use crate::name::Class;
+use crate::time::Time;
+
+/// Classes without acknowledgements.
+pub const CLASSES: [Class; 2] = [Class::Live, Class::Tele];
+
+/// Copies for one target broker.
+#[derive(Debug, Default)]
+pub struct Sent {
+    copies: u64,
+    /// Incarnation of the target in its last answer; zero before the first one.
+    incarnation: u64,
+    /// Copies that arrived at earlier incarnations of the target.
+    earlier: u64,
+    arrived: u64,
+    lost: u64,
+    /// Copies that were missing in the last answer and do not count as lost yet.
+    missing: u64,
+    /// Number of copies that the last answer covers.
+    covered: u64,
+    asked: Time,
+    /// Time since which an answer is awaited.
+    waiting: Option<Time>,
+}
+
+impl Sent {
+    /// Notes `copies` that go into a lane, ahead of the next question.
+    pub const fn add(&mut self, copies: u64) {
+        self.copies += copies;
+    }
+
+    /// Returns true if every copy is known to have arrived or to be lost.
+    #[must_use]
+    pub const fn is_settled(&self) -> bool {
+        self.open() == 0
+    }
+
+    /// Returns the number of copies that are neither known to have arrived nor lost.
+    const fn open(&self) -> u64 {
+        self.copies.saturating_sub(self.arrived.saturating_add(self.lost))
+    }
+
+    /// Returns the numbers of all copies, of those known to have arrived, and of lost ones.
+    #[must_use]
+    pub const fn account(&self) -> (u64, u64, u64) {
+        (self.copies, self.arrived, self.lost)
+    }
+
+    /// Returns true if the next question is due. It is due sooner while copies are missing.
+    #[must_use]
+    pub const fn is_due(&self, now: Time) -> bool {
+        let pause = if self.missing > 0 { LOSS_REPORT_AGAIN_MS } else { LOSS_REPORT_MS };
+        !self.is_settled() && now.0 >= self.asked.plus_millis(pause).0
+    }
+
+    /// Returns the number of copies so far, for a question. Must be called under the lock of the lane that the question
+    /// goes into.
+    pub fn ask(&mut self, now: Time) -> u64 {
+        self.asked = now;
+        self.waiting.get_or_insert(now);
+        self.copies
+    }
+
+    /// Takes the answer of the target in `incarnation`: it has `received` copies after a question with `copies`.
+    /// Returns the number of newly lost copies, or `None` if the answer is impossible.
+    pub fn answer(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
+        if copies > self.copies || received > self.copies {
+            return None;
+        }
+        if incarnation < self.incarnation || copies < self.covered {
+            return Some(0);
+        }
+        if incarnation > self.incarnation {
+            (self.incarnation, self.earlier) = (incarnation, self.arrived);
+        }
+        (self.covered, self.waiting) = (copies, None);
+        self.arrived = self.arrived.max(self.earlier.saturating_add(received)).min(self.copies);
+        let missing = copies.saturating_sub(self.arrived.saturating_add(self.lost));
+        // Copies on another path may still arrive: only those that are missing twice are lost.
+        let lost = missing.min(self.missing);
+        self.lost += lost;
+        self.missing = missing - lost;
+        Some(lost)
+    }
+
+    /// Returns the number of copies that are lost because the target has not answered for too long.
+    pub fn give_up(&mut self, now: Time) -> u64 {
+        if self.waiting.is_none_or(|since| now < since.plus_millis(LOSS_REPORT_GIVE_UP_MS)) {
+            return 0;
+        }
+        let lost = self.open();
+        self.lost += lost;
+        (self.missing, self.waiting) = (0, None);
+        lost
+    }
+}
+
+/// Copies that have arrived from one incarnation of a broker, in the order of [`CLASSES`].
+pub type Received = [Counter; CLASSES.len()];
+
+/// The same counters, shared by the readers of all lanes.
+pub type Counts = Arc<Received>;
+
+/// Loss reports of one tenant on one node.
+#[derive(Debug, Default)]
+pub struct LossReports {
+    sent: [Mutex<BTreeMap<BrokerIndex, Sent>>; CLASSES.len()],
+    /// Copies that have arrived from each broker, with its incarnation.
+    received: Mutex<HashMap<BrokerIndex, (u64, Counts)>>,
+    active: AtomicBool,
+}
+
+/// Returns the index of a class in [`CLASSES`], or `None` if it is acknowledged.
+fn place(class: Class) -> Option<usize> {
+    CLASSES.iter().position(|known| *known == class)
+}
+
+impl LossReports {
+    /// Notes `copies` that go into a lane for each of `targets`. Returns true if the tenant was settled before, so that
+    /// the caller must begin to ask for it.
+    pub fn send(&self, class: Class, targets: impl Iterator<Item = BrokerIndex>, copies: u64) -> bool {
+        let Some(sent) = place(class).and_then(|place| self.sent.get(place)) else { return false };
+        let mut sent = sent.lock();
+        targets.for_each(|target| sent.entry(target).or_default().add(copies));
+        !self.active.swap(true, Ordering::Relaxed)
+    }
+
+    /// Calls `look` with the copies of one class by target.
+    pub fn sent<R>(&self, class: Class, look: impl FnOnce(&mut BTreeMap<BrokerIndex, Sent>) -> R) -> Option<R> {
+        place(class).and_then(|place| self.sent.get(place)).map(|sent| look(&mut sent.lock()))
+    }
+
+    /// Returns true if no copy is open. The next [`Self::send`] then returns true again.
+    #[must_use]
+    pub fn rest(&self) -> bool {
+        let is_open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| sent.lock().values().any(|sent| !sent.is_settled());
+        // This comes first, so that a concurrent copy is not forgotten.
+        self.active.store(false, Ordering::Relaxed);
+        let rests = !self.sent.iter().any(is_open);
+        self.active.store(!rests, Ordering::Relaxed);
+        rests
+    }
+
+    /// Begins another incarnation of this broker, for which other brokers count from zero. Returns the numbers of
+    /// copies of the last incarnation that are not known to have arrived, in the order of [`CLASSES`].
+    #[must_use]
+    pub fn begin_incarnation(&self) -> [u64; CLASSES.len()] {
+        let open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| {
+            std::mem::take(&mut *sent.lock()).values().map(Sent::open).sum()
+        };
+        self.sent.each_ref().map(open)
+    }
+
+    /// Forgets counts that carry a later incarnation of a broker than `incarnation`: the broker never had it.
+    pub fn forget_later_incarnation(&self, broker: BrokerIndex, incarnation: u64) {
+        for sent in &self.sent {
+            if let Some(sent) = sent.lock().get_mut(&broker).filter(|sent| sent.incarnation > incarnation) {
+                sent.incarnation = 0;
+            }
+        }
+        let mut received = self.received.lock();
+        if received.get(&broker).is_some_and(|(known, _)| *known > incarnation) {
+            received.remove(&broker);
+        }
+    }
+
+    /// Returns true if every copy is known to have arrived or to be lost.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.sent.iter().all(|sent| sent.lock().values().all(Sent::is_settled))
+    }
+
+    /// Returns the counters for copies from one incarnation of a broker. A later incarnation starts at zero; copies of
+    /// an earlier one are not counted.
+    #[must_use]
+    pub fn of(&self, origin: BrokerIndex, incarnation: u64) -> Counts {
+        let mut received = self.received.lock();
+        match received.get(&origin) {
+            Some((known, _)) if *known > incarnation => Arc::default(),
+            Some((known, counts)) if *known == incarnation => Arc::clone(counts),
+            _ => Arc::clone(&received.entry(origin).insert((incarnation, Arc::default())).get().1),
+        }
+    }
+
+    /// Returns the number of copies of a class that have arrived from one incarnation of a broker.
+    #[must_use]
+    pub fn received(&self, class: Class, origin: BrokerIndex, incarnation: u64) -> u64 {
+        let received = self.received.lock();
+        let counts = received.get(&origin).filter(|(known, _)| *known == incarnation);
+        counts.zip(place(class)).and_then(|((_, counts), place)| counts.get(place)).map_or(0, Counter::value)
+    }
+}
+
+/// Counts an arrived copy, if its class is not acknowledged.
+pub fn arrived(counts: &Received, class: Class) {
+    if let Some(count) = place(class).and_then(|place| counts.get(place)) {
+        count.add(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const LATER: Time = Time(1);
+
+    fn sent(copies: u64) -> Sent {
+        Sent { copies, ..Sent::default() }
+    }
+
+    #[test]
+    fn only_copies_missing_twice_are_lost() {
+        let mut sent = sent(10);
+        assert!(sent.is_due(Time::from_millis(LOSS_REPORT_MS)) && !sent.is_due(LATER));
+        assert_eq!(sent.ask(Time(7)), 10);
+        assert_eq!(sent.answer(1, 10, 8), Some(0), "they may be on another way");
+        assert!(sent.is_due(Time(7).plus_millis(LOSS_REPORT_AGAIN_MS)));
+        assert_eq!(sent.answer(1, 10, 9), Some(1), "one came late, one is lost");
+        assert!(sent.is_settled() && !sent.is_due(Time::from_millis(LOSS_REPORT_MS * 9)));
+        sent.add(5);
+        assert_eq!((sent.answer(1, 15, 14), sent.is_settled()), (Some(0), true), "the lost one is counted once");
+    }
+
+    #[test]
+    fn a_new_incarnation_of_the_target_counts_from_zero() {
+        let mut sent = sent(10);
+        assert_eq!(sent.answer(1, 10, 10), Some(0));
+        sent.add(10);
+        assert_eq!(sent.answer(2, 20, 4), Some(0));
+        assert_eq!(sent.answer(1, 20, 10), Some(0), "an answer of the dead");
+        assert_eq!(sent.answer(2, 20, 4), Some(6));
+        assert!(sent.is_settled());
+    }
+
+    #[test]
+    fn answers_that_cannot_be_change_nothing_and_silence_has_an_end() {
+        let mut sent = sent(3);
+        sent.ask(Time(5));
+        assert_eq!((sent.answer(1, 4, 0), sent.answer(1, 3, 4)), (None, None));
+        assert_eq!(sent.give_up(Time(5).plus_millis(LOSS_REPORT_GIVE_UP_MS - 1)), 0);
+        assert_eq!(sent.give_up(Time(5).plus_millis(LOSS_REPORT_GIVE_UP_MS)), 3);
+        assert_eq!((sent.give_up(Time(u64::MAX)), sent.is_settled()), (0, true));
+        assert_eq!(sent.answer(1, 3, 3), Some(0), "they came after all: nothing is taken back, nothing counted twice");
+        sent.add(1);
+        assert_eq!(sent.answer(1, 4, 4), Some(0));
+    }
+
+    #[test]
+    fn a_tenant_is_looked_after_while_anything_is_open() {
+        let loss_reports = LossReports::default();
+        let target = || std::iter::once(BrokerIndex(3));
+        assert!(!loss_reports.send(Class::Ctrl, target(), 1), "these are acknowledged");
+        assert!(loss_reports.send(Class::Live, target(), 2) && !loss_reports.send(Class::Tele, target(), 1));
+        assert!(!loss_reports.rest());
+        let answer = |class, copies| {
+            loss_reports
+                .sent(class, |sent| sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.answer(1, copies, copies)))
+        };
+        assert_eq!((answer(Class::Live, 2), answer(Class::Tele, 1)), (Some(Some(0)), Some(Some(0))));
+        assert!(loss_reports.rest() && loss_reports.is_settled());
+        assert!(loss_reports.send(Class::Live, target(), 1), "again");
+    }
+
+    #[test]
+    fn open_copies_are_lost_when_another_incarnation_begins() {
+        let loss_reports = LossReports::default();
+        let _ = loss_reports.send(Class::Live, [BrokerIndex(3), BrokerIndex(4)].into_iter(), 2);
+        let arrived =
+            |sent: &mut BTreeMap<_, Sent>| sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.answer(1, 2, 2));
+        assert_eq!(loss_reports.sent(Class::Live, arrived).flatten(), Some(0));
+        assert_eq!((loss_reports.begin_incarnation(), loss_reports.begin_incarnation()), ([2, 0], [0, 0]));
+        assert!(loss_reports.is_settled());
+    }
+
+    #[test]
+    fn arrivals_are_counted_by_incarnation() {
+        let loss_reports = LossReports::default();
+        let origin = BrokerIndex(1);
+        let (old, new) = (loss_reports.of(origin, 1), loss_reports.of(origin, 2));
+        for (counts, class) in [(&old, Class::Live), (&new, Class::Live), (&new, Class::Tele), (&new, Class::Bulk)] {
+            arrived(counts, class);
+        }
+        assert_eq!(
+            (loss_reports.received(Class::Live, origin, 1), loss_reports.received(Class::Live, origin, 2)),
+            (0, 1)
+        );
+        assert_eq!(loss_reports.received(Class::Tele, origin, 2), 1);
+        arrived(&loss_reports.of(origin, 1), Class::Live);
+        assert_eq!(loss_reports.received(Class::Live, origin, 2), 1, "a straggler of the earlier incarnation");
+    }
+
+    proptest! {
+        /// Copies go in batches. Some are lost, and some batches take a slower path. In the end every copy has arrived
+        /// or is counted as lost, once.
+        #[test]
+        fn every_copy_is_accounted_for_once(steps in proptest::collection::vec((0u64..20, 0u64..20, any::<bool>()), 1..40)) {
+            let mut sent = Sent::default();
+            let (mut received, mut late, mut counted, mut truly) = (0, 0, 0, 0);
+            let ask = |sent: &mut Sent, received| {
+                let copies = sent.ask(LATER);
+                sent.answer(1, copies, received).unwrap()
+            };
+            for (copies, lost, slow) in steps {
+                let lost = lost.min(copies);
+                sent.add(copies);
+                truly += lost;
+                let slower = if slow && late == 0 { copies - lost } else { 0 };
+                received += late + copies - lost - slower;
+                late = slower;
+                counted += ask(&mut sent, received);
+            }
+            received += late;
+            counted += ask(&mut sent, received) + ask(&mut sent, received);
+            prop_assert!(sent.is_settled());
+            prop_assert_eq!((received + truly, counted), (sent.copies, truly));
+        }
+    }
+}

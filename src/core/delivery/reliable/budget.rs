@@ -1,0 +1,91 @@
+//! Memory of one flow, charged to its tenant.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use crate::limits::MEMORY_STEP_BYTES;
+use crate::quota::memory::{Account, Charge};
+
+/// Memory of one flow of one tenant, for kept and early messages together. Its limits are in the tenant's accounts,
+/// which all must have room.
+///
+/// The flow charges whole steps and checks the accounts once in a step, so it rarely touches shared counters. An empty
+/// flow has room for any one message, so it never stalls.
+#[derive(Debug)]
+pub struct Budget {
+    used: AtomicUsize,
+    /// Bytes that it may take before the next check.
+    credit: AtomicUsize,
+    charges: Mutex<SmallVec<[Charge; 2]>>,
+    /// True if there was no room for a message since the last [`Self::take_short`].
+    was_short: AtomicBool,
+}
+
+impl Budget {
+    /// Returns an empty budget.
+    #[must_use]
+    pub fn new(accounts: impl IntoIterator<Item = Arc<Account>>) -> Self {
+        Self {
+            used: AtomicUsize::new(0),
+            credit: AtomicUsize::new(0),
+            charges: Mutex::new(accounts.into_iter().map(Charge::new).collect()),
+            was_short: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns true if there is room for `bytes` more.
+    #[must_use]
+    pub fn fits(&self, bytes: usize) -> bool {
+        let used = self.used();
+        let more = used.saturating_add(bytes);
+        if used == 0 || more <= MEMORY_STEP_BYTES || bytes <= self.credit.load(Ordering::Relaxed) {
+            return true;
+        }
+        let room = self.charges.lock().iter().map(|charge| charge.account().room()).min().unwrap_or(usize::MAX);
+        match room.checked_sub(more) {
+            Some(left) => self.credit.store(bytes.saturating_add(left.min(MEMORY_STEP_BYTES)), Ordering::Relaxed),
+            None => self.was_short.store(true, Ordering::Relaxed),
+        }
+        more <= room
+    }
+
+    /// Takes room without a check. The caller has asked for it, or replaces a message that had room.
+    pub fn take(&self, bytes: usize) {
+        // A concurrent call can only cause an early check.
+        let credit = self.credit.load(Ordering::Relaxed);
+        self.credit.store(credit.saturating_sub(bytes), Ordering::Relaxed);
+        let before = self.used.fetch_add(bytes, Ordering::Relaxed);
+        self.charge(before, before.saturating_add(bytes));
+    }
+
+    /// Gives back room.
+    pub fn give(&self, bytes: usize) {
+        let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.charge(before, before.saturating_sub(bytes));
+    }
+
+    /// Returns the number of bytes in use.
+    #[must_use]
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if there was no room for a message since the last call.
+    pub fn take_short(&self) -> bool {
+        self.was_short.swap(false, Ordering::Relaxed)
+    }
+
+    /// Charges the memory in use, if the number of whole steps has changed.
+    fn charge(&self, before: usize, after: usize) {
+        if before / MEMORY_STEP_BYTES == after / MEMORY_STEP_BYTES {
+            return;
+        }
+        let mut charges = self.charges.lock();
+        // Read under the lock, so that the last caller sees all earlier changes.
+        let used = self.used();
+        charges.iter_mut().for_each(|charge| charge.set_held(used));
+    }
+}

@@ -1,0 +1,308 @@
+//! State of a target for every origin: the last delivered message, and messages that arrived out of order.
+//!
+//! A message is delivered after its predecessor, even on different paths. Several readers may receive messages of one
+//! origin at once. While one of them has delivered a message that is not yet in the sessions' lanes, the others only
+//! keep theirs. So the order in the lanes is the order of the sequence numbers. Messages are acknowledged when they are
+//! in all lanes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::Budget;
+use crate::limits::{
+    RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX, RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS,
+    RELIABLE_WAIT_MS_MAX,
+};
+use crate::mesh::routes::BrokerIndex;
+use crate::time::Time;
+
+/// Position of a message in the sequence of its origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// Broker at which the message entered.
+    pub origin: BrokerIndex,
+    /// Incarnation of that broker.
+    pub incarnation: u64,
+    /// Sequence number.
+    pub seq: u64,
+    /// Distance to the previous message for this target, or zero if there is none to wait for.
+    pub back: u32,
+    /// Size that counts against limits.
+    pub bytes: usize,
+}
+
+/// Identifier of a deliverer: the reader of one stream, or the periodic task for waiting messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deliverer(pub u64);
+
+/// Action for a message that has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Its turn has come. Deliver it and call [`Incoming::delivered`], or keep it.
+    Deliver,
+    /// It is out of order. Keep it.
+    Early,
+    /// It has arrived before.
+    Repeat,
+    /// It is from an earlier incarnation of its origin.
+    Stale,
+    /// It is out of order, and there is no room. It will be sent again.
+    Full,
+    /// Its sequence number and distance are impossible.
+    Malformed,
+    /// There are too many origins.
+    TooMany,
+}
+
+/// Acknowledgement for an origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Acknowledgement {
+    /// Incarnation of the origin.
+    pub incarnation: u64,
+    /// Sequence number up to which all messages are in all lanes.
+    pub through: u64,
+    /// True if later messages wait for a missing one.
+    pub gap: bool,
+}
+
+#[derive(Debug)]
+struct Early<M> {
+    back: u32,
+    bytes: usize,
+    message: M,
+}
+
+impl<M> Early<M> {
+    /// Adopts the distance in a later copy if it leads to an earlier predecessor: the origin has given up the messages
+    /// in between.
+    const fn relax(&mut self, back: u32) {
+        if self.back != 0 && (back == 0 || back > self.back) {
+            self.back = back;
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Flow<M> {
+    incarnation: u64,
+    /// Last delivered message, and the last one that is known to be in all lanes.
+    delivered: u64,
+    acknowledged: u64,
+    early: BTreeMap<u64, Early<M>>,
+    early_bytes: usize,
+    /// Deliverer whose messages are not all in the lanes yet, and the time of its last delivery.
+    busy: Option<(Deliverer, Time)>,
+    last_message: Time,
+}
+
+/// Messages of one tenant and class from other brokers.
+#[derive(Debug)]
+pub struct Incoming<M> {
+    flows: BTreeMap<BrokerIndex, Flow<M>>,
+}
+
+impl<M> Default for Incoming<M> {
+    fn default() -> Self {
+        Self { flows: BTreeMap::new() }
+    }
+}
+
+impl<M> Incoming<M> {
+    /// Decides about a message that has arrived. If its origin has begun a new incarnation, kept messages of the
+    /// earlier one are moved to `ended`.
+    pub fn offer(
+        &mut self,
+        place: &Place,
+        deliverer: Deliverer,
+        budget: &Budget,
+        now: Time,
+        ended: &mut Vec<M>,
+    ) -> Verdict {
+        if place.seq == 0 || place.seq == u64::MAX || u64::from(place.back) >= place.seq {
+            return Verdict::Malformed;
+        }
+        if !self.flows.contains_key(&place.origin) && self.flows.len() >= RELIABLE_FLOWS_MAX {
+            self.sweep(now);
+            if self.flows.len() >= RELIABLE_FLOWS_MAX {
+                return Verdict::TooMany;
+            }
+        }
+        let flow = self.flows.entry(place.origin).or_insert_with(|| Flow::new(place.incarnation, now));
+        if place.incarnation < flow.incarnation {
+            return Verdict::Stale;
+        }
+        if place.incarnation > flow.incarnation {
+            std::mem::replace(flow, Flow::new(place.incarnation, now)).end(budget, ended);
+        }
+        flow.last_message = now;
+        if let Some(early) = flow.early.get_mut(&place.seq) {
+            early.relax(place.back);
+            return Verdict::Repeat;
+        }
+        if place.seq <= flow.delivered {
+            return Verdict::Repeat;
+        }
+        if flow.is_free(deliverer, now) && flow.is_turn(place.seq, place.back) {
+            return Verdict::Deliver;
+        }
+        let fits = flow.early.is_empty() || flow.early_bytes + place.bytes <= RELIABLE_EARLY_BYTES_MAX;
+        if fits && flow.early.len() < RELIABLE_EARLY_MESSAGES_MAX && budget.fits(place.bytes) {
+            Verdict::Early
+        } else {
+            Verdict::Full
+        }
+    }
+
+    /// Keeps a message that is out of order, or that finds no room in a lane. [`Self::offer`] must have allowed it.
+    pub fn keep(&mut self, place: &Place, message: M, budget: &Budget) {
+        let Some(flow) = self.flows.get_mut(&place.origin) else { return };
+        budget.take(place.bytes);
+        flow.early_bytes += place.bytes;
+        let early = Early { back: place.back, bytes: place.bytes, message };
+        if let Some(replaced) = flow.early.insert(place.seq, early) {
+            flow.early_bytes -= replaced.bytes;
+            budget.give(replaced.bytes);
+        }
+    }
+
+    /// Notes that `deliverer` has delivered a message. It calls [`Self::acknowledge`] when the message is in all lanes.
+    pub fn delivered(&mut self, origin: BrokerIndex, seq: u64, deliverer: Deliverer, budget: &Budget, now: Time) {
+        let Some(flow) = self.flows.get_mut(&origin) else { return };
+        flow.delivered = flow.delivered.max(seq);
+        flow.busy = Some((deliverer, now));
+        while let Some(entry) = flow.early.first_entry().filter(|entry| *entry.key() <= flow.delivered) {
+            let bytes = entry.remove().bytes;
+            flow.early_bytes -= bytes;
+            budget.give(bytes);
+        }
+    }
+
+    /// Notes that `deliverer` has delivered a part of the next kept message. It calls [`Self::acknowledge`] when that part
+    /// is in the lanes.
+    pub fn delivered_partly(&mut self, origin: BrokerIndex, deliverer: Deliverer, now: Time) {
+        if let Some(flow) = self.flows.get_mut(&origin) {
+            flow.busy = Some((deliverer, now));
+        }
+    }
+
+    /// Returns the next kept message, if its turn has come and `deliverer` may deliver it. It stays here until it is
+    /// delivered.
+    pub fn ready(&self, origin: BrokerIndex, deliverer: Deliverer, now: Time) -> Option<(u64, &M)> {
+        let flow = self.flows.get(&origin).filter(|flow| flow.is_free(deliverer, now))?;
+        let (seq, early) = flow.early.first_key_value()?;
+        flow.is_turn(*seq, early.back).then_some((*seq, &early.message))
+    }
+
+    /// Notes that all messages of `origin` that `deliverer` has delivered are in all lanes. Returns the acknowledgement
+    /// for the origin.
+    pub fn acknowledge(&mut self, origin: BrokerIndex, deliverer: Deliverer) -> Option<Acknowledgement> {
+        let flow = self.flows.get_mut(&origin)?;
+        if flow.busy.is_some_and(|(busy, _)| busy == deliverer) {
+            flow.busy = None;
+        }
+        if flow.busy.is_none() {
+            flow.acknowledged = flow.delivered;
+        }
+        let gap = flow.early.first_key_value().is_some_and(|(seq, early)| !flow.is_turn(*seq, early.back));
+        Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
+    }
+
+    /// Notes a new incarnation of the origin. Returns the kept messages of earlier ones: their missing predecessors
+    /// will never arrive.
+    pub fn restarted(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
+        let mut ended = Vec::new();
+        if let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation < incarnation) {
+            let new = Flow::new(incarnation, flow.last_message);
+            std::mem::replace(flow, new).end(budget, &mut ended);
+        }
+        ended
+    }
+
+    /// Removes the state of an origin if it belongs to a later incarnation than `incarnation`, because the origin never
+    /// had that one. Returns the messages that were kept.
+    pub fn forget_later_incarnation(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
+        let mut ended = Vec::new();
+        if self.flows.get(&origin).is_some_and(|flow| flow.incarnation > incarnation)
+            && let Some(flow) = self.flows.remove(&origin)
+        {
+            flow.end(budget, &mut ended);
+        }
+        ended
+    }
+
+    /// Returns the origins with kept messages, and their incarnations.
+    pub fn waiting(&self) -> impl Iterator<Item = (BrokerIndex, u64)> + '_ {
+        let kept = self.flows.iter().filter(|(_, flow)| !flow.early.is_empty());
+        kept.map(|(origin, flow)| (*origin, flow.incarnation))
+    }
+
+    /// Returns true if there is no kept or unfinished message.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.flows.values().all(|flow| flow.early.is_empty() && flow.busy.is_none())
+    }
+
+    /// Returns the number of origins.
+    #[must_use]
+    pub fn flows(&self) -> usize {
+        self.flows.len()
+    }
+
+    /// Gives up kept messages whose predecessors have not arrived for too long, because their origin is silent.
+    pub fn give_up(&mut self, now: Time, budget: &Budget, ended: &mut Vec<M>) {
+        for flow in self.flows.values_mut() {
+            if !flow.early.is_empty() && now >= flow.last_message.plus_millis(RELIABLE_GIVE_UP_MS) {
+                let given_up = Flow { early: std::mem::take(&mut flow.early), ..Flow::new(flow.incarnation, now) };
+                Flow { early_bytes: std::mem::take(&mut flow.early_bytes), ..given_up }.end(budget, ended);
+            }
+        }
+    }
+
+    /// Forgets origins that were idle for long.
+    pub fn sweep(&mut self, now: Time) {
+        let idle = |flow: &Flow<M>| flow.early.is_empty() && now >= flow.last_message.plus_millis(RELIABLE_IDLE_MS);
+        self.flows.retain(|_, flow| !idle(flow));
+    }
+}
+
+impl<M> fmt::Display for Incoming<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (origin, flow) in self.flows.iter().filter(|(_, flow)| !flow.early.is_empty() || flow.busy.is_some()) {
+            let (early, first) =
+                (flow.early.len(), flow.early.first_key_value().map(|(seq, early)| (*seq, early.back)));
+            let Flow { delivered, busy, .. } = flow;
+            write!(f, "from {}: {delivered} delivered, {early} early, the first {first:?}, {busy:?};", origin.0)?;
+        }
+        Ok(())
+    }
+}
+
+impl<M> Flow<M> {
+    const fn new(incarnation: u64, now: Time) -> Self {
+        Self {
+            incarnation,
+            delivered: 0,
+            acknowledged: 0,
+            early: BTreeMap::new(),
+            early_bytes: 0,
+            busy: None,
+            last_message: now,
+        }
+    }
+
+    /// Gives back the memory of kept messages and moves them to `ended`.
+    fn end(self, budget: &Budget, ended: &mut Vec<M>) {
+        budget.give(self.early_bytes);
+        ended.extend(self.early.into_values().map(|early| early.message));
+    }
+
+    /// Returns true if the predecessor of message `seq` is delivered, or `back` is zero.
+    fn is_turn(&self, seq: u64, back: u32) -> bool {
+        back == 0 || seq.saturating_sub(u64::from(back)) <= self.delivered
+    }
+
+    /// Returns true if no other deliverer is active. One that has stopped in the middle is ignored after a while.
+    fn is_free(&self, deliverer: Deliverer, now: Time) -> bool {
+        self.busy.is_none_or(|(busy, since)| busy == deliverer || now >= since.plus_millis(RELIABLE_WAIT_MS_MAX))
+    }
+}

@@ -1,0 +1,570 @@
+//! Messages that have entered at this broker, each stored until all its targets have acknowledged it.
+//!
+//! Copies for one target are sent in sequence, within its window. A copy is sent again after a time-out, after a change
+//! of the path, or after the target or a broker on the path has reported a loss. If a target begins a new incarnation
+//! or is unreachable for too long, its copies are returned as [`Orphan`]s. The caller sends those for a queue group to
+//! another member.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+
+use super::Budget;
+use super::window::Window;
+use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX};
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::routes::BrokerIndex;
+use crate::name::QueueGroup;
+use crate::time::Time;
+
+mod held;
+mod returned;
+
+/// Queue groups with a member at one target.
+pub type Groups = SmallVec<[QueueGroup; 1]>;
+
+/// First hop towards a target. A new bridge of the same edge counts as a new path, since the copies on the old one are
+/// lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Way {
+    /// The edge.
+    pub edge: EdgeKey,
+    /// Number of the bridge of that edge.
+    pub bridge: u64,
+}
+
+/// Target of a message.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    /// The broker.
+    pub broker: BrokerIndex,
+    /// Queue groups with a member at this broker.
+    pub groups: Groups,
+    /// True if there are plain subscribers at this broker.
+    pub plain: bool,
+    /// True if the receipt waits for this target.
+    pub counts: bool,
+    /// Incarnation of the broker, or zero if it is unknown.
+    pub incarnation: u64,
+    /// Path to the broker, or `None` if there is none.
+    pub way: Option<Way>,
+}
+
+/// Additional fields of one copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// Distance to the previous message that this target may not have, or zero if there is none.
+    pub back: u32,
+    /// Incarnation of the target. Zero if it is unknown: then the target does not deliver the copy, and only answers
+    /// with its incarnation.
+    pub incarnation: u64,
+}
+
+/// Copy to send now.
+#[derive(Clone, Debug)]
+pub struct Sending<M> {
+    /// Sequence number.
+    pub seq: u64,
+    /// The target.
+    pub target: BrokerIndex,
+    /// Queue groups with a member at the target.
+    pub groups: Groups,
+    /// Additional fields.
+    pub step: Step,
+    /// The message.
+    pub message: M,
+}
+
+/// Copy whose target is gone, or has no member of a queue group any more.
+#[derive(Clone, Debug)]
+pub struct Orphan<M> {
+    /// The message.
+    pub message: M,
+    /// Size that counts against limits.
+    pub bytes: usize,
+    /// Queue groups that need another member.
+    pub groups: Groups,
+    /// True if plain subscribers at the target do not receive it.
+    pub plain: bool,
+    /// True if subscribers other than observers do not receive it.
+    pub counts: bool,
+    /// Receipt for [`Outgoing::accept`] of a replacement. Then call [`Outgoing::release`].
+    pub receipt: Receipt,
+}
+
+/// Receipt for a waiting publisher. The default one has no publisher.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Receipt(u64);
+
+/// Result of a receipt: every copy is acknowledged or given up.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Finished<R> {
+    /// The waiting publisher.
+    pub to: R,
+    /// Number of targets reached.
+    pub targets: u32,
+}
+
+/// Reason why an acknowledgement had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AckError {
+    /// No message was ever sent to this broker.
+    #[error("the broker is not a target of this message")]
+    NoTarget,
+    /// It is from an earlier incarnation of the broker.
+    #[error("the broker has started a new incarnation since")]
+    Stale,
+    /// It covers a message that was never sent to this broker.
+    #[error("the message was never sent to this broker")]
+    NeverSent,
+}
+
+/// Copies that are due now.
+#[derive(Debug)]
+pub struct Due<M> {
+    /// Copies to send. Those for one target are in sequence.
+    pub sendings: Vec<Sending<M>>,
+    /// Copies that were given up, with their targets.
+    pub orphans: Vec<(BrokerIndex, Orphan<M>)>,
+}
+
+/// Load of one target, for status output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The target.
+    pub target: BrokerIndex,
+    /// Bytes that were sent and are not acknowledged.
+    pub in_flight_bytes: usize,
+    /// Bytes that may be in flight.
+    pub window_bytes: usize,
+    /// Number of unacknowledged messages, including those not sent yet.
+    pub unacknowledged: usize,
+    /// Size of these messages, in bytes.
+    pub unacknowledged_bytes: usize,
+    /// Age of the oldest of these messages, in microseconds.
+    pub oldest_micros: u64,
+}
+
+#[derive(Debug)]
+struct Unacknowledged<M> {
+    message: M,
+    bytes: usize,
+    waiting: u32,
+    receipt: Receipt,
+}
+
+#[derive(Debug)]
+struct Waiting<R> {
+    to: R,
+    copies: u32,
+    targets: u32,
+}
+
+#[derive(Debug)]
+struct Copied {
+    seq: u64,
+    bytes: usize,
+    groups: Groups,
+    plain: bool,
+    counts: bool,
+    /// Time at which the message was accepted.
+    since: Time,
+    sent: Option<Time>,
+    is_retransmission: bool,
+}
+
+#[derive(Debug, Default)]
+struct Target {
+    incarnation: u64,
+    copies: VecDeque<Copied>,
+    /// Number of `copies` in flight, from the first.
+    sent: usize,
+    /// Size of all copies, and of those in flight.
+    bytes: usize,
+    flight: usize,
+    newest_sent: u64,
+    window: Window,
+    way: Option<Way>,
+    unreachable_since: Option<Time>,
+    /// Time of the last acknowledgement, or of the first copy after an idle period.
+    last_acknowledgement: Time,
+    /// Time of the last acknowledgement of new messages. The time-out for the rest begins there (RFC 6298 section 5,
+    /// rule 5.3).
+    progressed: Time,
+    /// Time before which no copy is sent, since a lane on the path was full.
+    not_before: Time,
+    /// True if the first copy is missing at the target and must be sent again.
+    missing: bool,
+    /// Time since which the target has had later copies, but not the first one.
+    gap_since: Option<Time>,
+}
+
+/// Messages of one tenant and class that have entered at this broker.
+#[derive(Debug)]
+pub struct Outgoing<M, R> {
+    newest: u64,
+    unacknowledged: HashMap<u64, Unacknowledged<M>>,
+    receipts: HashMap<u64, Waiting<R>>,
+    newest_receipt: u64,
+    targets: BTreeMap<BrokerIndex, Target>,
+    kept: usize,
+}
+
+impl<M, R> Default for Outgoing<M, R> {
+    fn default() -> Self {
+        Self {
+            newest: 0,
+            unacknowledged: HashMap::new(),
+            receipts: HashMap::new(),
+            newest_receipt: 0,
+            targets: BTreeMap::new(),
+            kept: 0,
+        }
+    }
+}
+
+impl<M: Clone, R> Outgoing<M, R> {
+    /// Returns true if every message is acknowledged or given up.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.unacknowledged.is_empty()
+    }
+
+    /// Returns the size of the kept messages, in bytes.
+    #[must_use]
+    pub const fn kept_bytes(&self) -> usize {
+        self.kept
+    }
+
+    /// Returns the size of all copies for a target, and of its window, in bytes.
+    #[must_use]
+    pub fn load(&self, broker: BrokerIndex) -> Option<(usize, usize)> {
+        self.targets.get(&broker).map(|target| (target.bytes, target.window.bytes()))
+    }
+
+    /// Returns the load of every target with unacknowledged messages.
+    pub fn snapshots(&self, now: Time) -> impl Iterator<Item = Snapshot> + '_ {
+        self.targets.iter().filter_map(move |(broker, target)| {
+            let oldest = target.copies.front()?;
+            Some(Snapshot {
+                target: *broker,
+                in_flight_bytes: target.flight,
+                window_bytes: target.window.bytes(),
+                unacknowledged: target.copies.len(),
+                unacknowledged_bytes: target.bytes,
+                oldest_micros: now.micros_since(oldest.since),
+            })
+        })
+    }
+
+    /// Returns true if messages were recently sent to a broker.
+    #[must_use]
+    pub fn is_target(&self, broker: BrokerIndex) -> bool {
+        self.targets.contains_key(&broker)
+    }
+
+    /// Returns true if the windows of all targets have room for a message of `bytes`. A target without copies accepts
+    /// any one message.
+    #[must_use]
+    pub fn room(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
+        let fits = |target: &Target| target.copies.is_empty() || target.bytes + bytes <= target.window.bytes();
+        let kept = self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX;
+        kept && budget.fits(bytes) && brokers.into_iter().all(|b| self.targets.get(&b).is_none_or(fits))
+    }
+
+    /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
+    pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
+        self.newest_receipt += 1;
+        self.receipts.insert(self.newest_receipt, Waiting { to, copies: 1, targets });
+        Receipt(self.newest_receipt)
+    }
+
+    /// Notes that one copy under a receipt is done, or that the caller sends no more. Returns the result after the last
+    /// one.
+    pub fn release(&mut self, receipt: Receipt) -> Option<Finished<R>> {
+        let waiting = self.receipts.get_mut(&receipt.0)?;
+        waiting.copies = waiting.copies.saturating_sub(1);
+        if waiting.copies > 0 {
+            return None;
+        }
+        self.receipts.remove(&receipt.0).map(|waiting| Finished { to: waiting.to, targets: waiting.targets })
+    }
+
+    /// Adds `targets` to the targets of a receipt's message.
+    pub fn reaches(&mut self, receipt: Receipt, targets: u32) {
+        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
+            waiting.targets = waiting.targets.saturating_add(targets);
+        }
+    }
+
+    /// Notes that one target of a receipt's message has not received it.
+    pub fn missed(&mut self, receipt: Receipt) {
+        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
+            waiting.targets = waiting.targets.saturating_sub(1);
+        }
+    }
+
+    /// Accepts a message for the targets in `wanted`. Returns its sequence number and, in the order of `wanted`, the
+    /// fields of those copies that must be sent now. The others follow from [`Self::due`]. A message without targets
+    /// gets a number but is not kept, since no acknowledgement would arrive for it.
+    pub fn accept(
+        &mut self,
+        message: M,
+        bytes: usize,
+        wanted: &[Wanted],
+        receipt: Receipt,
+        budget: &Budget,
+        now: Time,
+    ) -> (u64, SmallVec<[Option<Step>; 4]>) {
+        self.newest += 1;
+        let seq = self.newest;
+        if wanted.is_empty() {
+            return (seq, SmallVec::new());
+        }
+        let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
+        let counting = wanted.iter().fold(0u32, |sum, wanted| sum.saturating_add(u32::from(wanted.counts)));
+        self.kept += bytes;
+        budget.take(bytes);
+        self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt });
+        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
+            waiting.copies = waiting.copies.saturating_add(counting);
+        }
+        let steps =
+            wanted.iter().map(|wanted| self.targets.entry(wanted.broker).or_default().add(seq, bytes, wanted, now));
+        (seq, steps.collect())
+    }
+
+    /// Handles an acknowledgement by `from` of all messages up to `through`. `gap` is true if later messages have
+    /// arrived there, but not the next one. [`Self::restarted`] must know the incarnation already. Adds results of
+    /// receipts to `finished`. Returns true if there is more room now.
+    ///
+    /// # Errors
+    /// [`AckError`]. Nothing has changed then.
+    pub fn acknowledged(
+        &mut self,
+        from: BrokerIndex,
+        incarnation: u64,
+        (through, gap): (u64, bool),
+        budget: &Budget,
+        now: Time,
+        finished: &mut Vec<Finished<R>>,
+    ) -> Result<bool, AckError> {
+        let target = self.targets.get_mut(&from).ok_or(AckError::NoTarget)?;
+        if target.incarnation != 0 && incarnation < target.incarnation {
+            return Err(AckError::Stale);
+        }
+        if through > target.newest_sent {
+            return Err(AckError::NeverSent);
+        }
+        target.incarnation = incarnation;
+        target.last_acknowledgement = now;
+        let used = target.bytes * 2 >= target.window.bytes();
+        let mut freed = 0;
+        let mut measured = None;
+        let mut done: SmallVec<[(u64, bool); 16]> = SmallVec::new();
+        while target.copies.front().is_some_and(|copy| copy.seq <= through) {
+            let Some(copy) = target.copies.pop_front() else { break };
+            if target.sent > 0 {
+                target.sent -= 1;
+                target.flight -= copy.bytes;
+            }
+            target.bytes -= copy.bytes;
+            freed += copy.bytes;
+            measured = copy.sent.filter(|_| !copy.is_retransmission).or(measured);
+            done.push((copy.seq, copy.counts));
+        }
+        if let Some(sent) = measured {
+            target.window.measured(now.micros_since(sent));
+        }
+        if freed > 0 {
+            target.progressed = now;
+            target.window.acknowledged(freed, used);
+        }
+        target.missing = gap && target.is_overdue(now);
+        target.gap_since = gap.then(|| target.gap_since.filter(|_| freed == 0).unwrap_or(now));
+        for (seq, counts) in done {
+            let receipt = self.copy_done(seq, counts, budget);
+            finished.extend(self.release(receipt));
+        }
+        Ok(freed > 0)
+    }
+
+    /// Notes that one copy of a message is done. Returns the receipt for it.
+    fn copy_done(&mut self, seq: u64, counts: bool, budget: &Budget) -> Receipt {
+        let Some(message) = self.unacknowledged.get_mut(&seq) else { return Receipt::default() };
+        let receipt = if counts { message.receipt } else { Receipt::default() };
+        message.waiting = message.waiting.saturating_sub(1);
+        if message.waiting == 0 {
+            let bytes = message.bytes;
+            self.kept -= bytes;
+            budget.give(bytes);
+            self.unacknowledged.remove(&seq);
+        }
+        receipt
+    }
+
+    /// Notes that a lane on the path had no room for message `seq`. This copy and all later ones are sent again after a
+    /// short pause.
+    pub fn dropped(&mut self, seq: u64, now: Time) {
+        for target in self.targets.values_mut() {
+            if let Ok(at) = target.copies.binary_search_by_key(&seq, |copy| copy.seq)
+                && at < target.sent
+            {
+                target.window.lost(seq, target.newest_sent);
+                target.rewind(at);
+                target.gap_since = None;
+                let pause = target.window.round_trip_micros().unwrap_or(0).max(RELIABLE_FULL_LANE_MS * 1000);
+                target.not_before = now.plus_micros(pause);
+            }
+        }
+    }
+
+    /// Returns the copies to send now, and those that are given up. `way` returns the first hop towards a broker.
+    pub fn due(&mut self, now: Time, budget: &Budget, way: impl Fn(BrokerIndex) -> Option<Way>) -> Due<M> {
+        let mut due = Due { sendings: Vec::new(), orphans: self.refuse_blocked(now, budget) };
+        let mut lost = Vec::new();
+        for (broker, target) in &mut self.targets {
+            if target.copies.is_empty() {
+                continue;
+            }
+            if target.look(way(*broker), now) {
+                lost.push(*broker);
+                continue;
+            }
+            let mut again = std::mem::take(&mut target.missing) && target.sent > 0;
+            while let Some((copy, step)) = target.next(std::mem::take(&mut again), now) {
+                let message = self.unacknowledged.get(&copy.seq).map(|message| message.message.clone());
+                due.sendings.extend(message.map(|message| Sending {
+                    seq: copy.seq,
+                    target: *broker,
+                    groups: copy.groups.clone(),
+                    step,
+                    message,
+                }));
+            }
+        }
+        for broker in lost {
+            due.orphans.extend(self.give_up(broker, budget).into_iter().map(|orphan| (broker, orphan)));
+        }
+        due
+    }
+
+    /// Forgets targets that were idle for long.
+    pub fn sweep(&mut self, now: Time) {
+        let idle = |target: &Target| {
+            target.copies.is_empty() && now >= target.last_acknowledgement.plus_millis(RELIABLE_IDLE_MS)
+        };
+        self.targets.retain(|_, target| !idle(target));
+    }
+}
+
+impl<M, R> fmt::Display for Outgoing<M, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (broker, target) in self.targets.iter().filter(|(_, target)| !target.copies.is_empty()) {
+            let (first, copies) = (target.copies.front().map_or(0, |copy| copy.seq), target.copies.len());
+            let Target { incarnation, sent, way, .. } = target;
+            write!(
+                f,
+                "to {} in incarnation {incarnation}: {copies} from {first}, {sent} under way over {way:?};",
+                broker.0
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl Target {
+    /// Adds a copy. Returns its additional fields if it must be sent at once.
+    fn add(&mut self, seq: u64, bytes: usize, wanted: &Wanted, now: Time) -> Option<Step> {
+        if self.copies.is_empty() {
+            self.last_acknowledgement = now;
+            self.way = wanted.way;
+            self.unreachable_since = None;
+        }
+        if self.incarnation == 0 {
+            self.incarnation = wanted.incarnation;
+        }
+        let (groups, plain, counts) = (wanted.groups.clone(), wanted.plain, wanted.counts);
+        self.copies.push_back(Copied {
+            seq,
+            bytes,
+            groups,
+            plain,
+            counts,
+            since: now,
+            sent: None,
+            is_retransmission: false,
+        });
+        self.bytes += bytes;
+        if wanted.way.is_none() || self.way != wanted.way {
+            return None;
+        }
+        // Copies before it are sent first.
+        if self.sent + 1 < self.copies.len() { None } else { self.next(false, now).map(|(_, step)| step) }
+    }
+
+    /// Adopts the current path, and checks the time-out. Returns true if the target must be given up.
+    fn look(&mut self, way: Option<Way>, now: Time) -> bool {
+        let Some(way) = way else {
+            let since = *self.unreachable_since.get_or_insert(now);
+            return now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
+        };
+        if self.unreachable_since.take().is_some() {
+            self.last_acknowledgement = now;
+        }
+        if self.way != Some(way) {
+            self.way = Some(way);
+            self.window.rerouted();
+            self.not_before = now;
+            self.rewind(0);
+            return false;
+        }
+        let first = self.copies.front().filter(|_| self.sent > 0);
+        if let Some((seq, sent)) = first.and_then(|copy| Some((copy.seq, copy.sent?)))
+            && now >= sent.max(self.progressed).plus_micros(self.window.timeout_micros())
+        {
+            self.window.lost(seq, self.newest_sent);
+            self.window.timed_out();
+            self.rewind(0);
+        }
+        now >= self.last_acknowledgement.plus_millis(RELIABLE_GIVE_UP_MS)
+    }
+
+    /// Marks the copies from `at` on as not in flight.
+    fn rewind(&mut self, at: usize) {
+        self.sent = self.sent.min(at);
+        self.flight = self.copies.iter().take(self.sent).map(|copy| copy.bytes).sum();
+    }
+
+    /// Returns the next copy to send, if the window has room for it. With `retransmit`, that is the first copy.
+    fn next(&mut self, retransmit: bool, now: Time) -> Option<(&Copied, Step)> {
+        if now < self.not_before {
+            return None;
+        }
+        let at = if retransmit { 0 } else { self.sent };
+        let before = at.checked_sub(1).and_then(|before| self.copies.get(before)).map(|copy| copy.seq);
+        let copy = self.copies.get_mut(at)?;
+        // If the distance does not fit its field, the copy waits until it is the first one.
+        let back = u32::try_from(before.map_or(0, |before| copy.seq - before)).ok()?;
+        if at == self.sent {
+            if self.flight > 0 && self.flight + copy.bytes > self.window.bytes() {
+                return None;
+            }
+            self.sent += 1;
+            self.flight += copy.bytes;
+        }
+        copy.is_retransmission = copy.sent.is_some();
+        copy.sent = Some(now);
+        self.newest_sent = self.newest_sent.max(copy.seq);
+        Some((copy, Step { back, incarnation: self.incarnation }))
+    }
+
+    /// Returns true if the first copy has been in flight for longer than a round trip.
+    fn is_overdue(&self, now: Time) -> bool {
+        let sent = self.copies.front().filter(|_| self.sent > 0).and_then(|copy| copy.sent);
+        let patience = self.window.round_trip_micros().unwrap_or(0);
+        sent.is_some_and(|sent| now >= sent.plus_micros(patience + patience / 2 + 1))
+    }
+}

@@ -1,0 +1,112 @@
+//! Returned copies: their target has a new incarnation, is unreachable, has no member of a group, or can never receive
+//! them.
+
+use smallvec::SmallVec;
+
+use super::{Budget, Copied, Orphan, Outgoing, Window};
+use crate::limits::RELIABLE_GIVE_UP_MS;
+use crate::mesh::routes::BrokerIndex;
+use crate::name::QueueGroup;
+use crate::time::Time;
+
+impl<M: Clone, R> Outgoing<M, R> {
+    /// Notes the incarnation of a broker. Returns the copies that its earlier one has not acknowledged. An older
+    /// incarnation has no effect.
+    pub fn restarted(&mut self, broker: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<Orphan<M>> {
+        let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation < incarnation) else {
+            return Vec::new();
+        };
+        if std::mem::replace(&mut target.incarnation, incarnation) == 0 {
+            // Copies without an incarnation only made the target announce its own.
+            target.rewind(0);
+            return Vec::new();
+        }
+        target.newest_sent = 0;
+        target.window = Window::default();
+        self.give_up(broker, budget)
+    }
+
+    /// Notes that a broker is in `incarnation` and never had a later one. Copies for a later one are sent again, after
+    /// the next call of [`Self::restarted`].
+    pub fn forget_later_incarnation(&mut self, broker: BrokerIndex, incarnation: u64) {
+        if let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation > incarnation) {
+            target.incarnation = 0;
+        }
+    }
+
+    /// Removes and returns all copies for one target.
+    pub(super) fn give_up(&mut self, broker: BrokerIndex, budget: &Budget) -> Vec<Orphan<M>> {
+        let Some(target) = self.targets.get_mut(&broker) else { return Vec::new() };
+        (target.sent, target.bytes, target.flight, target.missing) = (0, 0, 0, false);
+        let copies = std::mem::take(&mut target.copies);
+        copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
+    }
+
+    /// Ends a copy that was removed from its target.
+    fn orphan(&mut self, copy: Copied, budget: &Budget) -> Option<Orphan<M>> {
+        let message = self.unacknowledged.get(&copy.seq)?.message.clone();
+        let receipt = self.copy_done(copy.seq, copy.counts, budget);
+        let Copied { bytes, groups, plain, counts, .. } = copy;
+        Some(Orphan { message, bytes, groups, plain, counts, receipt })
+    }
+
+    /// Removes and returns all copies when this broker begins another incarnation. Those of each target are in
+    /// sequence, and must be accepted again.
+    pub fn restart(&mut self, budget: &Budget) -> Vec<(BrokerIndex, Orphan<M>)> {
+        let brokers: Vec<_> = self.targets.keys().copied().collect();
+        let mut orphans = Vec::new();
+        for broker in brokers {
+            orphans.extend(self.give_up(broker, budget).into_iter().map(|orphan| (broker, orphan)));
+        }
+        self.targets.clear();
+        orphans
+    }
+
+    /// Notes that `from` has no member of `group` for message `seq`, which it must acknowledge all the same. Returns
+    /// `None` if the copy was not for that group.
+    pub fn no_member(&mut self, from: BrokerIndex, seq: u64, group: &QueueGroup) -> Option<Orphan<M>> {
+        let target = self.targets.get_mut(&from)?;
+        let at = target.copies.binary_search_by_key(&seq, |copy| copy.seq).ok()?;
+        let copy = target.copies.get_mut(at)?;
+        let found = copy.groups.iter().position(|g| g == group)?;
+        let groups = SmallVec::from_iter([copy.groups.remove(found)]);
+        let message = self.unacknowledged.get(&seq)?;
+        let (receipt, bytes) = (message.receipt, message.bytes);
+        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
+            waiting.copies = waiting.copies.saturating_add(1);
+        }
+        Some(Orphan { message: message.message.clone(), bytes, groups, plain: false, counts: true, receipt })
+    }
+
+    /// Removes and returns the copies of message `seq` for `brokers`, to which it can never be sent. Later copies no
+    /// longer wait for it.
+    pub fn refuse(
+        &mut self,
+        seq: u64,
+        brokers: impl IntoIterator<Item = BrokerIndex>,
+        budget: &Budget,
+    ) -> Vec<(BrokerIndex, Orphan<M>)> {
+        let mut orphans = Vec::new();
+        for broker in brokers {
+            let Some(target) = self.targets.get_mut(&broker) else { continue };
+            let Ok(at) = target.copies.binary_search_by_key(&seq, |copy| copy.seq) else { continue };
+            // Copies that were sent after it refer to it as their predecessor.
+            target.rewind(at);
+            target.gap_since = None;
+            let Some(copy) = target.copies.remove(at) else { continue };
+            target.bytes -= copy.bytes;
+            orphans.extend(self.orphan(copy, budget).map(|orphan| (broker, orphan)));
+        }
+        orphans
+    }
+
+    /// Removes and returns first copies for which later ones have waited at their target for [`RELIABLE_GIVE_UP_MS`]:
+    /// the path carries messages, but not this one.
+    pub(super) fn refuse_blocked(&mut self, now: Time, budget: &Budget) -> Vec<(BrokerIndex, Orphan<M>)> {
+        let is_blocked = |since: Time| now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
+        let blocked = self.targets.iter().filter(|(_, target)| target.gap_since.is_some_and(is_blocked));
+        let first = blocked.filter_map(|(broker, target)| Some((*broker, target.copies.front()?.seq)));
+        let first: SmallVec<[_; 1]> = first.collect();
+        first.into_iter().flat_map(|(broker, seq)| self.refuse(seq, [broker], budget)).collect()
+    }
+}

@@ -1,0 +1,181 @@
+//! Reply routes: the way back to requesters at other brokers, by reply subject.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use crate::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX};
+use crate::mesh::routes::BrokerIndex;
+use crate::quota::memory::{Account, Reserved};
+use crate::time::Time;
+
+/// Route of a reply to a remote requester.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyRoute {
+    /// Broker at which the request entered the mesh.
+    pub origin: BrokerIndex,
+    /// Token of the requester at that broker.
+    pub token: u64,
+}
+
+/// Reply routes of one tenant, by reply subject. Their number is limited, and each expires [`REPLY_ROUTE_MS`] after its last use.
+#[derive(Debug, Default)]
+pub struct ReplyRoutes {
+    len: AtomicUsize,
+    held: Mutex<Held>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    routes: HashMap<Box<str>, (ReplyRoute, Time)>,
+
+    /// Memory of the routes in bytes, and its reservation in the tenant's account.
+    bytes: usize,
+    memory: Option<Reserved>,
+}
+
+impl Held {
+    fn sweep(&mut self, now: Time) {
+        self.routes.retain(|_, (_, expires)| *expires > now);
+        self.bytes = self.routes.keys().map(|subject| held_bytes(subject)).sum();
+        let _ = self.reserve(0);
+    }
+
+    /// Removes the quarter of the routes that was not used for the longest time. So one walk makes room for many new routes.
+    fn forget_oldest(&mut self, now: Time) {
+        let mut ends: Vec<Time> = self.routes.values().map(|(_, expires)| *expires).collect();
+        if !ends.is_empty() {
+            let last = *ends.select_nth_unstable(self.routes.len() / 4).1;
+            self.sweep(last.max(now));
+            self.routes.shrink_to(2 * self.routes.len());
+        }
+    }
+
+    /// Reserves memory for the routes and `more` bytes. Returns false if there is no room.
+    fn reserve(&mut self, more: usize) -> bool {
+        self.memory.as_mut().is_none_or(|memory| memory.cover(self.bytes + more))
+    }
+
+    /// Returns false if there is no room for one more route.
+    fn has_room(&mut self, subject: &str) -> bool {
+        self.routes.len() < REPLY_ROUTES_MAX && self.reserve(held_bytes(subject))
+    }
+}
+
+/// Returns the memory of one route, in bytes.
+const fn held_bytes(subject: &str) -> usize {
+    subject.len() + REPLY_ROUTE_RESERVED_BYTES
+}
+
+impl ReplyRoutes {
+    /// Returns an empty map that reserves its memory in `account`.
+    #[must_use]
+    pub fn charged_to(account: Arc<Account>) -> Self {
+        let held = Held { memory: Some(Reserved::new(account)), ..Held::default() };
+        Self { len: AtomicUsize::new(0), held: Mutex::new(held) }
+    }
+
+    /// Stores the route of replies to `subject`. A full map first forgets its oldest routes. Returns false if the tenant
+    /// still has no memory for it.
+    pub fn remember(&self, subject: &str, route: ReplyRoute, now: Time) -> bool {
+        let mut held = self.held.lock();
+        let expires = now.plus_millis(REPLY_ROUTE_MS);
+        if !held.routes.contains_key(subject) {
+            if !held.has_room(subject) {
+                held.forget_oldest(now);
+                if !held.has_room(subject) {
+                    return false;
+                }
+            }
+            held.bytes += held_bytes(subject);
+        }
+        held.routes.insert(Box::from(subject), (route, expires));
+        self.len.store(held.routes.len(), Ordering::Release);
+        true
+    }
+
+    /// Returns true if there are no routes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Acquire) == 0
+    }
+
+    /// Returns true if a requester at another broker waits for replies to `subject`.
+    #[must_use]
+    #[inline]
+    pub fn are_awaited(&self, subject: &str, now: Time) -> bool {
+        let is_held = || self.held.lock().routes.get(subject).is_some_and(|(_, expires)| *expires > now);
+        !self.is_empty() && is_held()
+    }
+
+    /// Returns the route of `subject` and extends its time.
+    #[must_use]
+    pub fn find(&self, subject: &str, now: Time) -> Option<ReplyRoute> {
+        if self.is_empty() {
+            return None;
+        }
+        let mut held = self.held.lock();
+        let (route, expires) = held.routes.get_mut(subject)?;
+        if *expires <= now {
+            held.routes.remove(subject);
+            held.bytes -= held_bytes(subject);
+            self.len.store(held.routes.len(), Ordering::Release);
+            return None;
+        }
+        *expires = now.plus_millis(REPLY_ROUTE_MS);
+        Some(*route)
+    }
+
+    /// Removes expired routes.
+    pub fn sweep(&self, now: Time) {
+        if self.len.load(Ordering::Acquire) > 0 {
+            let mut held = self.held.lock();
+            held.sweep(now);
+            self.len.store(held.routes.len(), Ordering::Release);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::TenantKey;
+    use crate::quota::memory::{MemoryBounds, Pool};
+
+    const ROUTE: ReplyRoute = ReplyRoute { origin: BrokerIndex(3), token: 9 };
+
+    #[test]
+    fn reply_routes_live_thirty_seconds_after_their_last_use() {
+        let routes = ReplyRoutes::default();
+        assert_eq!(routes.find("r", Time(0)), None);
+        assert!(routes.remember("r", ROUTE, Time(0)));
+        assert_eq!(routes.find("r", Time::from_millis(29_000)), Some(ROUTE));
+        assert_eq!(routes.find("r", Time::from_millis(58_000)), Some(ROUTE), "renewed by use");
+        assert_eq!(routes.find("r", Time::from_millis(88_001)), None);
+    }
+
+    #[test]
+    fn reply_routes_take_no_more_than_their_tenants_memory() {
+        let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
+        let routes = ReplyRoutes::charged_to(pool.open(TenantKey(0)));
+        let subject = |number: usize| format!("{number:0>1000}");
+        assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, Time(n as u64))));
+        let remembered = routes.len.load(Ordering::Acquire);
+        assert!((1_000..4_000).contains(&remembered), "{remembered}");
+        assert!(pool.reserved() <= 4 << 20);
+        assert_eq!(routes.find(&subject(4_999), Time(5_000)), Some(ROUTE));
+        routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS));
+        assert_eq!(pool.reserved(), 0);
+    }
+
+    #[test]
+    fn a_full_table_forgets_the_oldest_routes() {
+        let routes = ReplyRoutes::default();
+        let last = REPLY_ROUTES_MAX as u64;
+        assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, Time(n))));
+        let found = [0, last / 4, last / 4 + 1, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
+        assert_eq!(found, [false, false, true, true]);
+    }
+}

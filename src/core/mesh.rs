@@ -1,0 +1,6 @@
+//! Knowledge of other brokers: edges, the graph that they form, routes, and who wants which names.
+
+pub mod edge;
+pub mod interest;
+pub mod routes;
+pub mod topology;

@@ -1,0 +1,259 @@
+//! Interest of subscribers, per tenant and broker.
+//!
+//! Local filters are reference-counted, so ten thousand equal subscriptions are one entry. Other brokers receive the
+//! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its
+//! changes ([`stream`] at the origin, [`pulled`] at the requesting broker). All other brokers receive one bit per
+//! tenant and origin: whether it has any subscriber ([`presence`]).
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::home::HomeGroup;
+use crate::limits::INTEREST_RESERVED_BYTES;
+use crate::name::{ClassSet, QueueGroup, RawFilter};
+use crate::quota::memory::{Account, Reserved};
+
+mod members;
+pub mod presence;
+pub(crate) mod pulled;
+pub mod stream;
+
+pub use members::Members;
+
+/// Entry of an interest list: all subscriptions with the same filter, classes and queue group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Interest {
+    /// The filter.
+    pub filter: RawFilter,
+    /// The requested classes.
+    pub classes: ClassSet,
+    /// The queue group, or `None` for plain subscribers.
+    pub queue: Option<QueueGroup>,
+    /// True if only observers subscribe.
+    pub observer: bool,
+}
+
+impl Interest {
+    /// Returns a hash that is the same on every broker: FNV-1a, then mixed so that sums of hashes differ, too.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let queue = self.queue.as_ref().map_or("", QueueGroup::as_str).bytes();
+        let tail = [0xff, self.classes.bits(), u8::from(self.queue.is_some()), u8::from(self.observer)];
+        let bytes = self.filter.as_str().bytes().chain(tail).chain(queue);
+        let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        });
+        mix(hash)
+    }
+
+    /// Returns the memory that the entry takes at a broker that has pulled it, in bytes.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        INTEREST_RESERVED_BYTES + self.filter.as_str().len()
+    }
+
+    /// Returns the largest size of the entry in a frame, in bytes.
+    #[must_use]
+    pub(crate) fn weight_bytes(&self) -> usize {
+        self.filter.as_str().len() + self.queue.as_ref().map_or(0, |queue| queue.as_str().len()) + 16
+    }
+}
+
+/// The finalizer of `MurmurHash3`.
+const fn mix(mut hash: u64) -> u64 {
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
+}
+
+/// Checksum of a list. It does not depend on the order of changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sum {
+    /// Sum of the digests of all entries.
+    pub digest: u64,
+    /// Number of entries.
+    pub count: u64,
+}
+
+impl Sum {
+    const fn add(&mut self, digest: u64) {
+        self.digest = self.digest.wrapping_add(digest);
+        self.count = self.count.wrapping_add(1);
+    }
+
+    const fn remove(&mut self, digest: u64) {
+        self.digest = self.digest.wrapping_sub(digest);
+        self.count = self.count.wrapping_sub(1);
+    }
+}
+
+/// Change of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// True if the entry was added, or has another number of members.
+    pub add: bool,
+    /// The entry.
+    pub interest: Interest,
+    /// The number of members of its queue group.
+    pub members: Members,
+}
+
+impl Change {
+    /// Returns true if the change concerns the subjects of streams. Their home waits until other brokers have it.
+    fn is_of_home(&self) -> bool {
+        self.interest.queue.as_ref().and_then(HomeGroup::of).is_some()
+    }
+
+    /// Returns the largest size of the change in a frame, in bytes. A frame repeats an entry for each step of members.
+    #[must_use]
+    pub(crate) fn weight_bytes(&self) -> usize {
+        self.interest.weight_bytes() * usize::from(self.members.step())
+    }
+}
+
+/// This broker's own interest for one tenant.
+#[derive(Debug, Default)]
+pub(crate) struct Local {
+    sum: Sum,
+    counts: BTreeMap<Interest, u32>,
+    /// Number of entries with several members of a queue group.
+    large_groups: usize,
+}
+
+impl Local {
+    /// Counts one more subscriber. Returns the change of the list, if there is one: a new entry, or another step of
+    /// members.
+    pub(crate) fn add(&mut self, interest: Interest) -> Option<Change> {
+        let count = self.counts.entry(interest.clone()).or_default();
+        *count += 1;
+        let (before, members) = (members(&interest, *count - 1), members(&interest, *count));
+        if *count == 1 {
+            self.sum.add(interest.digest());
+        } else if before == members {
+            return None;
+        } else if before == Members::ONE {
+            self.large_groups += 1;
+        }
+        Some(Change { add: true, interest, members })
+    }
+
+    /// Counts one subscriber less. Returns the change of the list, if there is one: a removed entry, or another step of
+    /// members.
+    pub(crate) fn remove(&mut self, interest: Interest) -> Option<Change> {
+        let count = self.counts.get_mut(&interest)?;
+        *count -= 1;
+        let (before, members) = (members(&interest, *count + 1), members(&interest, *count));
+        if *count == 0 {
+            self.counts.remove(&interest);
+            self.sum.remove(interest.digest());
+            return Some(Change { add: false, interest, members });
+        }
+        if before == members {
+            return None;
+        }
+        if members == Members::ONE {
+            self.large_groups -= 1;
+        }
+        Some(Change { add: true, interest, members })
+    }
+
+    /// Returns true if a queue group has several members here. The checksum of the list does not include their number.
+    pub(crate) const fn has_large_groups(&self) -> bool {
+        self.large_groups > 0
+    }
+
+    /// Returns the checksum of the list.
+    pub(crate) const fn sum(&self) -> Sum {
+        self.sum
+    }
+
+    /// Returns the entries after `last`, or all, in order and with their members.
+    pub(crate) fn after(&self, last: Option<&Interest>) -> impl Iterator<Item = (&Interest, Members)> {
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let wishes = self.counts.range::<Interest, _>((start, Bound::Unbounded));
+        wishes.map(|(interest, count)| (interest, members(interest, *count)))
+    }
+}
+
+fn members(interest: &Interest, holders: u32) -> Members {
+    if interest.queue.is_some() { Members::of(holders) } else { Members::ONE }
+}
+
+/// List of another broker's entries with its checksum.
+#[derive(Debug, Default)]
+pub(crate) struct List {
+    /// Number of the list among those of its origin.
+    number: u8,
+    sum: Sum,
+    wishes: BTreeMap<Interest, Members>,
+    held_bytes: usize,
+    /// Number of entries with several members of a queue group.
+    large_groups: usize,
+    /// Memory of the list, in the account of the tenant.
+    memory: Option<Reserved>,
+}
+
+impl List {
+    /// Returns an empty list. Its memory is charged to `account`.
+    fn new(number: u8, account: Option<&Arc<Account>>) -> Self {
+        Self { number, memory: account.map(|account| Reserved::new(Arc::clone(account))), ..Self::default() }
+    }
+
+    /// Reserves memory for the list and `more` bytes. Returns false if there is no room.
+    fn reserve(&mut self, more: usize) -> bool {
+        self.memory.as_mut().is_none_or(|memory| memory.cover(self.held_bytes + more))
+    }
+
+    /// Adds or changes an entry. Returns its members before, if it existed.
+    pub(crate) fn insert(&mut self, interest: Interest, members: Members) -> Option<Members> {
+        let (digest, bytes) = (interest.digest(), interest.held_bytes());
+        let before = self.wishes.insert(interest, members);
+        if before.is_none() {
+            self.sum.add(digest);
+            self.held_bytes += bytes;
+        }
+        self.large_groups += usize::from(members > Members::ONE);
+        self.large_groups -= usize::from(before > Some(Members::ONE));
+        before
+    }
+
+    /// Removes an entry. Returns its members, if it existed.
+    pub(crate) fn remove(&mut self, interest: &Interest) -> Option<Members> {
+        let known = self.wishes.remove(interest);
+        if known.is_some() {
+            self.sum.remove(interest.digest());
+            self.held_bytes -= interest.held_bytes();
+        }
+        self.large_groups -= usize::from(known > Some(Members::ONE));
+        known
+    }
+
+    /// Removes and returns an entry of a list that has ended.
+    pub(crate) fn pop(&mut self) -> Option<(Interest, Members)> {
+        self.wishes.pop_first()
+    }
+
+    /// Returns the number of the list among those of its origin.
+    pub(crate) const fn number(&self) -> u8 {
+        self.number
+    }
+
+    /// Returns the checksum of the list.
+    pub(crate) const fn sum(&self) -> Sum {
+        self.sum
+    }
+
+    /// Returns the number of entries.
+    pub(crate) fn len(&self) -> usize {
+        self.wishes.len()
+    }
+
+    /// Returns true if there are no entries.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.wishes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests;

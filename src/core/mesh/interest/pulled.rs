@@ -1,0 +1,224 @@
+//! Interest list of one origin, as another broker pulls it. If a message is missing, the list is requested again.
+
+use std::sync::Arc;
+
+use super::stream::{Pull, Start, Update};
+use super::{Change, List, Sum};
+use crate::limits::{
+    INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
+    INTEREST_RETRY_MS_MAX,
+};
+use crate::quota::memory::Account;
+use crate::time::Time;
+
+/// Result of a message from the origin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Taken {
+    /// Filters that were added and removed, in order.
+    pub(crate) changes: Vec<Change>,
+    /// Number of the list to which the changes belong.
+    pub(crate) list: u8,
+    /// True if a message was missing or the checksum is wrong. The caller must ask again.
+    pub(crate) broken: bool,
+    /// True if the origin has sent more filters than are kept.
+    pub(crate) overfull: bool,
+    /// Acknowledgement to send.
+    pub(crate) answer: Option<Pull>,
+}
+
+/// Interest of one origin for one tenant.
+#[derive(Debug, Default)]
+pub(crate) struct Pulled {
+    list: List,
+    /// New list that is being received while the old one stays in use.
+    staging: Option<List>,
+    /// Lists that have ended since the last call of [`Self::take_ended`].
+    ended: Vec<List>,
+    /// Number of the newest list.
+    newest: u8,
+    /// Account of the tenant, to which the lists are charged.
+    account: Option<Arc<Account>>,
+    /// Number of the current stream; 0 before the first one.
+    stream: u64,
+    next: u64,
+    acked: u64,
+    complete: bool,
+    asked: Time,
+    /// Time of the last message from the origin, or of the last renewal.
+    since: Time,
+    patience_ms: u64,
+    /// True if the origin has not answered the last renewal yet.
+    renewing: bool,
+}
+
+impl Pulled {
+    /// Returns an empty list with a number. Its memory is charged to `account`.
+    pub(crate) fn new(number: u8, account: Option<Arc<Account>>) -> Self {
+        Self { list: List::new(number, account.as_ref()), newest: number, account, ..Self::default() }
+    }
+
+    /// Ends the lists and the stream, and begins an empty list.
+    pub(crate) fn restart(&mut self) {
+        let new = Self::new(self.next_number(), self.account.take());
+        let old = std::mem::replace(self, new);
+        self.ended = old.ended;
+        self.ended.extend(old.staging.into_iter().chain([old.list]));
+    }
+
+    /// Returns a number for a new list. It was used before, but long ago, and not for the current list.
+    fn next_number(&self) -> u8 {
+        let next = self.newest.wrapping_add(1);
+        if next == self.list.number { next.wrapping_add(1) } else { next }
+    }
+
+    /// Returns the lists that have ended. The caller must remove their entries from the table.
+    pub(crate) fn take_ended(&mut self) -> Vec<List> {
+        std::mem::take(&mut self.ended)
+    }
+
+    /// Begins a new stream. Returns the request for it.
+    pub(crate) fn ask(&mut self, stream: u64, now: Time) -> Pull {
+        self.stream = stream;
+        (self.next, self.acked) = (0, 0);
+        self.complete = false;
+        self.ended.extend(self.staging.take());
+        (self.asked, self.since) = (now, now);
+        self.patience_ms = if self.patience_ms == 0 { INTEREST_RETRY_MS } else { self.patience_ms * 2 };
+        self.patience_ms = self.patience_ms.min(INTEREST_RETRY_MS_MAX);
+        // The origin can confirm only a list without large groups. The sum of any other one must not fit.
+        let no_list = Sum { digest: 0, count: u64::MAX };
+        let have = if self.list.large_groups > 0 { no_list } else { self.list.sum() };
+        Pull { have, ..self.state() }
+    }
+
+    /// Takes one message of the origin. Messages of other streams, and repeats, change nothing.
+    pub(crate) fn take(&mut self, update: Update, now: Time, filters_max: usize) -> Taken {
+        let mut taken = Taken::default();
+        if self.stream == 0 || update.stream != self.stream || update.number < self.next {
+            return taken;
+        }
+        let fits = match update.start {
+            None => update.number == self.next,
+            Some(Start::Kept) => self.list.large_groups == 0,
+            Some(Start::Anew) => true,
+        };
+        if !fits {
+            self.doubt();
+            taken.broken = true;
+            return taken;
+        }
+        if update.start.is_some() {
+            self.ended.extend(self.staging.take());
+        }
+        if update.start == Some(Start::Anew) {
+            self.complete = false;
+            if !self.list.is_empty() {
+                // The old list stays in use until the new one is complete.
+                self.newest = self.next_number();
+                self.staging = Some(List::new(self.newest, self.account.as_ref()));
+            }
+        }
+        self.next = update.number + 1;
+        (self.since, self.renewing) = (now, false);
+        let is_awaited = update.changes.iter().any(Change::is_of_home);
+        let more = update.changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
+        let list = self.staging.as_mut().unwrap_or(&mut self.list);
+        taken.list = list.number;
+        let filters_max = if list.reserve(more) { filters_max } else { 0 };
+        for change in update.changes {
+            if change.add && list.len() >= filters_max {
+                taken.overfull = true;
+                break;
+            }
+            let Change { add, interest, members } = change;
+            let before = if add { list.insert(interest.clone(), members) } else { list.remove(&interest) };
+            if add && before == Some(members) {
+                continue;
+            }
+            // The table has a separate entry for each number of members.
+            taken.changes.extend(before.map(|members| Change { add: false, interest: interest.clone(), members }));
+            taken.changes.extend(add.then_some(Change { add, interest, members }));
+        }
+        // This always succeeds, since it reserves no more than before.
+        let _ = list.reserve(0);
+        if let Some(sum) = update.complete {
+            if list.sum() == sum {
+                (self.complete, self.patience_ms) = (true, 0);
+                let old = self.staging.take().map(|new| std::mem::replace(&mut self.list, new));
+                self.ended.extend(old);
+            } else {
+                self.doubt();
+                taken.broken = true;
+            }
+        }
+        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !taken.broken {
+            taken.answer = Some(self.answer());
+        }
+        taken
+    }
+
+    /// Returns true if a new stream is due: there is none, or the last one has stalled before its list was complete.
+    pub(crate) fn is_due(&self, now: Time) -> bool {
+        let from = if self.stream == 0 { self.asked } else { self.asked.max(self.since) };
+        !self.complete && now >= from.plus_millis(self.patience_ms)
+    }
+
+    /// Returns an acknowledgement or a renewal if it is due. If the origin has not answered a renewal in time, it may
+    /// have forgotten the stream. The list then counts as incomplete.
+    pub(crate) fn tick(&mut self, now: Time) -> Option<Pull> {
+        if self.renewing && now >= self.since.plus_millis(INTEREST_RESEND_MS) {
+            self.doubt();
+            return None;
+        }
+        if self.acked < self.next && now >= self.since.plus_millis(INTEREST_ACK_MS) {
+            return Some(self.answer());
+        }
+        let renews = self.complete && !self.renewing && now >= self.since.plus_millis(INTEREST_RENEW_MS);
+        renews.then(|| {
+            (self.since, self.renewing) = (now, true);
+            self.answer()
+        })
+    }
+
+    /// Returns the request that ends the stream.
+    pub(crate) fn end(&self) -> Option<Pull> {
+        (self.stream > 0).then(|| Pull { end: true, ..self.state() })
+    }
+
+    /// Marks the list as incomplete, since changes may be missing. A new stream is due then.
+    pub(crate) fn doubt(&mut self) {
+        self.ended.extend(self.staging.take());
+        (self.complete, self.renewing) = (false, false);
+        // Messages of a stream that has ended are not acknowledged.
+        (self.stream, self.acked) = (0, self.next);
+    }
+
+    fn answer(&mut self) -> Pull {
+        self.acked = self.next;
+        self.state()
+    }
+
+    const fn state(&self) -> Pull {
+        Pull { stream: self.stream, taken: self.next, have: self.list.sum(), end: false }
+    }
+
+    /// Returns true if the list is complete and current, as far as is known.
+    pub(crate) const fn is_complete(&self) -> bool {
+        self.complete
+    }
+
+    /// Returns true if the list is complete and all messages are acknowledged.
+    pub(crate) const fn is_quiet(&self) -> bool {
+        self.complete && self.acked == self.next && !self.renewing
+    }
+
+    /// Returns the time of the next request or acknowledgement, or an earlier one.
+    pub(crate) fn wakes_at(&self) -> Time {
+        if self.is_quiet() { self.since.plus_millis(INTEREST_RENEW_MS) } else { Time::default() }
+    }
+
+    /// Returns the list.
+    pub(crate) const fn list(&self) -> &List {
+        &self.list
+    }
+}

@@ -1,0 +1,339 @@
+//! Streams of interest at the origin: each broker that has requested one receives the list, then its changes.
+//!
+//! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
+//! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
+//! unacknowledged ones. If an acknowledgement is late, the list is sent again. If the lease is not renewed, the stream
+//! ends.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{Change, Interest, Local, Sum};
+use crate::limits::{
+    INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_RESEND_MS,
+    INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
+    INTEREST_UPDATES_WINDOW,
+};
+use crate::mesh::routes::BrokerIndex;
+use crate::time::Time;
+
+/// Request of a broker to an origin: to begin, continue or end a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pull {
+    /// Number of the stream. Greater numbers are newer.
+    pub stream: u64,
+    /// Number of messages received.
+    pub taken: u64,
+    /// Checksum of the list that the requesting broker has.
+    pub have: Sum,
+    /// True if the stream must end.
+    pub end: bool,
+}
+
+/// Beginning of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The whole list follows.
+    Anew,
+    /// The receiver already has the right list, so only changes follow. This needs a list without queue groups of
+    /// several members, because the checksum does not cover their number.
+    Kept,
+}
+
+/// Message of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Update {
+    /// Number of the stream.
+    pub stream: u64,
+    /// Number of the message in the stream.
+    pub number: u64,
+    /// Present in the first message of a stream, and whenever the list begins again.
+    pub start: Option<Start>,
+    /// Changes of the list.
+    pub changes: Vec<Change>,
+    /// Checksum, if the list is complete after these changes.
+    pub complete: Option<Sum>,
+}
+
+/// Progress within the list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Cursor {
+    At(Option<Interest>),
+    Done,
+}
+
+#[derive(Debug)]
+struct Stream {
+    id: u64,
+    sent: u64,
+    acked: u64,
+    /// Number of messages up to the last one with subjects of stored streams.
+    home_sent: u64,
+    /// Number of the next change to send, in the log.
+    change: u64,
+    cursor: Cursor,
+    start: Option<Start>,
+    is_complete_sent: bool,
+    lease: Time,
+    sent_at: Time,
+    patience_ms: u64,
+}
+
+impl Stream {
+    fn new(id: u64, taken: u64, kept: bool, change: u64, now: Time) -> Self {
+        let mut stream = Self {
+            id,
+            sent: taken,
+            acked: taken,
+            home_sent: 0,
+            change,
+            cursor: Cursor::Done,
+            start: Some(Start::Kept),
+            is_complete_sent: false,
+            lease: now.plus_millis(INTEREST_LEASE_MS),
+            sent_at: now,
+            patience_ms: INTEREST_RESEND_MS,
+        };
+        if !kept {
+            stream.restart(change);
+        }
+        stream
+    }
+
+    fn restart(&mut self, change: u64) {
+        self.acked = self.sent;
+        self.change = change;
+        self.cursor = Cursor::At(None);
+        self.start = Some(Start::Anew);
+        self.is_complete_sent = false;
+    }
+
+    /// Handles a request for this stream: it renews the lease, and may acknowledge messages.
+    fn on_pull(&mut self, pull: Pull, head: u64, sum: Sum, now: Time) {
+        self.lease = now.plus_millis(INTEREST_LEASE_MS);
+        let is_renewal = pull.taken == self.acked;
+        if pull.taken > self.acked && pull.taken <= self.sent {
+            self.acked = pull.taken;
+            self.patience_ms = INTEREST_RESEND_MS;
+        }
+        let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.sent;
+        if is_up_to_date && pull.have != sum {
+            self.restart(head);
+        } else if is_up_to_date && is_renewal {
+            // Sends one more message, which confirms the list.
+            self.is_complete_sent = false;
+        }
+    }
+
+    const fn is_outstanding(&self) -> bool {
+        self.acked < self.sent
+    }
+
+    fn is_listing(&self) -> bool {
+        self.cursor != Cursor::Done
+    }
+}
+
+/// Streams of one tenant, and the log of changes that some of them have not sent yet.
+#[derive(Debug, Default)]
+pub(crate) struct Streams {
+    streams: BTreeMap<BrokerIndex, Stream>,
+    pub(super) log: VecDeque<Change>,
+    /// Size of the changes in the log, as in frames, in bytes.
+    log_bytes: usize,
+    /// Number of the first change in the log.
+    first: u64,
+    /// Number of changes up to the last one of the subjects of stored streams.
+    home_changes: u64,
+}
+
+impl Streams {
+    /// Handles a request. Returns false and begins no stream if `pullers_max` other brokers have streams already.
+    pub(crate) fn pull(
+        &mut self,
+        puller: BrokerIndex,
+        pull: Pull,
+        local: &Local,
+        now: Time,
+        pullers_max: usize,
+    ) -> bool {
+        let head = self.head();
+        let known = self.streams.get(&puller).map(|stream| stream.id);
+        if known.is_some_and(|id| id > pull.stream) {
+            // A later request of the same broker has overtaken this one.
+            return true;
+        }
+        if pull.end {
+            self.streams.remove(&puller);
+            return true;
+        }
+        if known.is_none() && self.streams.len() >= pullers_max {
+            return false;
+        }
+        match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream) {
+            Some(stream) => stream.on_pull(pull, head, local.sum(), now),
+            None => {
+                let kept = pull.have == local.sum() && !local.has_large_groups();
+                self.streams.insert(puller, Stream::new(pull.stream, pull.taken, kept, head, now));
+            }
+        }
+        true
+    }
+
+    /// Notes a change of the list for all streams.
+    pub(crate) fn changed(&mut self, change: Change) {
+        if self.streams.is_empty() {
+            return;
+        }
+        if change.is_of_home() {
+            self.home_changes = self.head() + 1;
+        }
+        self.log_bytes += change.weight_bytes();
+        self.log.push_back(change);
+        while self.log.len() > INTEREST_LOG_MAX || self.log_bytes > INTEREST_LOG_BYTES_MAX {
+            self.forget_first();
+        }
+    }
+
+    fn forget_first(&mut self) {
+        if let Some(change) = self.log.pop_front() {
+            self.log_bytes -= change.weight_bytes();
+            self.first += 1;
+        }
+    }
+
+    /// Returns the messages that may be sent now. More may follow after an acknowledgement.
+    pub(crate) fn send(&mut self, local: &Local, now: Time) -> Vec<(BrokerIndex, Update)> {
+        let mut out = Vec::new();
+        let head = self.head();
+        let listing = |stream: &&Stream| stream.is_listing() && stream.is_outstanding();
+        let mut listings = self.streams.values().filter(listing).count();
+        for (puller, stream) in &mut self.streams {
+            if stream.is_listing() && !stream.is_outstanding() {
+                if listings >= INTEREST_LISTINGS_MAX {
+                    continue;
+                }
+                listings += 1;
+            }
+            let update = std::iter::from_fn(|| next(stream, &self.log, self.first, head, local, now));
+            out.extend(update.take(INTEREST_UPDATES_AT_ONCE).map(|update| (*puller, update)));
+        }
+        let sent_by_all = self.streams.values().map(|stream| stream.change).min().unwrap_or(head);
+        while self.first < sent_by_all && !self.log.is_empty() {
+            self.forget_first();
+        }
+        out
+    }
+
+    /// Restarts streams without an acknowledgement, and ends those without a lease.
+    pub(crate) fn tick(&mut self, now: Time) {
+        let head = self.head();
+        self.streams.retain(|_, stream| stream.lease > now);
+        for stream in self.streams.values_mut() {
+            if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.patience_ms) {
+                stream.patience_ms = (stream.patience_ms * 2).min(INTEREST_RETRY_MS_MAX);
+                stream.sent_at = now;
+                stream.restart(head);
+            }
+        }
+        if self.streams.is_empty() {
+            self.first += self.log.len() as u64;
+            (self.log, self.log_bytes) = (VecDeque::new(), 0);
+        }
+    }
+
+    /// Ends the stream of a broker that has left the fabric.
+    pub(crate) fn forget(&mut self, puller: BrokerIndex) {
+        self.streams.remove(&puller);
+    }
+
+    /// Returns true if there are no streams.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    /// Returns true if everything was sent and acknowledged.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.streams.values().all(|s| !s.is_outstanding() && s.is_complete_sent && s.change == self.head())
+    }
+
+    /// Returns the time of the next work of [`Self::tick`] or [`Self::send`], or an earlier one.
+    pub(crate) fn wakes_at(&self) -> Option<Time> {
+        if self.is_quiet() { self.streams.values().map(|stream| stream.lease).min() } else { Some(Time::default()) }
+    }
+
+    /// Returns the brokers that have not acknowledged the current subjects of stored streams.
+    pub(crate) fn unaware_of_home(&self) -> impl Iterator<Item = BrokerIndex> {
+        let lags = |s: &Stream| s.is_listing() || s.change < self.home_changes || s.acked < s.home_sent;
+        self.streams.iter().filter(move |(_, stream)| lags(stream)).map(|(puller, _)| *puller)
+    }
+
+    fn head(&self) -> u64 {
+        self.first + self.log.len() as u64
+    }
+}
+
+fn next(
+    stream: &mut Stream,
+    log: &VecDeque<Change>,
+    first: u64,
+    head: u64,
+    local: &Local,
+    now: Time,
+) -> Option<Update> {
+    let is_up_to_date = stream.start.is_none() && stream.is_complete_sent && stream.change == head;
+    if is_up_to_date || stream.sent - stream.acked >= INTEREST_UPDATES_WINDOW {
+        return None;
+    }
+    if stream.change < first {
+        // The stream lags so far behind that the log no longer has its next change.
+        stream.restart(head);
+    }
+    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let skip = usize::try_from(stream.change - first).unwrap_or(usize::MAX);
+    for change in log.iter().skip(skip) {
+        if bytes > INTEREST_UPDATE_BYTES_MAX {
+            break;
+        }
+        bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
+        push(&mut changes, change.clone());
+        stream.change += 1;
+    }
+    // The list continues only after all changes so far.
+    if stream.change == head
+        && let Cursor::At(last) = &stream.cursor
+    {
+        stream.cursor = list(last.clone(), local, &mut changes, bytes);
+    }
+    let complete = (stream.cursor == Cursor::Done && stream.change == head).then(|| local.sum());
+    stream.is_complete_sent = complete.is_some();
+    let number = stream.sent;
+    stream.sent += 1;
+    if changes.iter().any(Change::is_of_home) {
+        stream.home_sent = stream.sent;
+    }
+    stream.sent_at = now;
+    Some(Update { stream: stream.id, number, start: stream.start.take(), changes, complete })
+}
+
+/// Appends the entries after `last`, up to the size of a message. Returns the position for the next message.
+fn list(mut last: Option<Interest>, local: &Local, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
+    let before = last.clone();
+    let mut rest = local.after(before.as_ref());
+    while bytes <= INTEREST_UPDATE_BYTES_MAX {
+        let Some((interest, members)) = rest.next() else { return Cursor::Done };
+        let change = Change { add: true, interest: interest.clone(), members };
+        bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
+        push(changes, change);
+        last = Some(interest.clone());
+    }
+    Cursor::At(last)
+}
+
+/// Appends a change. It replaces a preceding one of the same entry, because a frame that repeats an entry adds members
+/// to it.
+fn push(changes: &mut Vec<Change>, change: Change) {
+    if changes.last().is_some_and(|last| last.add && change.add && last.interest == change.interest) {
+        changes.pop();
+    }
+    changes.push(change);
+}

@@ -1,0 +1,327 @@
+//! Routes: the next hop towards every broker over one set of edges.
+//!
+//! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their costs. Routes
+//! are computed once for each distinct set of usable edges, and shared by all tenants with that set. Every edge costs at least 1,
+//! so each hop is nearer to the target. There are no loops once all brokers know the same topology.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::Arc;
+
+use crate::limits::{BROKER_INDEXES_MAX, MISSED_MS_MAX};
+use crate::mesh::edge::{Edge, EdgeKey};
+use crate::name::NodeId;
+use crate::time::Time;
+
+/// Node-local number of a broker. On the wire it is replaced by a handle, which is announced for each lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BrokerIndex(pub u32);
+
+/// Numbers of the fabric's brokers. Those of the first bundle are numbered in the order of their names, and later ones get the
+/// next numbers. The number of a removed broker is not used again.
+#[derive(Debug, Default)]
+pub struct Brokers {
+    /// Every broker since the node's start, in the order of their numbers.
+    names: Vec<NodeId>,
+    /// Brokers of the bundle in force.
+    numbers: BTreeMap<NodeId, BrokerIndex>,
+    own: Option<BrokerIndex>,
+}
+
+impl Brokers {
+    /// Numbers the brokers `names`; `own` is this node.
+    #[must_use]
+    pub fn new(names: impl IntoIterator<Item = NodeId>, own: &NodeId) -> Self {
+        let mut names: Vec<_> = names.into_iter().collect();
+        names.sort();
+        names.dedup();
+        let numbers: BTreeMap<_, _> = names.iter().cloned().zip((0..).map(BrokerIndex)).collect();
+        Self { own: numbers.get(own).copied(), names, numbers }
+    }
+
+    /// Returns the brokers of a newer bundle. Known brokers keep their numbers, even if they were removed in between. Returns
+    /// `None` if this node is not among them, or if there are no numbers left.
+    #[must_use]
+    pub fn renew(&self, names: impl IntoIterator<Item = NodeId>) -> Option<Self> {
+        let ever: BTreeMap<&NodeId, BrokerIndex> = self.names.iter().zip((0..).map(BrokerIndex)).collect();
+        let mut all = self.names.clone();
+        let mut numbers = BTreeMap::new();
+        for name in names {
+            let number = match ever.get(&name).or_else(|| numbers.get(&name)) {
+                Some(number) => *number,
+                None => {
+                    let next = u32::try_from(all.len()).ok().filter(|_| all.len() < BROKER_INDEXES_MAX)?;
+                    all.push(name.clone());
+                    BrokerIndex(next)
+                }
+            };
+            numbers.insert(name, number);
+        }
+        let own = self.own.filter(|own| numbers.values().any(|number| number == own))?;
+        Some(Self { names: all, numbers, own: Some(own) })
+    }
+
+    /// Returns the number of a broker of the bundle.
+    #[must_use]
+    pub fn index(&self, name: &NodeId) -> Option<BrokerIndex> {
+        self.numbers.get(name).copied()
+    }
+
+    /// Returns the name of a broker, even if it has left the bundle.
+    #[must_use]
+    pub fn name(&self, index: BrokerIndex) -> Option<&NodeId> {
+        self.names.get(usize::try_from(index.0).ok()?)
+    }
+
+    /// Returns the brokers of the bundle, by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&NodeId, BrokerIndex)> {
+        self.numbers.iter().map(|(name, index)| (name, *index))
+    }
+
+    /// This node's number.
+    #[must_use]
+    pub const fn own(&self) -> Option<BrokerIndex> {
+        self.own
+    }
+
+    /// Returns the number of brokers since the node's start, including those that have left the bundle.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Returns true if there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+}
+
+/// Next hop towards one broker.
+#[derive(Clone, Debug)]
+pub struct Hop {
+    /// The edge to take.
+    pub edge: Arc<Edge>,
+    /// Cost of the whole path.
+    pub cost: u32,
+}
+
+/// Next hop, with the brokers behind it that have plain subscribers.
+#[derive(Debug)]
+pub struct EdgeTargets {
+    /// The next hop.
+    pub edge: Arc<Edge>,
+    /// Target brokers, by name.
+    pub brokers: Vec<BrokerIndex>,
+}
+
+/// Possible origins of the messages that arrive over each of this node's edges, for one set of edges of the bundle. Edges that
+/// are down count as well: a message may have crossed an edge before it failed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Behind {
+    /// Brokers that the peer of an edge can reach without this node.
+    from: BTreeMap<EdgeKey, Vec<bool>>,
+    /// Brokers that this node can reach without the peer of an edge.
+    without: BTreeMap<EdgeKey, Vec<bool>>,
+}
+
+/// Next hops for one set of usable edges.
+#[derive(Debug, Default)]
+pub struct Routes {
+    hops: Vec<Option<Hop>>,
+    behind: Arc<Behind>,
+    incarnations: Arc<Vec<u64>>,
+    /// Brokers that became unreachable a short time ago, each with the time of the loss.
+    missed: BTreeMap<BrokerIndex, Time>,
+}
+
+impl Routes {
+    /// Returns routes with these next hops and the known incarnations of the brokers.
+    #[must_use]
+    pub const fn new(hops: Vec<Option<Hop>>, behind: Arc<Behind>, incarnations: Arc<Vec<u64>>) -> Self {
+        Self { hops, behind, incarnations, missed: BTreeMap::new() }
+    }
+
+    /// Takes over missed brokers from the routes `before`. A broker that has become unreachable is missed for [`MISSED_MS_MAX`].
+    #[must_use]
+    pub fn after(mut self, before: &Self, now: Time) -> Self {
+        let indexes = (0u32..).map(BrokerIndex);
+        let lost = before.hops.iter().zip(indexes).filter_map(|(hop, broker)| hop.as_ref().map(|_| (broker, now)));
+        let missing = before.missed.iter().map(|(broker, since)| (*broker, *since)).chain(lost);
+        let unreachable =
+            missing.filter(|(broker, since)| self.hop(*broker).is_none() && now < since.plus_millis(MISSED_MS_MAX));
+        let unreachable: Vec<_> = unreachable.collect();
+        for (broker, since) in unreachable {
+            self.missed.entry(broker).or_insert(since);
+        }
+        self
+    }
+
+    /// Returns true if `broker` became unreachable a short time ago. Acknowledged messages are kept for it, since it may return.
+    #[must_use]
+    pub fn is_missed(&self, broker: BrokerIndex) -> bool {
+        self.missed.contains_key(&broker)
+    }
+
+    /// Returns true if a broker has been missed for [`MISSED_MS_MAX`].
+    #[must_use]
+    pub(crate) fn is_outdated(&self, now: Time) -> bool {
+        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX))
+    }
+
+    /// Returns true if both lead every message the same way, to the same incarnations of brokers.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
+            (Some(a), Some(b)) => a.cost == b.cost && a.edge.key() == b.edge.key(),
+            (None, None) => true,
+            _ => false,
+        };
+        self.hops.len() == other.hops.len()
+            && self.hops.iter().zip(&other.hops).all(same)
+            && self.behind == other.behind
+            && self.missed.keys().eq(other.missed.keys())
+            && self.incarnations == other.incarnations
+    }
+
+    /// Returns the next hop towards `broker`; `None` for this node and for unreachable brokers.
+    #[must_use]
+    pub fn hop(&self, broker: BrokerIndex) -> Option<&Hop> {
+        self.hops.get(usize::try_from(broker.0).ok()?)?.as_ref()
+    }
+
+    /// Returns the incarnation of `broker`; zero if it is unknown.
+    #[must_use]
+    pub fn incarnation(&self, broker: BrokerIndex) -> u64 {
+        usize::try_from(broker.0).ok().and_then(|index| self.incarnations.get(index)).copied().unwrap_or(0)
+    }
+
+    /// Returns true if the next hop towards `broker` is `edge`.
+    #[must_use]
+    pub fn leads_over(&self, edge: EdgeKey, broker: BrokerIndex) -> bool {
+        self.hop(broker).is_some_and(|hop| hop.edge.key() == edge)
+    }
+
+    /// Returns true if a message from `origin` can arrive over `edge` without having passed this node.
+    #[must_use]
+    pub fn is_behind(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
+        contains(&self.behind.from, edge, origin)
+    }
+
+    /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it announce the interest of
+    /// `origin` there. The peer checks the same with [`Self::is_behind`].
+    #[must_use]
+    pub(crate) fn may_announce(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
+        contains(&self.behind.without, edge, origin)
+    }
+
+    /// Groups target brokers by their next hop. Unreachable brokers are left out.
+    #[must_use]
+    pub fn by_edge(&self, brokers: &[BrokerIndex]) -> Vec<EdgeTargets> {
+        let mut out: BTreeMap<EdgeKey, EdgeTargets> = BTreeMap::new();
+        for broker in brokers {
+            if let Some(hop) = self.hop(*broker) {
+                out.entry(hop.edge.key())
+                    .or_insert_with(|| EdgeTargets { edge: Arc::clone(&hop.edge), brokers: Vec::new() })
+                    .brokers
+                    .push(*broker);
+            }
+        }
+        out.into_values().collect()
+    }
+}
+
+/// Edge of the fabric for the computation of routes.
+#[derive(Clone, Debug)]
+pub struct Link {
+    /// One end.
+    pub a: BrokerIndex,
+    /// The other end.
+    pub b: BrokerIndex,
+    /// Cost of crossing it, at least 1.
+    pub cost: u32,
+    /// This node's handle if it is one of the ends.
+    pub own: Option<Arc<Edge>>,
+}
+
+/// Edges at each broker.
+struct Around<'l>(Vec<Vec<(BrokerIndex, &'l Link)>>);
+
+impl<'l> Around<'l> {
+    fn new(brokers: usize, links: &'l [Link]) -> Self {
+        let mut neighbours = vec![Vec::new(); brokers];
+        for link in links {
+            for (from, to) in [(link.a, link.b), (link.b, link.a)] {
+                if let Some(list) = neighbours.get_mut(from.0 as usize) {
+                    list.push((to, link));
+                }
+            }
+        }
+        Self(neighbours)
+    }
+
+    fn of(&self, broker: BrokerIndex) -> &[(BrokerIndex, &'l Link)] {
+        self.0.get(broker.0 as usize).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
+/// of equal cost, the one whose first edge has the lesser name wins.
+#[must_use]
+pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<Hop>> {
+    let around = Around::new(brokers, links);
+    let mut exits: Vec<(BrokerIndex, u32, &Arc<Edge>)> =
+        around.of(own).iter().filter_map(|(to, link)| Some((*to, link.cost, link.own.as_ref()?))).collect();
+    exits.sort_by(|x, y| x.2.name().cmp(y.2.name()));
+    let mut hops: Vec<Option<Hop>> = vec![None; brokers];
+    // Sorted by cost, then by the index of the first edge.
+    let mut heap: BinaryHeap<Reverse<(u32, usize, BrokerIndex)>> =
+        exits.iter().enumerate().map(|(exit, (to, cost, _))| Reverse((*cost, exit, *to))).collect();
+    while let Some(Reverse((cost, exit, broker))) = heap.pop() {
+        let Some(slot @ None) = hops.get_mut(broker.0 as usize) else { continue };
+        let Some((_, _, edge)) = exits.get(exit) else { continue };
+        if broker == own {
+            continue;
+        }
+        *slot = Some(Hop { edge: Arc::clone(edge), cost });
+        let onward = around.of(broker).iter().filter(|(to, _)| *to != own);
+        heap.extend(onward.map(|(to, link)| Reverse((cost.saturating_add(link.cost), exit, *to))));
+    }
+    hops
+}
+
+/// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
+#[must_use]
+pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
+    let around = Around::new(brokers, links);
+    let mut behind = Behind::default();
+    for (peer, link) in around.of(own) {
+        if let Some(edge) = &link.own {
+            behind.from.insert(edge.key(), reach(*peer, own, &around));
+            behind.without.insert(edge.key(), reach(own, *peer, &around));
+        }
+    }
+    behind
+}
+
+fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIndex) -> bool {
+    let index = usize::try_from(broker.0).unwrap_or(usize::MAX);
+    sets.get(&edge).and_then(|set| set.get(index)).copied().unwrap_or(false)
+}
+
+/// Returns the brokers that `from` can reach without passing `without`, including itself.
+fn reach(from: BrokerIndex, without: BrokerIndex, around: &Around<'_>) -> Vec<bool> {
+    let mut seen = vec![false; around.0.len()];
+    let mut stack = vec![from];
+    while let Some(broker) = stack.pop() {
+        match seen.get_mut(broker.0 as usize) {
+            Some(mark) if !*mark && broker != without => *mark = true,
+            _ => continue,
+        }
+        stack.extend(around.of(broker).iter().map(|(to, _)| *to));
+    }
+    seen
+}
+
+#[cfg(test)]
+mod tests;

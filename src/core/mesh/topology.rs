@@ -1,0 +1,518 @@
+//! Topology: the state and cost of all edges of the fabric.
+//!
+//! The bundle defines the edges. The two brokers of an edge announce its state in signed records, which flood over the control
+//! streams of bridges and name no tenant. A broker accepts a state if both signatures are good, and passes it on once. A broker
+//! that receives a false state of one of its own edges contradicts it. Routes are computed from the accepted states.
+//!
+//! Cost: a new state of one edge is one record, which each of the E edges carries at most once in each direction. So a change of
+//! an edge costs at most 2·E records, and the failure of a broker at most 2·E for each of its edges.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use crate::access::bundle::Head;
+use crate::limits::LINK_COST_MAX;
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::routes::{BrokerIndex, Brokers};
+use crate::name::Label;
+use crate::time::{Time, UnixTime};
+
+pub(crate) mod digest;
+mod incarnation;
+mod observer;
+mod own;
+mod record;
+mod review;
+
+pub use digest::{BUCKETS, Digest};
+pub use incarnation::{Incarnations, NextIncarnation};
+pub use observer::Observer;
+pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
+
+/// Item that is announced to a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    /// Link key of a broker. It precedes the states that it signs.
+    Key(BrokerIndex),
+    /// State of an edge of the fabric, by its index in [`Topology::edges`].
+    State(usize),
+    /// Observer record of a broker.
+    Observer(BrokerIndex),
+}
+
+/// Reason why a record of a peer was refused. Only a wrong signature or number is the peer's fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkError {
+    /// This broker's bundle has no such broker or edge.
+    #[error("the bundle has no such broker or edge")]
+    Unknown,
+    /// The key of its signer has not arrived.
+    #[error("the key of its signer has not arrived")]
+    NoKey,
+    /// The certificate behind a key is revoked, has expired, or is unknown to this broker's bundle. The peer may have
+    /// another bundle.
+    #[error("the certificate behind the key is not admitted")]
+    NotAdmitted,
+    /// A signature is wrong.
+    #[error("a signature is wrong")]
+    Signature,
+    /// An incarnation or epoch is dated more than [`crate::limits::INCARNATION_AHEAD_MS_MAX`] ahead of this broker's clock. Contains its
+    /// date in milliseconds since 1970.
+    #[error("it is dated {}, too far ahead of this broker's clock", UnixTime::of_millis(*.0))]
+    Ahead(u64),
+    /// A number is out of the range that a broker sends.
+    #[error("a number is out of range")]
+    Range,
+    /// Another broker uses this broker's name.
+    #[error("another broker uses the name of this broker")]
+    OwnName,
+    /// There is a key of a later incarnation of this broker, with this broker's own certificate. So its clock or its disk has
+    /// gone back.
+    #[error("a later incarnation of this broker exists: {0}")]
+    LaterIncarnation(u64),
+}
+
+#[derive(Debug)]
+struct FabricEdge {
+    name: Label,
+    ends: [BrokerIndex; 2],
+    state: Option<LinkState>,
+}
+
+impl FabricEdge {
+    /// Returns true if `broker` has signed the known state in an incarnation for which `fits` returns true.
+    fn is_by(&self, broker: BrokerIndex, fits: impl Fn(u64) -> bool) -> bool {
+        let signed = |end: usize, consent: &Consent| self.ends.get(end) == Some(&broker) && fits(consent.incarnation);
+        match &self.state {
+            Some(LinkState::Up { ends, .. }) => ends.iter().enumerate().any(|(end, consent)| signed(end, consent)),
+            Some(LinkState::Down { by, end, .. }) => signed(*by, end),
+            None => false,
+        }
+    }
+}
+
+/// Edge of this broker, from its own side.
+#[derive(Debug)]
+struct OwnEdge {
+    name: Label,
+    place: usize,
+    /// Index of this broker's end: 0 for the lesser one.
+    end: usize,
+    metric: u32,
+    peer_metric: u32,
+    /// Epoch that both ends have agreed on, while the bridge is up.
+    epoch: Option<u64>,
+    proposed: u64,
+    /// Last round-trip times, in microseconds.
+    rtts: VecDeque<u64>,
+    up: bool,
+    /// True if the two ends had not agreed on the state of the edge at the last tick.
+    disagrees: bool,
+    /// Items that the neighbour must still receive.
+    dirty: BTreeSet<Item>,
+    /// Messages for this neighbour. They are sent before the items in `dirty`.
+    messages: Vec<LinkMessage>,
+    /// Time of the last announcement of the cost.
+    cost_announced: Option<Time>,
+}
+
+/// Message between the two ends of an edge about that edge. It is not passed on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NeighbourMessage {
+    /// Epoch that this side proposes for the new bridge, and its metric.
+    Propose {
+        /// The epoch.
+        epoch: u64,
+        /// The metric.
+        metric: u32,
+    },
+    /// Consent of the greater end to the epoch.
+    Agree {
+        /// The epoch.
+        epoch: u64,
+        /// Its consent.
+        end: Consent,
+    },
+    /// Digest of this side's records.
+    Digest {
+        /// The digest.
+        digest: Digest,
+        /// True if it answers another digest.
+        answer: bool,
+    },
+    /// Digest of this side's presence records of all tenants that the edge carries.
+    Presence {
+        /// The digest.
+        root: u64,
+    },
+}
+
+/// Message on a control stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkMessage {
+    /// Message for this neighbour only.
+    Neighbour(NeighbourMessage),
+    /// Record for all brokers.
+    Record(LinkRecord),
+}
+
+/// Changes that the owner of the topology has not taken yet.
+#[derive(Debug, Default)]
+struct Changes {
+    /// True if the state of any edge has changed.
+    edges: bool,
+    /// True if an observer record of another broker has changed.
+    observers: bool,
+    /// Other brokers whose key was added or removed.
+    keys: BTreeSet<BrokerIndex>,
+}
+
+/// State of every edge of the fabric, as known to this broker.
+#[derive(Debug)]
+pub struct Topology {
+    fabric: Label,
+    own: BrokerIndex,
+    incarnation: u64,
+    names: BTreeMap<Label, usize>,
+    edges: Vec<FabricEdge>,
+    own_edges: BTreeMap<EdgeKey, OwnEdge>,
+    keys: BTreeMap<BrokerIndex, LinkKey>,
+    observers: BTreeMap<BrokerIndex, Observer>,
+    crypto: Box<dyn LinkCrypto>,
+    brokers: Arc<Brokers>,
+    changes: Changes,
+    /// Time of the last digest for neighbours, or `None` if one is due at the next tick.
+    compared: Option<Time>,
+    /// Wall clock at the last tick, in milliseconds since 1970.
+    unix_ms: u64,
+    /// Time of the last [`Topology::review`] in a tick.
+    reviewed: Time,
+}
+
+impl Topology {
+    /// Returns the fabric of `head` without any records except this broker's own key.
+    #[must_use]
+    pub fn new(
+        head: &Head,
+        own: BrokerIndex,
+        incarnation: u64,
+        brokers: Arc<Brokers>,
+        crypto: Box<dyn LinkCrypto>,
+    ) -> Self {
+        let edges = edges_of(head, &brokers);
+        let names = edges.iter().enumerate().map(|(place, edge)| (edge.name.clone(), place)).collect();
+        let keys = BTreeMap::from([(own, crypto.own_key())]);
+        Self {
+            fabric: head.fabric.clone(),
+            own,
+            incarnation,
+            names,
+            edges,
+            own_edges: BTreeMap::new(),
+            keys,
+            observers: BTreeMap::new(),
+            crypto,
+            brokers,
+            changes: Changes { edges: true, ..Changes::default() },
+            compared: Some(Time(0)),
+            // An incarnation is at least the time at which it began.
+            unix_ms: incarnation,
+            reviewed: Time(0),
+        }
+    }
+
+    /// Returns this broker.
+    #[must_use]
+    pub const fn own(&self) -> BrokerIndex {
+        self.own
+    }
+
+    /// Returns this broker's incarnation.
+    #[must_use]
+    pub const fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// Returns the fabric's brokers.
+    #[must_use]
+    pub const fn brokers(&self) -> &Arc<Brokers> {
+        &self.brokers
+    }
+
+    /// Begins a new incarnation of this broker, for which `crypto` signs. Its edges must be down. Records of the previous
+    /// incarnation are void, as after a restart.
+    pub fn begin_incarnation(&mut self, incarnation: u64, crypto: Box<dyn LinkCrypto>) {
+        self.incarnation = incarnation;
+        self.crypto = crypto;
+        let own = self.own;
+        self.keys.insert(own, self.crypto.own_key());
+        // The previous incarnation may be the greater one, if it began while the clock was ahead.
+        let of_other_incarnation = |edge: &&mut FabricEdge| edge.is_by(own, |other| other != incarnation);
+        self.edges.iter_mut().filter(of_other_incarnation).for_each(|edge| edge.state = None);
+        if let Some(present) = self.observers.get(&own).map(|record| record.present) {
+            self.observe(present);
+        }
+        self.changes.edges = true;
+        self.flood(Item::Key(own), None);
+    }
+
+    /// Adds an edge of this broker, which is down at first. Returns false if the bundle has no such edge with this
+    /// broker as an end.
+    pub(crate) fn add_own(&mut self, key: EdgeKey, name: &Label, metric: u32) -> bool {
+        let place = self.names.get(name).copied();
+        let end = place.and_then(|p| self.edges.get(p)).and_then(|e| e.ends.iter().position(|b| *b == self.own));
+        let Some((place, end)) = place.zip(end) else { return false };
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            own.metric = metric;
+            return true;
+        }
+        let edge = OwnEdge {
+            name: name.clone(),
+            place,
+            end,
+            metric,
+            peer_metric: 0,
+            epoch: None,
+            proposed: 0,
+            rtts: VecDeque::new(),
+            up: false,
+            disagrees: false,
+            dirty: BTreeSet::new(),
+            messages: Vec::new(),
+            cost_announced: None,
+        };
+        self.own_edges.insert(key, edge);
+        true
+    }
+
+    /// Adopts the edges and brokers of a newer bundle. Keeps the records of those that stay, if the newer bundle still
+    /// admits the certificates behind them.
+    pub fn renew(&mut self, head: &Head, brokers: Arc<Brokers>) {
+        let before = std::mem::take(&mut self.edges);
+        let mut known: BTreeMap<Label, FabricEdge> = before.into_iter().map(|edge| (edge.name.clone(), edge)).collect();
+        self.edges = edges_of(head, &brokers);
+        for edge in &mut self.edges {
+            // An edge with the same name between other brokers is another edge.
+            if let Some(same) = known.remove(&edge.name).filter(|known| known.ends == edge.ends) {
+                edge.state = same.state;
+            }
+        }
+        self.names = self.edges.iter().enumerate().map(|(place, edge)| (edge.name.clone(), place)).collect();
+        self.changes.observers = true;
+        self.brokers = brokers;
+        self.review();
+        let places = self.edges.len();
+        for own in self.own_edges.values_mut() {
+            let place = self.names.get(&own.name).copied();
+            own.place = place.unwrap_or(places);
+            // Indexes have changed. The comparison of digests finds the records that were not sent.
+            own.dirty.clear();
+        }
+        self.compared = None;
+        self.changes.edges = true;
+    }
+
+    /// Forgets an edge of this broker.
+    pub(crate) fn remove_own(&mut self, key: EdgeKey) {
+        self.edge_down(key);
+        self.own_edges.remove(&key);
+    }
+
+    /// Returns the edges of the fabric with their ends, and the cost of those that are up.
+    pub fn edges(&self) -> impl Iterator<Item = (&Label, [BrokerIndex; 2], Option<u32>)> {
+        self.edges.iter().map(|edge| {
+            let cost = match &edge.state {
+                Some(LinkState::Up { cost, .. }) => Some(*cost),
+                _ => None,
+            };
+            (&edge.name, edge.ends, cost)
+        })
+    }
+
+    /// Returns the ends of an edge of the bundle.
+    #[must_use]
+    pub fn ends(&self, edge: &Label) -> Option<[BrokerIndex; 2]> {
+        self.edges.get(*self.names.get(edge)?).map(|edge| edge.ends)
+    }
+
+    /// Returns the incarnation of a broker, or zero if its key is unknown.
+    #[must_use]
+    pub fn incarnation_of(&self, broker: BrokerIndex) -> u64 {
+        self.keys.get(&broker).map_or(0, |key| key.incarnation)
+    }
+
+    /// Returns the order of the known state of an edge.
+    #[must_use]
+    pub fn order_of(&self, edge: &Label) -> Option<(u64, bool, u32)> {
+        let place = *self.names.get(edge)?;
+        self.edges.get(place)?.state.as_ref().map(LinkState::order)
+    }
+
+    /// Returns the incarnations of all brokers with a known key.
+    pub fn incarnations(&self) -> impl Iterator<Item = (BrokerIndex, u64)> {
+        self.keys.iter().map(|(broker, key)| (*broker, key.incarnation))
+    }
+
+    /// Returns the other brokers whose key was added or removed since the last call.
+    pub(crate) fn take_rekeyed(&mut self) -> BTreeSet<BrokerIndex> {
+        std::mem::take(&mut self.changes.keys)
+    }
+
+    /// Returns true if the state of any edge has changed since the last call.
+    pub(crate) const fn take_changed(&mut self) -> bool {
+        std::mem::replace(&mut self.changes.edges, false)
+    }
+
+    /// Returns true if there are messages for a neighbour.
+    #[must_use]
+    pub fn is_waiting(&self, key: EdgeKey) -> bool {
+        self.own_edges.get(&key).is_some_and(|own| own.up && !(own.dirty.is_empty() && own.messages.is_empty()))
+    }
+
+    /// Returns the next messages for an edge, at most `max`.
+    pub fn take(&mut self, key: EdgeKey, max: usize) -> Vec<LinkMessage> {
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return Vec::new() };
+        let mut out = std::mem::take(&mut own.messages);
+        while out.len() < max {
+            let Some(item) = own.dirty.pop_first() else { break };
+            let record = match item {
+                Item::Key(broker) => self.keys.get(&broker).cloned().map(LinkRecord::Key),
+                Item::State(place) => self
+                    .edges
+                    .get(place)
+                    .and_then(|edge| Some(LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? })),
+                Item::Observer(broker) => self.observers.get(&broker).cloned().map(LinkRecord::Observer),
+            };
+            out.extend(record.map(LinkMessage::Record));
+        }
+        out
+    }
+
+    /// Handles a message from an edge.
+    ///
+    /// # Errors
+    /// The reason for a refusal. Nothing has changed then.
+    pub(crate) fn on_message(&mut self, key: EdgeKey, message: LinkMessage) -> Result<(), LinkError> {
+        if !self.own_edges.get(&key).is_some_and(|own| own.up) {
+            return Ok(());
+        }
+        match message {
+            LinkMessage::Neighbour(message) => self.on_neighbour_message(key, message),
+            LinkMessage::Record(LinkRecord::Key(link_key)) => self.on_key(key, link_key),
+            LinkMessage::Record(LinkRecord::State { edge, state }) => self.on_state(key, &edge, state),
+            LinkMessage::Record(LinkRecord::Observer(record)) => self.on_observer(key, record),
+        }
+    }
+
+    fn on_key(&mut self, from: EdgeKey, link_key: LinkKey) -> Result<(), LinkError> {
+        let broker = self.brokers.index(&link_key.node).ok_or(LinkError::Unknown)?;
+        let known = self.incarnation_of(broker);
+        if link_key.incarnation <= known {
+            self.on_known_record(from, Item::Key(broker), link_key.incarnation == known);
+            return Ok(());
+        }
+        self.check_date(link_key.incarnation)?;
+        if !self.crypto.admits(&link_key) {
+            return Err(LinkError::NotAdmitted);
+        }
+        let bytes = LinkKey::signed_bytes(&self.fabric, &link_key.node, link_key.incarnation, &link_key.key);
+        if !self.crypto.verify_key(&link_key, &bytes) {
+            return Err(LinkError::Signature);
+        }
+        if broker == self.own {
+            let incarnation = link_key.incarnation;
+            return Err(if self.crypto.is_own(&link_key) {
+                LinkError::LaterIncarnation(incarnation)
+            } else {
+                LinkError::OwnName
+            });
+        }
+        // States that were signed in an earlier incarnation are void.
+        let of_earlier_incarnation =
+            |edge: &&mut FabricEdge| edge.is_by(broker, |incarnation| incarnation < link_key.incarnation);
+        self.edges.iter_mut().filter(of_earlier_incarnation).for_each(|edge| edge.state = None);
+        self.keys.insert(broker, link_key);
+        self.forget_observer(broker);
+        self.changes.edges = true;
+        self.changes.keys.insert(broker);
+        self.flood(Item::Key(broker), Some(from));
+        Ok(())
+    }
+
+    fn on_state(&mut self, from: EdgeKey, name: &Label, state: LinkState) -> Result<(), LinkError> {
+        let place = *self.names.get(name).ok_or(LinkError::Unknown)?;
+        let edge = self.edges.get(place).ok_or(LinkError::Unknown)?;
+        self.check_date(state.order().0)?;
+        if let Some(known) = &edge.state
+            && state.order() <= known.order()
+        {
+            let is_repeat = state.order() == known.order();
+            self.on_known_record(from, Item::State(place), is_repeat);
+            return Ok(());
+        }
+        self.verify(edge, &state)?;
+        self.adopt(place, state, Some(from));
+        self.contradict(place);
+        Ok(())
+    }
+
+    /// Notes that the peer has sent the known record (`same`) or an older one. An older one is answered with the known
+    /// record.
+    fn on_known_record(&mut self, from: EdgeKey, item: Item, same: bool) {
+        if let Some(own) = self.own_edges.get_mut(&from) {
+            if same {
+                own.dirty.remove(&item)
+            } else {
+                own.dirty.insert(item)
+            };
+        }
+    }
+
+    fn verify(&self, edge: &FabricEdge, state: &LinkState) -> Result<(), LinkError> {
+        let check = |end: usize, consent: &Consent, epoch: u64, statement: LinkStatement| {
+            let broker = *edge.ends.get(end).ok_or(LinkError::Range)?;
+            let key = self.keys.get(&broker).ok_or(LinkError::NoKey)?;
+            if key.incarnation != consent.incarnation {
+                return Err(LinkError::NoKey);
+            }
+            let bytes = statement.signed_bytes(&self.fabric, &edge.name, epoch, consent.incarnation);
+            if self.crypto.verify(&key.key, &bytes, &consent.signature) { Ok(()) } else { Err(LinkError::Signature) }
+        };
+        match state {
+            LinkState::Up { cost, .. } if *cost == 0 || *cost > LINK_COST_MAX => Err(LinkError::Range),
+            LinkState::Up { epoch, revision, cost, ends: [a, b] } => {
+                check(0, a, *epoch, LinkStatement::Cost { revision: *revision, cost: *cost })?;
+                check(1, b, *epoch, LinkStatement::Up)
+            }
+            LinkState::Down { epoch, by, end } => check(*by, end, *epoch, LinkStatement::Down),
+        }
+    }
+
+    /// Adopts a verified or own state, and passes it on.
+    fn adopt(&mut self, place: usize, state: LinkState, from: Option<EdgeKey>) {
+        if let Some(edge) = self.edges.get_mut(place) {
+            edge.state = Some(state);
+            self.changes.edges = true;
+            self.flood(Item::State(place), from);
+        }
+    }
+
+    fn flood(&mut self, item: Item, from: Option<EdgeKey>) {
+        for (key, own) in &mut self.own_edges {
+            if own.up && Some(*key) != from {
+                own.dirty.insert(item);
+            }
+        }
+    }
+}
+
+fn edges_of(head: &Head, brokers: &Brokers) -> Vec<FabricEdge> {
+    let numbered = head.edges.iter().filter_map(|edge| {
+        let ends = [brokers.index(&edge.a)?, brokers.index(&edge.b)?];
+        Some(FabricEdge { name: edge.name.clone(), ends, state: None })
+    });
+    numbered.collect()
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

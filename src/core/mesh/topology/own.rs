@@ -1,0 +1,223 @@
+//! Edges of this broker: agreement on an epoch with the peer, and announcements of the cost and of the end of a bridge.
+
+use super::{
+    Consent, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge, Topology,
+};
+use crate::limits::{LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS};
+use crate::mesh::edge::EdgeKey;
+use crate::time::Time;
+
+impl Topology {
+    /// Notes that a bridge came up on an edge of this broker.
+    pub fn edge_up(&mut self, key: EdgeKey) {
+        let own_key = self.keys.get(&self.own).cloned();
+        let digest = self.digest(true);
+        let Some(proposed) = self.next_epoch(key) else { return };
+        let Some(own) = self.own_edges.get_mut(&key) else { return };
+        own.up = true;
+        own.disagrees = false;
+        own.epoch = None;
+        own.proposed = proposed;
+        own.rtts.clear();
+        own.dirty.clear();
+        own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
+        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric }));
+        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer: false }));
+        self.changes.edges = true;
+    }
+
+    /// Notes that the bridge of an edge of this broker is gone.
+    pub fn edge_down(&mut self, key: EdgeKey) {
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
+        own.up = false;
+        own.epoch = None;
+        own.dirty.clear();
+        own.messages.clear();
+        let place = own.place;
+        self.changes.edges = true;
+        self.contradict(place);
+    }
+
+    /// Notes the round-trip time of an edge of this broker.
+    pub fn measured(&mut self, key: EdgeKey, rtt_micros: u64) {
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            if own.rtts.len() >= LINK_RTTS {
+                own.rtts.pop_front();
+            }
+            own.rtts.push_back(rtt_micros);
+        }
+    }
+
+    /// Does periodic work: checks certificates, announces changed costs, proposes epochs again, and compares digests
+    /// with neighbours. Must be called about once a second. `unix_ms` is the wall clock in milliseconds since 1970.
+    pub fn tick(&mut self, now: Time, unix_ms: u64) {
+        self.unix_ms = unix_ms;
+        if now >= self.reviewed.plus_millis(LINK_REVIEW_MS) {
+            self.reviewed = now;
+            self.review();
+        }
+        let keys: Vec<EdgeKey> = self.own_edges.iter().filter(|(_, own)| own.up).map(|(key, _)| *key).collect();
+        for key in keys {
+            self.announce_cost(key, now);
+            self.propose_again(key);
+        }
+        if self.compared.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
+            self.compared = Some(now);
+            let digest = self.digest(false);
+            for own in self.own_edges.values_mut().filter(|own| own.up && own.dirty.is_empty()) {
+                let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
+                own.messages.push(LinkMessage::Neighbour(message));
+            }
+        }
+    }
+
+    /// Sends a message to the neighbour on an edge that is up.
+    pub fn send_to_neighbour(&mut self, key: EdgeKey, message: NeighbourMessage) {
+        if let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) {
+            own.messages.push(LinkMessage::Neighbour(message));
+        }
+    }
+
+    pub(super) fn on_neighbour_message(&mut self, key: EdgeKey, message: NeighbourMessage) -> Result<(), LinkError> {
+        match message {
+            NeighbourMessage::Propose { epoch, metric } => self.on_propose(key, epoch, metric),
+            NeighbourMessage::Agree { epoch, end } => self.on_agree(key, epoch, end),
+            // Other code handles this message.
+            NeighbourMessage::Presence { .. } => Ok(()),
+            NeighbourMessage::Digest { digest, answer } => {
+                let own_digest = self.digest(true);
+                if digest.root == own_digest.root {
+                    return Ok(());
+                }
+                let differing = if digest.buckets.is_empty() { Vec::new() } else { self.differing(&digest) };
+                let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
+                own.dirty.extend(differing);
+                let is_asking =
+                    own.messages.iter().any(|w| matches!(w, LinkMessage::Neighbour(NeighbourMessage::Digest { .. })));
+                if !answer && !is_asking {
+                    let answer = !digest.buckets.is_empty();
+                    own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest: own_digest, answer }));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn on_propose(&mut self, key: EdgeKey, epoch: u64, metric: u32) -> Result<(), LinkError> {
+        self.check_date(epoch)?;
+        let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
+        own.peer_metric = metric.min(LINK_COST_MAX);
+        let agreed = own.proposed.max(epoch);
+        own.epoch = Some(agreed);
+        own.proposed = agreed;
+        let (end, place) = (own.end, own.place);
+        if end == 1
+            && let Some(consent) = self.consent(place, agreed, LinkStatement::Up)
+            && let Some(own) = self.own_edges.get_mut(&key)
+        {
+            own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Agree { epoch: agreed, end: consent }));
+        }
+        Ok(())
+    }
+
+    fn on_agree(&mut self, key: EdgeKey, epoch: u64, theirs: Consent) -> Result<(), LinkError> {
+        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.epoch == Some(epoch)) else {
+            return Ok(());
+        };
+        let (place, cost) = (own.place, own.cost());
+        let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision: 0, cost }) else { return Ok(()) };
+        let state = LinkState::Up { epoch, revision: 0, cost, ends: [ours, theirs] };
+        let Some(edge) = self.edges.get(place) else { return Ok(()) };
+        if edge.state.as_ref().is_some_and(|known| known.order() >= state.order()) {
+            return Ok(());
+        }
+        self.verify(edge, &state)?;
+        self.adopt(place, state, None);
+        Ok(())
+    }
+
+    /// Announces that an edge of this broker is down, if it is known as up in an epoch that has ended.
+    pub(super) fn contradict(&mut self, place: usize) {
+        let Some(edge) = self.edges.get(place) else { return };
+        let Some(by) = edge.ends.iter().position(|broker| *broker == self.own) else { return };
+        let Some(LinkState::Up { epoch, .. }) = &edge.state else { return };
+        let epoch = *epoch;
+        let current = self.own_edges.values().find(|own| own.place == place && own.up).and_then(|own| own.epoch);
+        if current != Some(epoch)
+            && let Some(end) = self.consent(place, epoch, LinkStatement::Down)
+        {
+            self.adopt(place, LinkState::Down { epoch, by, end }, None);
+        }
+    }
+
+    fn consent(&self, place: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
+        let edge = self.edges.get(place)?;
+        let bytes = statement.signed_bytes(&self.fabric, &edge.name, epoch, self.incarnation);
+        Some(Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) })
+    }
+
+    /// Returns the epoch to propose. It is later than all known ones, and than all that earlier incarnations may have
+    /// used.
+    fn next_epoch(&self, key: EdgeKey) -> Option<u64> {
+        let own = self.own_edges.get(&key)?;
+        let known = self.edges.get(own.place)?.state.as_ref().map_or(0, |state| state.order().0);
+        Some(self.incarnation.max(known.saturating_add(1)).max(own.proposed.saturating_add(1)))
+    }
+
+    /// Announces a changed cost, if this is the lesser end, the difference is more than jitter, and the last
+    /// announcement is old enough.
+    fn announce_cost(&mut self, key: EdgeKey, now: Time) {
+        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.rtts.len() >= LINK_RTTS / 2) else {
+            return;
+        };
+        let (place, announced) = (own.place, own.cost_announced);
+        let cost = own.cost();
+        let state = self.edges.get(place).and_then(|edge| edge.state.clone());
+        let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
+        let differs = cost.abs_diff(known) > 1 && u64::from(cost.abs_diff(known)) * 4 > u64::from(known);
+        let rests = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
+        if own.epoch != Some(epoch) || !differs || rests {
+            return;
+        }
+        let revision = revision.saturating_add(1);
+        if let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision, cost }) {
+            if let Some(own) = self.own_edges.get_mut(&key) {
+                own.cost_announced = Some(now);
+            }
+            self.adopt(place, LinkState::Up { epoch, revision, cost, ends: [ours, theirs] }, None);
+        }
+    }
+
+    /// Proposes a later epoch if the bridge is up but its edge is not: one end has announced it as down, or the last
+    /// agreement is void. The answer to the last proposal may still be on its way, so a void agreement counts only
+    /// after two ticks.
+    fn propose_again(&mut self, key: EdgeKey) {
+        let Some(own) = self.own_edges.get_mut(&key) else { return };
+        let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
+        let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
+        let is_over =
+            matches!(state, Some(LinkState::Down { epoch, .. }) if own.epoch.is_some_and(|own| *epoch >= own));
+        let disagreed = std::mem::replace(&mut own.disagrees, !is_up);
+        if is_up || !(is_over || disagreed) {
+            return;
+        }
+        let Some(proposed) = self.next_epoch(key) else { return };
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            (own.proposed, own.epoch, own.disagrees) = (proposed, Some(proposed), false);
+            let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric };
+            own.messages.push(LinkMessage::Neighbour(message));
+        }
+    }
+}
+
+impl OwnEdge {
+    /// Returns the cost of the edge: one for the hop, one for every [`LINK_COST_MICROS`] of the distance, and the metric. The
+    /// distance is the least of the last round-trip times, once there are some: the time on the path, without the delays of a busy
+    /// machine.
+    fn cost(&self) -> u32 {
+        let rtts = Some(&self.rtts).filter(|rtts| rtts.len() >= LINK_RTTS / 2);
+        let distance = rtts.and_then(|rtts| rtts.iter().min()).map_or(0, |micros| micros / LINK_COST_MICROS);
+        let distance = u32::try_from(distance).unwrap_or(LINK_COST_MAX);
+        1u32.saturating_add(distance).saturating_add(self.metric.max(self.peer_metric)).min(LINK_COST_MAX)
+    }
+}

@@ -1,0 +1,54 @@
+//! Repeated checks of accepted records.
+//!
+//! A link key is accepted because of its certificate, and a record because of the key that signed it. The certificate
+//! can be revoked or expire later, and the clock that was used for a check of a date can turn out to be wrong. Then all
+//! records of that broker are removed. Otherwise a thief of its key could use such a late incarnation or epoch that the
+//! records of the broker itself would be refused afterwards.
+
+use super::{LinkError, Topology};
+use crate::limits::INCARNATION_AHEAD_MS_MAX;
+use crate::mesh::routes::BrokerIndex;
+
+impl Topology {
+    /// Forgets every broker whose certificate is no longer admitted, and every incarnation and epoch that is dated too
+    /// far ahead.
+    pub(super) fn review(&mut self) {
+        let is_valid = |(broker, key): &(&BrokerIndex, &super::LinkKey)| {
+            **broker == self.own
+                || (self.brokers.index(&key.node).is_some()
+                    && self.check_date(key.incarnation).is_ok()
+                    && self.crypto.admits(key))
+        };
+        let invalid: Vec<_> = self.keys.iter().filter(|entry| !is_valid(entry)).map(|(broker, _)| *broker).collect();
+        invalid.into_iter().for_each(|broker| self.forget_broker(broker));
+        let latest = self.unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX);
+        for edge in &mut self.edges {
+            if edge.state.as_ref().is_some_and(|state| state.order().0 > latest) {
+                edge.state = None;
+                self.changes.edges = true;
+            }
+        }
+    }
+
+    /// Forgets all records that a broker has signed, and all states of its edges: the other ends signed them for the
+    /// same bridges.
+    fn forget_broker(&mut self, broker: BrokerIndex) {
+        self.keys.remove(&broker);
+        self.forget_observer(broker);
+        self.edges.iter_mut().filter(|edge| edge.ends.contains(&broker)).for_each(|edge| edge.state = None);
+        self.changes.edges = true;
+        self.changes.keys.insert(broker);
+        // Neighbours may know by now what is true.
+        self.compared = None;
+    }
+
+    /// Refuses an incarnation or epoch that is dated too far ahead of the clock. No number could follow the greatest
+    /// one.
+    pub(super) const fn check_date(&self, number: u64) -> Result<(), LinkError> {
+        if number > self.unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX) {
+            Err(LinkError::Ahead(number))
+        } else {
+            Ok(())
+        }
+    }
+}

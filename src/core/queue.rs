@@ -1,0 +1,7 @@
+//! Waiting bytes: the lanes of sessions and edges, and the order in which they are served.
+
+pub mod claims;
+pub mod inbox;
+pub mod port;
+pub mod pulls;
+pub mod sched;

@@ -1,0 +1,99 @@
+//! Queue for lists of subscribers for which a tenant has no memory.
+//!
+//! The list of a message's subscribers is kept until all of them have the message, which may take many turns. Without
+//! memory, [`UNCHARGED_LISTS_MAX`] lists of one queue may exist at once, and the next messages wait.
+//!
+//! Each tenant has a queue for publishes of its sessions, and one for stored messages in each reliable class. Each data stream of a
+//! bridge has a queue for its lanes. So messages of other brokers never wait for a publish here, which may itself wait
+//! for these brokers.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::limits::UNCHARGED_LISTS_MAX;
+use crate::queue::port::SessionHandle;
+
+/// Queue of claims, oldest first.
+#[derive(Debug, Default)]
+pub struct Claims(Mutex<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    newest: u64,
+    /// Claims by number, with the session to wake.
+    claims: VecDeque<(u64, Option<Arc<SessionHandle>>)>,
+}
+
+/// Place in the queue. It is given up on drop.
+#[derive(Debug)]
+pub struct Claim {
+    queue: Arc<Claims>,
+    number: u64,
+}
+
+impl Claim {
+    /// Joins a queue. The session `port` is woken when the claim is due.
+    #[must_use]
+    pub fn new(queue: &Arc<Claims>, port: Option<&Arc<SessionHandle>>) -> Self {
+        let mut waiting = queue.0.lock();
+        waiting.newest += 1;
+        let number = waiting.newest;
+        waiting.claims.push_back((number, port.cloned()));
+        Self { queue: Arc::clone(queue), number }
+    }
+
+    /// Returns true if its owner may have a list now.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
+        self.queue.0.lock().claims.iter().take(UNCHARGED_LISTS_MAX).any(|(number, _)| *number == self.number)
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut waiting = self.queue.0.lock();
+        let claims = &mut waiting.claims;
+        let Ok(place) = claims.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
+        let ended = claims.remove(place);
+        let next = claims.get(UNCHARGED_LISTS_MAX - 1).filter(|_| place < UNCHARGED_LISTS_MAX);
+        let next = next.and_then(|(_, port)| port.clone());
+        drop(waiting);
+        drop(ended);
+        if let Some(port) = next {
+            port.retry();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::identity::Principal;
+    use crate::queue::inbox::Inbox;
+    use crate::queue::sched::SessionLanes;
+
+    #[test]
+    fn claims_are_due_in_order_and_the_next_session_is_woken() {
+        let queue = Arc::default();
+        let port = |id| {
+            let principal = Arc::new(Principal::internal(crate::name::TenantId::parse("a").unwrap()));
+            Arc::new(SessionHandle::new(id, principal, true, Inbox::new(SessionLanes::default())))
+        };
+        let ports: Vec<_> = (0..4).map(port).collect();
+        let mut claims: Vec<_> = ports.iter().map(|port| Some(Claim::new(&queue, Some(port)))).collect();
+        let mut due = |ended: Option<usize>| -> (Vec<bool>, Vec<bool>) {
+            ended.into_iter().for_each(|ended| claims[ended] = None);
+            let due = claims.iter().map(|claim| claim.as_ref().is_some_and(Claim::is_due));
+            (due.collect(), ports.iter().map(|port| port.take_retry()).collect())
+        };
+        let only = |n| (0..4).map(|at| at == n).collect::<Vec<_>>();
+        assert_eq!(due(None), (only(0), only(9)));
+        assert_eq!(due(Some(1)), (only(0), only(9)), "one that waits has left");
+        assert_eq!(due(Some(0)), (only(2), only(2)));
+        assert_eq!(due(Some(2)), (only(3), only(3)));
+        assert_eq!(due(Some(3)), (only(9), only(9)));
+        assert!(Claim::new(&queue, None).is_due());
+    }
+}

@@ -1,0 +1,346 @@
+//! Sessions as routing sees them: queues for frames, and the subscriptions that lead to them.
+
+use core::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+
+use crate::access::identity::Principal;
+use crate::count::Counter;
+use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
+use crate::name::{ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
+use crate::queue::inbox::Inbox;
+use crate::queue::pulls::SessionPulls;
+use crate::queue::sched::SessionLanes;
+use crate::quota::memory::Account;
+
+/// Format of the frames for a session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Dialect {
+    /// The native protocol.
+    #[default]
+    Native,
+    /// The NATS text protocol.
+    Nats {
+        /// True if the client reads header blocks.
+        headers: bool,
+    },
+}
+
+/// Connected client: its principal and its outgoing queue.
+#[derive(Debug)]
+pub struct SessionHandle {
+    id: u64,
+    principal: Arc<Principal>,
+    echo: bool,
+    dialect: Dialect,
+    remote: Option<SocketAddr>,
+    inbox: Inbox<SessionLanes>,
+    /// Account of its tenant, which pays for its subscriptions.
+    account: Option<Arc<Account>>,
+    /// True if the session waits for room to publish.
+    waits: AtomicBool,
+    retries: AtomicBool,
+    /// Subscriptions that the broker has ended, and that the session has yet to remove.
+    ended: Mutex<Vec<Arc<Subscription>>>,
+    has_ended: AtomicBool,
+    /// Set by its first pull.
+    pulls: OnceLock<Arc<Mutex<SessionPulls>>>,
+    /// Number of messages for which its lanes had no room.
+    pub lost: Counter,
+}
+
+impl SessionHandle {
+    /// Returns a native session with empty lanes. With `echo`, it receives its own messages.
+    #[must_use]
+    pub fn new(id: u64, principal: Arc<Principal>, echo: bool, inbox: Inbox<SessionLanes>) -> Self {
+        Self {
+            id,
+            principal,
+            echo,
+            dialect: Dialect::Native,
+            remote: None,
+            inbox,
+            account: None,
+            waits: AtomicBool::new(false),
+            retries: AtomicBool::new(false),
+            ended: Mutex::default(),
+            has_ended: AtomicBool::new(false),
+            pulls: OnceLock::new(),
+            lost: Counter::default(),
+        }
+    }
+
+    /// Sets the format of frames.
+    #[must_use]
+    pub fn speaking(self, dialect: Dialect) -> Self {
+        Self { dialect, ..self }
+    }
+
+    /// Sets the account that pays for its subscriptions.
+    #[must_use]
+    pub fn charged_to(self, account: Option<Arc<Account>>) -> Self {
+        Self { account, ..self }
+    }
+
+    /// Sets the client's address.
+    #[must_use]
+    pub fn connected_from(self, remote: Option<SocketAddr>) -> Self {
+        Self { remote, ..self }
+    }
+
+    /// Returns the client's address, for log lines.
+    #[must_use]
+    pub const fn remote(&self) -> Option<SocketAddr> {
+        self.remote
+    }
+
+    /// Returns the format of frames.
+    #[must_use]
+    pub const fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    /// Returns the session's number, unique within the node's incarnation.
+    #[must_use]
+    pub const fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the principal that is connected.
+    #[must_use]
+    pub const fn principal(&self) -> &Arc<Principal> {
+        &self.principal
+    }
+
+    /// Returns true if the session receives its own messages.
+    #[must_use]
+    pub const fn echo(&self) -> bool {
+        self.echo
+    }
+
+    /// Records that a subscription was refused or has reached its maximum. Native clients find this out themselves.
+    pub(crate) fn end(&self, sub: Arc<Subscription>) {
+        if self.dialect != Dialect::Native {
+            self.ended.lock().push(sub);
+            self.has_ended.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns the subscriptions that the broker has ended since the last call.
+    #[must_use]
+    pub fn take_ended(&self) -> Vec<Arc<Subscription>> {
+        let has_ended = self.has_ended.load(Ordering::Acquire) && self.has_ended.swap(false, Ordering::AcqRel);
+        if has_ended { std::mem::take(&mut *self.ended.lock()) } else { Vec::new() }
+    }
+
+    /// Records that the session waits for room to publish. Returns false if it was waiting already.
+    pub fn wait(&self) -> bool {
+        !self.waits.swap(true, Ordering::AcqRel)
+    }
+
+    /// Wakes the session's task to try again, since there may be room.
+    pub fn retry(&self) {
+        self.waits.store(false, Ordering::Release);
+        self.retries.store(true, Ordering::Release);
+        self.inbox.wake();
+    }
+
+    /// Returns true if [`Self::retry`] was called since the last call.
+    #[must_use]
+    pub fn take_retry(&self) -> bool {
+        self.retries.load(Ordering::Acquire) && self.retries.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns the session's pulls. The first call begins to count them, with memory from `account`.
+    pub fn open_pulls(&self, account: &Arc<Account>) -> &Arc<Mutex<SessionPulls>> {
+        self.pulls.get_or_init(|| Arc::new(Mutex::new(SessionPulls::new(Arc::clone(account)))))
+    }
+
+    /// Returns the session's pulls, or `None` if it has never pulled.
+    #[must_use]
+    pub fn pulls(&self) -> Option<&Mutex<SessionPulls>> {
+        self.pulls.get().map(Arc::as_ref)
+    }
+
+    /// Returns the credit that is due to the home, in bytes.
+    #[must_use]
+    #[inline]
+    pub fn credit(&self) -> Option<u64> {
+        let pulls = self.pulls()?;
+        let queued_bytes = self.inbox.with(|lanes| lanes.bulk_bytes());
+        pulls.lock().credit(queued_bytes as u64)
+    }
+
+    /// Returns the outgoing queue.
+    #[must_use]
+    pub const fn inbox(&self) -> &Inbox<SessionLanes> {
+        &self.inbox
+    }
+}
+
+/// Subscription of a session.
+#[derive(Debug)]
+pub struct Subscription {
+    port: Arc<SessionHandle>,
+    sid: u32,
+    tag: Box<[u8]>,
+    raw: RawFilter,
+    classes: ClassSet,
+    form: NameForm,
+    observer: bool,
+    /// True if its memory is reserved.
+    reserved: bool,
+    /// Tenants of the filter, unless it is the session's own tenant. This is rare, so they are allocated separately.
+    tenants: Option<Box<TenantPattern>>,
+    queue: Option<QueueGroup>,
+    max: AtomicU64,
+    delivered: AtomicU64,
+}
+
+impl Subscription {
+    /// Returns a subscription without a maximum. An observer joins no queue group.
+    #[must_use]
+    pub fn new(port: Arc<SessionHandle>, sid: u32, filter: &Filter, queue: Option<QueueGroup>, observer: bool) -> Self {
+        let is_own = matches!(filter.tenant(), TenantPattern::One(id) if id == port.principal.tenant());
+        Self {
+            port,
+            sid,
+            tag: Box::default(),
+            raw: filter.raw().clone(),
+            classes: filter.classes(),
+            form: filter.form(),
+            observer,
+            reserved: false,
+            tenants: (!is_own).then(|| Box::new(filter.tenant().clone())),
+            queue: if observer { None } else { queue },
+            max: AtomicU64::new(u64::MAX),
+            delivered: AtomicU64::new(0),
+        }
+    }
+
+    /// The session.
+    #[must_use]
+    pub const fn port(&self) -> &Arc<SessionHandle> {
+        &self.port
+    }
+
+    /// Returns the number that the client gave the subscription.
+    #[must_use]
+    pub const fn sid(&self) -> u32 {
+        self.sid
+    }
+
+    /// Sets the text by which the client knows the subscription, if that is not a number.
+    #[must_use]
+    pub(crate) fn tagged(mut self, tag: Box<[u8]>) -> Self {
+        self.tag = tag;
+        self
+    }
+
+    /// Reserves its memory in the tenant's account until it is dropped. Returns false if there is no room.
+    #[must_use]
+    pub(crate) fn reserve(&mut self) -> bool {
+        let Some(account) = &self.port.account else { return true };
+        self.reserved = account.reserve(self.held_bytes());
+        self.reserved
+    }
+
+    /// Returns its memory in all tables together, in bytes.
+    fn held_bytes(&self) -> usize {
+        // The id is stored in the session and in the subscription, the filter in the session and in the tables.
+        SUBSCRIPTION_RESERVED_BYTES + 2 * (self.raw.as_str().len() + self.tag.len())
+    }
+
+    /// Returns the text by which the client knows the subscription; empty if that is a number.
+    #[must_use]
+    pub const fn tag(&self) -> &[u8] {
+        &self.tag
+    }
+
+    /// Returns the filter as the client sent it.
+    #[must_use]
+    pub fn filter(&self) -> Filter {
+        let own = || TenantPattern::One(self.port.principal.tenant().clone());
+        let tenants = self.tenants.as_ref().map_or_else(own, |tenants| TenantPattern::clone(tenants));
+        Filter::of(tenants, self.classes, self.raw.clone(), self.form)
+    }
+
+    /// Returns the filter without tenant and class.
+    #[must_use]
+    pub const fn raw(&self) -> &RawFilter {
+        &self.raw
+    }
+
+    /// Returns the classes of the filter.
+    #[must_use]
+    pub const fn classes(&self) -> ClassSet {
+        self.classes
+    }
+
+    /// The queue group.
+    #[must_use]
+    pub const fn queue(&self) -> Option<&QueueGroup> {
+        self.queue.as_ref()
+    }
+
+    /// Returns the form in which the client expects names.
+    #[must_use]
+    pub const fn form(&self) -> NameForm {
+        self.form
+    }
+
+    /// Returns true if the subscription only observes.
+    #[must_use]
+    pub const fn is_observer(&self) -> bool {
+        self.observer
+    }
+
+    /// Ends the subscription after `max` deliveries in total. Returns true if this number was already reached.
+    pub fn limit(&self, max: u64) -> bool {
+        self.max.store(max, Ordering::Relaxed);
+        self.delivered.load(Ordering::Relaxed) >= max
+    }
+
+    /// Returns true if the maximum was reached. The subscription then receives nothing and must not be chosen for its group.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.delivered.load(Ordering::Relaxed) >= self.max.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if there is no maximum.
+    #[must_use]
+    pub fn is_endless(&self) -> bool {
+        self.max.load(Ordering::Relaxed) == u64::MAX
+    }
+
+    /// Counts `count` deliveries. Returns how many of them are within the maximum, and true if the last possible one is among
+    /// them.
+    #[must_use]
+    pub fn deliver(&self, count: u64) -> (u64, bool) {
+        let max = self.max.load(Ordering::Relaxed);
+        let before = self.delivered.fetch_add(count, Ordering::Relaxed);
+        let taken = max.saturating_sub(before).min(count);
+        (taken, taken > 0 && before + taken == max)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        if let Some(account) = self.port.account.as_ref().filter(|_| self.reserved) {
+            account.release(self.held_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A broker may hold a million subscriptions.
+    #[test]
+    fn a_subscription_is_small() {
+        assert!(size_of::<Subscription>() <= 88);
+    }
+}

@@ -1,0 +1,238 @@
+//! Pulls of one session, as its own broker counts them.
+//!
+//! A home forgets its pulls when it restarts, and it cannot see a worker leave or fall behind. The session's broker can. So it
+//! notes what each inbox still expects, and how many delivered bytes it has not credited to the home yet.
+//!
+//! The numbers may be too high, and then a client pulls once too often. If they were too low, it would wait for ever.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::limits::{CREDIT_BYTES_MAX, PULL_RESERVED_BYTES, SESSION_INBOXES_MAX};
+use crate::quota::memory::{Account, Reserved};
+use crate::time::Time;
+
+/// Messages that a client waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Number of messages.
+    pub messages: u64,
+    /// Their size in bytes, if the client has limited it.
+    pub bytes: Option<u64>,
+}
+
+impl Amount {
+    /// One message of any size.
+    pub const ONE: Self = Self { messages: 1, bytes: None };
+
+    fn plus(self, more: Self) -> Self {
+        let bytes = self.bytes.zip(more.bytes).map(|(bytes, more)| bytes.saturating_add(more));
+        Self { messages: self.messages.saturating_add(more.messages), bytes }
+    }
+
+    fn minus(self, less: Self) -> Self {
+        let bytes = self.bytes.map(|bytes| bytes.saturating_sub(less.bytes.unwrap_or(0)));
+        Self { messages: self.messages.saturating_sub(less.messages), bytes }
+    }
+}
+
+/// Pull for exactly one message. If the home loses it, the session's broker repeats it.
+///
+/// Other lost pulls end with a status, and the client pulls again. But `fetch(1)` of nats-py ignores every status, and would wait
+/// for its whole time-out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Single {
+    /// Time at which the client stops waiting.
+    pub expires_at: Option<Time>,
+    /// Time between heartbeats in nanoseconds, or 0.
+    pub heartbeat_ns: u64,
+}
+
+/// Waiting pulls with one reply subject.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expected {
+    /// `<stream>.<consumer>` of the latest pull.
+    pub consumer: Arc<str>,
+    /// Rest of all pulls.
+    pub rest: Amount,
+    /// Time by which the home must have ended all pulls, unless one has no expiry.
+    pub overdue_at: Option<Time>,
+    /// Number of the connection to the home in which the first pull was sent. `None` if the home has given the pulls up.
+    pub era: Option<u64>,
+    /// The latest pull, if it is for one message and none has arrived since.
+    pub single: Option<Single>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    expected: Expected,
+    /// Size of the latest pull. A status without numbers most likely refuses that one.
+    latest: Amount,
+}
+
+/// Pulls and credit of one session.
+#[derive(Debug)]
+pub struct SessionPulls {
+    inboxes: BTreeMap<Arc<str>, Entry>,
+    memory: Reserved,
+    memory_bytes: usize,
+    /// Size of the deliveries that have arrived and are not credited.
+    owed_bytes: u64,
+    /// Smallest credit that is worth a message.
+    step_bytes: u64,
+    /// True if the home has given pulls up since the last call of [`Self::take_given_up`].
+    has_given_up: bool,
+}
+
+impl SessionPulls {
+    /// Returns an empty list that reserves its memory in `account`.
+    #[must_use]
+    pub const fn new(account: Arc<Account>) -> Self {
+        Self {
+            inboxes: BTreeMap::new(),
+            memory: Reserved::new(account),
+            memory_bytes: 0,
+            owed_bytes: 0,
+            step_bytes: CREDIT_BYTES_MAX,
+            has_given_up: false,
+        }
+    }
+
+    /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at the home.
+    pub fn add(&mut self, inbox: &str, pull: Expected, window_bytes: u64) {
+        // Credit must leave before the smallest window is full.
+        self.step_bytes = self.step_bytes.min(window_bytes / 4).max(1);
+        if let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) {
+            *latest = pull.rest;
+            expected.rest = expected.rest.plus(pull.rest);
+            expected.overdue_at = expected.overdue_at.zip(pull.overdue_at).map(|(old, new)| old.max(new));
+            expected.consumer = pull.consumer;
+            expected.single = pull.single;
+            return;
+        }
+        let memory_bytes = self.memory_bytes + PULL_RESERVED_BYTES + inbox.len();
+        if self.inboxes.len() < SESSION_INBOXES_MAX && self.memory.resize(memory_bytes) {
+            self.memory_bytes = memory_bytes;
+            self.inboxes.insert(inbox.into(), Entry { latest: pull.rest, expected: pull });
+        }
+    }
+
+    /// Notes a message of `bytes` bytes for an inbox.
+    pub fn served(&mut self, inbox: &str, bytes: u64) {
+        self.owed_bytes += crate::home::window_bytes(bytes);
+        if let Some(entry) = self.inboxes.get_mut(inbox) {
+            entry.expected.single = None;
+        }
+        self.ended(inbox, Some(Amount { messages: 1, bytes: Some(bytes) }));
+    }
+
+    /// Notes that the home has given up the pulls of an inbox. Returns false if none of them can be repeated.
+    pub fn keep_for_repeat(&mut self, inbox: &str) -> bool {
+        let Some(entry) = self.inboxes.get_mut(inbox).filter(|entry| entry.expected.single.is_some()) else {
+            return false;
+        };
+        entry.expected.era = None;
+        self.has_given_up = true;
+        true
+    }
+
+    /// Returns true if [`Self::keep_for_repeat`] has kept pulls since the last call.
+    pub fn take_given_up(&mut self) -> bool {
+        std::mem::take(&mut self.has_given_up)
+    }
+
+    /// Notes the end of one pull, with its unfilled part if that is known.
+    pub fn ended(&mut self, inbox: &str, unfilled: Option<Amount>) {
+        let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) else { return };
+        expected.rest = expected.rest.minus(unfilled.unwrap_or(*latest));
+        if expected.rest.messages == 0 || expected.rest.bytes == Some(0) {
+            self.remove(inbox);
+        }
+    }
+
+    /// Forgets the pulls of an inbox.
+    pub fn remove(&mut self, inbox: &str) {
+        if self.inboxes.remove(inbox).is_some() {
+            self.memory_bytes -= PULL_RESERVED_BYTES + inbox.len();
+            self.memory.force(self.memory_bytes);
+        }
+    }
+
+    /// Returns the unfilled part of the pulls of an inbox.
+    #[must_use]
+    pub fn rest(&self, inbox: &str) -> Amount {
+        self.inboxes.get(inbox).map(|entry| entry.expected.rest).unwrap_or_default()
+    }
+
+    /// Returns the first inbox after `last` that expects something.
+    #[must_use]
+    pub fn after(&self, last: &str) -> Option<(Arc<str>, Expected)> {
+        let (inbox, entry) = self.inboxes.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).next()?;
+        Some((Arc::clone(inbox), entry.expected.clone()))
+    }
+
+    /// Returns the credit that is due while the session's `bulk` lane holds `queued_bytes`.
+    #[must_use]
+    pub fn credit(&self, queued_bytes: u64) -> Option<u64> {
+        Some(self.owed_bytes.saturating_sub(queued_bytes)).filter(|bytes| *bytes >= self.step_bytes)
+    }
+
+    /// Notes that credit is given.
+    pub const fn credited(&mut self, bytes: u64) {
+        self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::TenantKey;
+    use crate::quota::memory::{MemoryBounds, Pool};
+
+    fn empty() -> (SessionPulls, Arc<Pool>) {
+        let pool = Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)));
+        (SessionPulls::new(pool.open(TenantKey(0))), pool)
+    }
+
+    fn pull(messages: u64, bytes: Option<u64>) -> Expected {
+        let rest = Amount { messages, bytes };
+        Expected { consumer: "S.C".into(), rest, overdue_at: None, era: Some(0), single: None }
+    }
+
+    #[test]
+    fn an_inbox_expects_the_sum_of_its_pulls_until_they_are_filled_or_ended() {
+        let (mut pulls, pool) = empty();
+        pulls.add("a", pull(10, Some(1000)), 1 << 20);
+        pulls.add("a", pull(5, Some(500)), 1 << 20);
+        pulls.served("a", 100);
+        assert_eq!(pulls.rest("a"), Amount { messages: 14, bytes: Some(1400) });
+        pulls.ended("a", None);
+        assert_eq!(pulls.rest("a"), Amount { messages: 9, bytes: Some(900) });
+        pulls.ended("a", Some(Amount { messages: 9, bytes: Some(900) }));
+        assert_eq!(pulls.after(""), None);
+        assert_eq!(pool.reserved(), 0);
+    }
+
+    #[test]
+    fn the_number_of_inboxes_is_limited() {
+        let (mut pulls, _pool) = empty();
+        for number in 0..=SESSION_INBOXES_MAX {
+            pulls.add(&number.to_string(), pull(1, None), 1 << 20);
+        }
+        assert_eq!(pulls.rest("0").messages, 1);
+        assert_eq!(pulls.rest(&SESSION_INBOXES_MAX.to_string()).messages, 0);
+    }
+
+    #[test]
+    fn only_bytes_that_have_left_the_lane_are_credited() {
+        let (mut pulls, _pool) = empty();
+        pulls.add("a", pull(1, None), 40_000);
+        pulls.served("a", 30_000);
+        let owed = crate::home::window_bytes(30_000);
+        assert_eq!(pulls.credit(25_000), None);
+        assert_eq!(pulls.credit(15_000), Some(owed - 15_000));
+        pulls.credited(owed - 15_000);
+        assert_eq!(pulls.credit(0), Some(15_000));
+    }
+}

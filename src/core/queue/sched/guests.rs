@@ -1,0 +1,232 @@
+//! Lanes of other tenants in the egress of a session that observes them.
+//!
+//! Every tenant has its own lanes, so a flood of one tenant drops no messages of another. Tenants take turns by bytes:
+//! the one that was served least is next (start-time fair queueing, Goyal et al. 1996). A turn ends with a whole frame,
+//! because the stream of a session has no slices.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use super::classes::{ClassConfig, ClassQueue, ClassSlice, Pressure};
+use super::{Drops, Pushed, QueuedFrame};
+use crate::keys::TenantKey;
+use crate::limits::GUEST_LANE_BYTES_MIN;
+use crate::name::Class;
+use crate::time::Time;
+
+/// Bytes after which another tenant with queued frames is served.
+const TURN_BYTES: usize = 16 * 1024;
+
+/// Returns the length of a turn: the `unfinished` bytes of a partly sent frame, or a whole turn.
+pub(super) const fn turn_bytes(unfinished: usize) -> usize {
+    if unfinished > 0 { unfinished } else { TURN_BYTES }
+}
+
+/// Tenant of a turn, or `None` for the session's own.
+pub(super) type Turn = Option<TenantKey>;
+
+#[derive(Debug, Default)]
+struct Guest {
+    queue: ClassQueue,
+    /// Bytes served, starting from the clock at its first frame.
+    served: u64,
+}
+
+/// Lanes of all other tenants with queued frames.
+#[derive(Debug, Default)]
+pub(super) struct Guests {
+    queues: HashMap<TenantKey, Guest>,
+    order: BTreeSet<(u64, TenantKey)>,
+    /// Bytes served of the session's own tenant, in the same count.
+    own_served: u64,
+    /// Count of the tenant that was served last, before that turn.
+    clock: u64,
+    /// Bytes held, with the bookkeeping of frames.
+    held: usize,
+    /// Tenant of a partly sent frame.
+    inside: Turn,
+}
+
+impl Guests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    pub(super) const fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Queues a frame of `tenant` by the rule of its class. All observed tenants together have as much room as the
+    /// session's own.
+    pub(super) fn push(
+        &mut self,
+        config: &ClassConfig,
+        tenant: TenantKey,
+        (class, frame): (Class, QueuedFrame),
+        is_short: bool,
+        now: Time,
+    ) -> Pushed {
+        let count = self.queues.len() + usize::from(!self.queues.contains_key(&tenant));
+        let lane_bytes_max = config.lane_bytes_max.map(|bytes| (bytes / count).max(GUEST_LANE_BYTES_MIN.min(bytes)));
+        let config = ClassConfig { lane_bytes_max, ..config.clone() };
+        let guest = self.queues.entry(tenant).or_insert_with(|| {
+            self.order.insert((self.clock, tenant));
+            Guest { queue: ClassQueue::default(), served: self.clock }
+        });
+        let before = guest.queue.held();
+        let pushed = if is_short {
+            guest.queue.push_in_place(&config, class, frame, now)
+        } else {
+            guest.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)
+        };
+        self.held = self.held + guest.queue.held() - before;
+        self.look_after(tenant);
+        pushed
+    }
+
+    /// Returns the next tenant. One with a partly sent frame continues.
+    pub(super) fn next(&self, own_is_empty: bool) -> Turn {
+        let (served, tenant) = *self.order.first()?;
+        self.inside.or_else(|| (own_is_empty || served < self.own_served.max(self.clock)).then_some(tenant))
+    }
+
+    pub(super) const fn is_mid_frame(&self) -> bool {
+        self.inside.is_some()
+    }
+
+    /// Notes that `bytes` of the session's own tenant were sent.
+    pub(super) fn served_own(&mut self, bytes: usize) {
+        self.clock = self.own_served.max(self.clock);
+        self.own_served = self.clock + bytes as u64;
+    }
+
+    pub(super) fn pop_slice(
+        &mut self,
+        config: &ClassConfig,
+        tenant: TenantKey,
+        max_bytes: usize,
+        now: Time,
+        out: &mut Vec<Bytes>,
+        drops: &mut Drops,
+    ) -> Option<ClassSlice> {
+        let guest = self.queues.get_mut(&tenant)?;
+        let before = guest.queue.held();
+        let turn_bytes = turn_bytes(guest.queue.unfinished_bytes());
+        let slice = guest.queue.pop_slice(config, max_bytes.min(turn_bytes), Some(tenant), now, out, drops);
+        self.held = self.held + guest.queue.held() - before;
+        self.order.remove(&(guest.served, tenant));
+        self.clock = self.clock.max(guest.served);
+        guest.served += slice.map_or(0, |slice| slice.bytes as u64);
+        self.inside = slice.filter(|slice| !slice.ends_frame).map(|_| tenant);
+        self.order.insert((guest.served, tenant));
+        self.look_after(tenant);
+        slice
+    }
+
+    pub(super) fn unfinished_bytes(&self) -> usize {
+        self.queues.values().map(|guest| guest.queue.unfinished_bytes()).sum()
+    }
+
+    /// Drops the oldest `live` and `tele` messages until each tenant holds at most an equal part of `held_max`.
+    pub(super) fn shed(&mut self, held_max: usize, drops: &mut Drops) {
+        let part = held_max / self.queues.len().max(1);
+        for tenant in self.tenants() {
+            let Some(guest) = self.queues.get_mut(&tenant) else { continue };
+            let before = guest.queue.held();
+            guest.queue.shed(part, Some(tenant), drops);
+            self.held = self.held + guest.queue.held() - before;
+            self.look_after(tenant);
+        }
+    }
+
+    /// Drops all frames and reports them as `Gone`.
+    pub(super) fn clear(&mut self, drops: &mut Drops) {
+        for tenant in self.tenants() {
+            if let Some(mut guest) = self.queues.remove(&tenant) {
+                guest.queue.clear(Some(tenant), drops);
+            }
+        }
+        *self = Self::default();
+    }
+
+    fn tenants(&self) -> Vec<TenantKey> {
+        self.order.iter().map(|(_, tenant)| *tenant).collect()
+    }
+
+    /// Forgets a tenant without queued frames.
+    fn look_after(&mut self, tenant: TenantKey) {
+        if let Some(guest) = self.queues.get(&tenant).filter(|guest| guest.queue.is_empty()) {
+            self.order.remove(&(guest.served, tenant));
+            self.queues.remove(&tenant);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queue::inbox::Lanes;
+    use crate::queue::sched::SessionLanes;
+
+    const NOW: Time = Time(1);
+
+    fn frame(tenant: u8, bytes: usize) -> QueuedFrame {
+        QueuedFrame::new(Bytes::from(vec![tenant; bytes]))
+    }
+
+    /// Reads `bytes`, and returns the number of bytes of each of three tenants.
+    fn read(lanes: &mut SessionLanes, bytes: usize, drops: &mut Drops) -> [usize; 3] {
+        let (mut parts, mut counts) = (Vec::new(), [0; 3]);
+        lanes.fill(bytes, NOW, &mut parts, drops);
+        parts.iter().for_each(|part| counts[usize::from(part[0])] += part.len());
+        counts
+    }
+
+    fn lanes() -> SessionLanes {
+        SessionLanes::new(ClassConfig::new(1 << 20)).of(TenantKey(0))
+    }
+
+    #[test]
+    fn a_flood_of_one_tenant_drops_only_its_own_messages_and_keeps_to_its_turns() {
+        let (mut lanes, mut drops) = (lanes(), Drops::new());
+        let mut flood_lost = 0;
+        for round in 0..4_000 {
+            if let Pushed::DroppedOldest { frames, .. } = lanes.push_of(TenantKey(1), Class::Live, frame(1, 1_000), NOW)
+            {
+                flood_lost += frames;
+            }
+            if round % 10 == 0 {
+                assert_eq!(lanes.push_of(TenantKey(2), Class::Live, frame(2, 100), NOW), Pushed::Queued);
+                assert_eq!(lanes.push_of(TenantKey(0), Class::Live, frame(0, 100), NOW), Pushed::Queued);
+            }
+        }
+        assert!(flood_lost > 2_000);
+        let [own, flood, other] = read(&mut lanes, 250_000, &mut drops);
+        assert_eq!((own, other), (40_000, 40_000), "both have all of theirs beside {flood} bytes of the flood");
+        while read(&mut lanes, 70_000, &mut drops).iter().sum::<usize>() > 0 {}
+        assert!(drops.is_empty() && lanes.is_empty());
+    }
+
+    #[test]
+    fn backlogged_tenants_get_equal_parts_and_frames_stay_whole() {
+        let (mut lanes, mut drops) = (lanes(), Drops::new());
+        for tenant in 0..3 {
+            for _ in 0..10 {
+                let pushed = lanes.push_of(TenantKey(u32::from(tenant)), Class::Bulk, frame(tenant, 30_000), NOW);
+                assert_eq!(pushed, Pushed::Queued);
+            }
+        }
+        let (mut all, mut parts) = ([0; 3], Vec::new());
+        while all.iter().sum::<usize>() < 450_000 {
+            parts.clear();
+            lanes.fill(7_000, NOW, &mut parts, &mut drops);
+            parts.iter().for_each(|part| all[usize::from(part[0])] += part.len());
+        }
+        assert!(all.iter().all(|bytes| (120_000..=180_000).contains(bytes)), "{all:?}");
+        lanes.clear_classes(&mut drops);
+        let tenants: Vec<_> = drops.iter().map(|drop| drop.tenant).collect();
+        assert_eq!(tenants, [None, Some(TenantKey(1)), Some(TenantKey(2))]);
+    }
+}

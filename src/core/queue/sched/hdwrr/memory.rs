@@ -1,0 +1,101 @@
+//! Memory of the queues of an edge, charged to their tenants.
+//!
+//! A queue checks its tenant's memory limit once per step of new bytes, and charges whole steps. So a message costs one
+//! comparison, shared counters are rarely touched, and light traffic never touches them.
+
+use std::sync::Arc;
+
+use super::super::{DropReason, Drops, QueuedFrame};
+use super::{Flow, Hdwrr};
+use crate::keys::TenantKey;
+use crate::limits::{MEMORY_STEP_BYTES, SESSION_CONTROL_QUEUE_BYTES_MIN};
+use crate::quota::memory::{Charge, Pool};
+
+/// Charge of one tenant's queue.
+#[derive(Debug)]
+pub(super) struct Share {
+    charge: Charge,
+    /// Bytes that may arrive before the next check.
+    credit: usize,
+}
+
+impl Share {
+    const fn new(charge: Charge) -> Self {
+        Self { charge, credit: 0 }
+    }
+
+    /// Returns true if the tenant may not hold `bytes` more here.
+    fn is_short(&mut self, held: usize, bytes: usize, least: usize) -> bool {
+        if let Some(left) = self.credit.checked_sub(bytes) {
+            self.credit = left;
+            return false;
+        }
+        let room = self.charge.account().room().max(least);
+        let left = room.checked_sub(held + bytes);
+        self.credit = left.map_or(0, |left| left.min(MEMORY_STEP_BYTES));
+        left.is_none()
+    }
+}
+
+impl Flow {
+    /// Returns true if there is no memory for a frame. A tenant without queued frames gets room for any one frame, so
+    /// that it never stalls. Records and answers of brokers have as much room as answers to clients.
+    pub(super) fn is_short_of(&mut self, frame: &QueuedFrame, tenant: TenantKey, pool: Option<&Arc<Pool>>) -> bool {
+        if self.held + frame.held() <= MEMORY_STEP_BYTES {
+            return false;
+        }
+        self.open_share(tenant, pool);
+        let least = if frame.pinned { SESSION_CONTROL_QUEUE_BYTES_MIN } else { MEMORY_STEP_BYTES };
+        self.held > 0 && self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), least))
+    }
+
+    pub(super) fn charge(&mut self, tenant: TenantKey, pool: Option<&Arc<Pool>>) {
+        let held = self.held;
+        if held >= MEMORY_STEP_BYTES {
+            self.open_share(tenant, pool);
+        }
+        if let Some(share) = &mut self.share {
+            share.charge.set_held(held);
+        }
+    }
+
+    fn open_share(&mut self, tenant: TenantKey, pool: Option<&Arc<Pool>>) {
+        if self.share.is_none() {
+            let account = pool.and_then(|pool| pool.account(tenant));
+            self.share = account.map(|account| Share::new(Charge::new(account)));
+        }
+    }
+}
+
+impl Hdwrr {
+    /// Charges queued frames to their tenants' accounts in this pool. Must be called before the first push.
+    pub fn charge_to(&mut self, pool: Arc<Pool>) {
+        self.pool = Some(pool);
+    }
+
+    /// Returns the reason for drops in the last push.
+    #[must_use]
+    pub const fn lost_by(&self) -> DropReason {
+        if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
+    }
+
+    /// Drops frames in the lossy lanes of tenants that exceed their memory limits, until each queue is at its part.
+    /// Reports them as [`DropReason::Memory`].
+    pub fn shed(&mut self, drops: &mut Drops) {
+        let mut tenants = Vec::new();
+        for (tenant, flow) in &self.flows {
+            let keep = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().keep());
+            if flow.held > keep {
+                tenants.push((*tenant, keep));
+            }
+        }
+        // The order of the map differs between processes.
+        tenants.sort_unstable();
+        for (tenant, keep) in tenants {
+            let Some(flow) = self.flows.get_mut(&tenant) else { continue };
+            flow.lanes.shed(keep, Some(tenant), drops);
+            self.update_sums(tenant);
+            self.look_after(tenant);
+        }
+    }
+}

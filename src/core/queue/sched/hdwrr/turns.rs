@@ -1,0 +1,141 @@
+//! Tenants that take no turns for a while: those without a free connection, and those above a cap.
+
+use hashbrown::HashSet;
+
+use super::{Flow, Hdwrr};
+use crate::access::bundle::EdgeTerms;
+use crate::keys::TenantKey;
+use crate::limits::GRANTED_SHARE_DIVISOR;
+use crate::name::Class;
+use crate::time::Time;
+
+impl Flow {
+    /// Adopts the tenant's terms, or the default ones for `None`.
+    pub(super) fn agree(&mut self, terms: Option<&EdgeTerms>) {
+        self.is_capped = terms.is_some_and(EdgeTerms::is_capped);
+        let weights =
+            terms.map(|terms| terms.class_weights).filter(|weights| *weights != EdgeTerms::DEFAULT.class_weights);
+        self.lanes.set_weights(weights);
+        self.lanes.set_resting([false; 4]);
+    }
+}
+
+impl Hdwrr {
+    /// Changes a tenant's terms for the edge from its next turn on. Queued frames stay, and so do the tokens or the
+    /// debt of its caps. Granted messages get a part of each cap. The caller must wake the drainer, since frames may be
+    /// ready now.
+    pub fn set_terms(&mut self, tenant: TenantKey, terms: EdgeTerms, now: Time) {
+        if terms != self.terms(tenant) {
+            self.set_terms_of(tenant, terms, now);
+            self.set_terms_of(tenant.granted(), terms.divided(GRANTED_SHARE_DIVISOR), now);
+        }
+    }
+
+    fn set_terms_of(&mut self, tenant: TenantKey, terms: EdgeTerms, now: Time) {
+        if terms == EdgeTerms::DEFAULT {
+            self.paces.remove(&tenant);
+        } else {
+            self.paces.entry(tenant).or_default().set(terms, now);
+        }
+        if let Some(flow) = self.flows.get_mut(&tenant) {
+            flow.agree(Some(&terms));
+            // Its next turn shows if it must rest all the same.
+            self.end_rest(tenant);
+        }
+    }
+
+    /// Returns a tenant's terms.
+    #[must_use]
+    pub fn terms(&self, tenant: TenantKey) -> EdgeTerms {
+        self.paces.get(&tenant).map_or(EdgeTerms::DEFAULT, |pace| *pace.terms())
+    }
+
+    /// Returns true if a lane waits because its class or its tenant is above a cap.
+    #[must_use]
+    pub fn rests(&self, tenant: TenantKey, class: Class) -> bool {
+        self.flows.get(&tenant).is_some_and(|flow| flow.lanes.rests(class) || flow.rests.is_some())
+    }
+
+    /// Returns the number of tenants that wait because all their frames are above a cap.
+    #[must_use]
+    pub fn resting(&self) -> usize {
+        self.resting.len()
+    }
+
+    /// Returns the time at which the first resting tenant may continue. The drainer must return by itself then, and
+    /// call [`Self::wake`].
+    #[must_use]
+    pub fn wakes_at(&self) -> Option<Time> {
+        self.resting.first().map(|(until, _)| *until)
+    }
+
+    /// Ends the rest of all tenants whose time has come.
+    pub fn wake(&mut self, now: Time) {
+        while let Some((_, tenant)) = self.resting.first().copied().filter(|(until, _)| *until <= now) {
+            self.end_rest(tenant);
+        }
+    }
+
+    /// Lets the tenant rest until `until`.
+    pub(super) fn rest(&mut self, tenant: TenantKey, until: Time) {
+        self.resting.insert((until, tenant));
+        self.mark(tenant, |flow| flow.rests = Some(until));
+    }
+
+    /// Ends the rest of a tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
+    pub(super) fn end_early_rest(&mut self, tenant: TenantKey, now: Time) {
+        let (Some(flow), Some(pace)) = (self.flows.get_mut(&tenant), self.paces.get(&tenant)) else { return };
+        if flow.rests.is_some_and(|until| pace.apply_caps(&mut flow.lanes, now).is_none_or(|earlier| earlier < until)) {
+            self.end_rest(tenant);
+        }
+    }
+
+    fn end_rest(&mut self, tenant: TenantKey) {
+        if let Some(until) = self.flows.get_mut(&tenant).and_then(|flow| flow.rests) {
+            self.resting.remove(&(until, tenant));
+            self.mark(tenant, |flow| flow.rests = None);
+        }
+    }
+
+    /// With `on`, holds every tenant until [`Self::release`]. Otherwise holds none.
+    pub fn gate(&mut self, on: bool) {
+        self.open = on.then(HashSet::new);
+        let tenants: Vec<_> = self.flows.keys().copied().collect();
+        for tenant in tenants {
+            self.mark(tenant, |flow| flow.is_held = on);
+        }
+    }
+
+    /// Holds the tenant until [`Self::release`]. Has no effect without a gate.
+    pub fn hold(&mut self, tenant: TenantKey) {
+        if self.open.as_mut().is_some_and(|open| open.remove(&tenant)) {
+            tenant.both().into_iter().for_each(|key| self.mark(key, |flow| flow.is_held = true));
+        }
+    }
+
+    /// Lets the tenant take turns. If it has a backlog, it joins the tail of the round.
+    pub fn release(&mut self, tenant: TenantKey) {
+        if self.open.as_mut().is_some_and(|open| open.insert(tenant)) {
+            tenant.both().into_iter().for_each(|key| self.mark(key, |flow| flow.is_held = false));
+        }
+    }
+
+    /// Applies a change to a tenant that may start or end its turns.
+    fn mark(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Flow)) {
+        let Some(flow) = self.flows.get_mut(&tenant) else { return };
+        let was_active = flow.is_active();
+        change(flow);
+        let takes_turns = flow.takes_turns();
+        self.sums.active = self.sums.active + usize::from(flow.is_active()) - usize::from(was_active);
+        if takes_turns && std::mem::take(&mut flow.is_off) {
+            if flow.lanes.is_empty() {
+                self.remove(tenant);
+            } else {
+                self.old.push_back(tenant);
+            }
+        }
+        if self.sums.active == 0 {
+            self.forget_all();
+        }
+    }
+}

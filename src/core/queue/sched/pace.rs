@@ -1,0 +1,85 @@
+//! Caps of one tenant on one edge: their tokens, and the end of a rest.
+//!
+//! A cap is a bucket of bytes that is charged for sent bytes. A tenant or class that has used it up rests until the
+//! bucket holds a packet again, so that the edge does not wake up for every byte. Tokens and debt outlive the tenant's
+//! queue. So neither an empty queue nor a change of the cap yields extra tokens.
+
+use super::classes::ClassQueue;
+use crate::access::bundle::EdgeTerms;
+use crate::limits::{EDGE_CAP_BURST_MS, PACKET_BYTES_DEFAULT};
+use crate::name::Class;
+use crate::quota::rate::TokenBucket;
+use crate::time::Time;
+
+/// Terms of a tenant on one edge, with the state of its caps.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    terms: EdgeTerms,
+    all: Option<Cap>,
+    classes: [Option<Cap>; 4],
+}
+
+impl Pace {
+    /// Adopts other terms. Tokens and debt stay, up to the new burst.
+    pub(super) fn set(&mut self, terms: EdgeTerms, now: Time) {
+        Cap::adapt(&mut self.all, terms.bytes_per_s, now);
+        for (cap, rate) in self.classes.iter_mut().zip(terms.class_bytes_per_s) {
+            Cap::adapt(cap, rate, now);
+        }
+        self.terms = terms;
+    }
+
+    pub(super) const fn terms(&self) -> &EdgeTerms {
+        &self.terms
+    }
+
+    pub(super) fn charge(&mut self, class: Class, bytes: usize, now: Time) {
+        for cap in self.all.iter_mut().chain(class.of_mut(&mut self.classes)) {
+            cap.charge(bytes, now);
+        }
+    }
+
+    /// Sets the resting classes in the lanes. Returns the end of the whole tenant's rest, or `None` if it may send now.
+    pub(super) fn apply_caps(&self, lanes: &mut ClassQueue, now: Time) -> Option<Time> {
+        let over = |cap: &Option<Cap>| cap.as_ref().map_or(Time(0), |cap| cap.rests_until);
+        let of_classes = self.classes.each_ref().map(over);
+        lanes.set_resting(of_classes.map(|until| until > now));
+        let soonest = Class::ALL.iter().zip(of_classes).filter(|(class, _)| !lanes.lane(**class).is_empty());
+        let until = over(&self.all).max(soonest.map(|(_, until)| until).min().unwrap_or_default());
+        (until > now).then_some(until)
+    }
+}
+
+#[derive(Debug)]
+struct Cap {
+    bucket: TokenBucket,
+    rests_until: Time,
+}
+
+impl Cap {
+    fn adapt(cap: &mut Option<Self>, rate: Option<u64>, now: Time) {
+        let Some(rate) = rate else {
+            *cap = None;
+            return;
+        };
+        let burst = (rate.saturating_mul(EDGE_CAP_BURST_MS) / 1000).max(2 * PACKET_BYTES_DEFAULT as u64);
+        match cap {
+            Some(cap) => {
+                cap.bucket.set(rate, burst, now);
+                cap.rest(now);
+            }
+            None => *cap = Some(Self { bucket: TokenBucket::new(rate, burst, now), rests_until: Time(0) }),
+        }
+    }
+
+    fn charge(&mut self, bytes: usize, now: Time) {
+        self.bucket.charge(bytes as u64, now);
+        self.rest(now);
+    }
+
+    fn rest(&mut self, now: Time) {
+        let is_over = self.bucket.wait_micros(1, now) > 0;
+        let wait = if is_over { self.bucket.wait_micros(PACKET_BYTES_DEFAULT as u64, now) } else { 0 };
+        self.rests_until = now.plus_micros(wait);
+    }
+}

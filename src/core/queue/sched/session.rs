@@ -1,0 +1,421 @@
+//! Egress of a session: its control frames, then its class lanes, as one byte stream.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::classes::{ClassQueue, ClassSlice, Pressure};
+use super::guests::{Guests, turn_bytes};
+use super::lane::Lost;
+use super::patience::Patience;
+use super::{ClassConfig, DropReason, Drops, Pushed, QueuedFrame, Taken};
+use crate::keys::TenantKey;
+use crate::limits::{
+    QUEUED_FRAME_OVERHEAD_BYTES, SESSION_CONTROL_QUEUE_BYTES_MAX, SESSION_CONTROL_QUEUE_BYTES_MIN,
+    SESSION_LANE_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
+};
+use crate::name::Class;
+use crate::queue::inbox::Lanes;
+use crate::quota::memory::{Account, Charge};
+use crate::time::Time;
+
+/// Error for a session with too many queued control frames: its client does not read, and it must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the client does not read its acknowledgements")]
+pub struct ControlOverflow;
+
+/// Bounded egress of one session. Frames are never interleaved, since the stream has no slices.
+#[derive(Debug)]
+pub struct SessionLanes {
+    control: VecDeque<Bytes>,
+    control_held: usize,
+    control_split: bool,
+    overflowed: bool,
+    /// Time since which a reliable lane has been full, or answers have exceeded the session's part, without any frame
+    /// of either being sent.
+    full_since: Option<Time>,
+    /// Time since which there are too many answers and the client has read nothing.
+    owes_since: Option<Time>,
+    /// The session's own tenant, and its lanes.
+    own: Option<TenantKey>,
+    classes: ClassQueue,
+    config: ClassConfig,
+    /// Lanes of other tenants, which the session observes.
+    guests: Guests,
+    patience: Patience,
+    /// Charge to the session's tenant. Lanes without a tenant charge nothing.
+    charge: Option<Charge>,
+    /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own limit, too.
+    room: usize,
+    /// True if the last push dropped or refused a frame for lack of memory.
+    is_short: bool,
+    /// Messages that were dropped for answers and not reported yet.
+    displaced: Drops,
+}
+
+impl Default for SessionLanes {
+    fn default() -> Self {
+        Self::new(ClassConfig::new(SESSION_LANE_BYTES_MAX))
+    }
+}
+
+impl SessionLanes {
+    /// Returns empty lanes. Frames are not split, even if the configuration allows it.
+    #[must_use]
+    pub fn new(config: ClassConfig) -> Self {
+        Self {
+            control: VecDeque::new(),
+            control_held: 0,
+            control_split: false,
+            overflowed: false,
+            full_since: None,
+            owes_since: None,
+            own: None,
+            classes: ClassQueue::default(),
+            config: ClassConfig { split_frames: false, ..config },
+            guests: Guests::default(),
+            patience: Patience::default(),
+            charge: None,
+            room: usize::MAX,
+            is_short: false,
+            displaced: Drops::new(),
+        }
+    }
+
+    /// Returns the lanes with their memory charged to a tenant.
+    #[must_use]
+    pub fn charged_to(self, account: Option<Arc<Account>>) -> Self {
+        Self { charge: account.map(Charge::new), ..self }
+    }
+
+    /// Returns the lanes for a session of `tenant`.
+    #[must_use]
+    pub fn of(self, tenant: TenantKey) -> Self {
+        Self { own: Some(tenant), ..self }
+    }
+
+    /// Begins a batch of pushes: reads the memory limits of the session's tenant and of the node. The caller must then
+    /// call [`Self::charge_memory`].
+    pub fn begin(&mut self) {
+        self.room = self.charge.as_ref().map_or(usize::MAX, |charge| charge.account().room());
+    }
+
+    /// Returns the bytes that the session may hold, as of the last [`Self::begin`].
+    #[must_use]
+    pub const fn room(&self) -> usize {
+        self.room
+    }
+
+    /// Returns the bytes that the `bulk` lane holds.
+    #[must_use]
+    pub fn bulk_bytes(&self) -> usize {
+        self.classes.lane(Class::Bulk).held()
+    }
+
+    /// Returns the bytes that the `bulk` lane may hold now.
+    pub fn bulk_bytes_max(&mut self) -> usize {
+        self.begin();
+        self.config.lane_max(Class::Bulk).min(self.room)
+    }
+
+    /// Charges the memory that the lanes hold now.
+    pub fn charge_memory(&mut self) {
+        let held = self.held();
+        if let Some(charge) = &mut self.charge {
+            charge.set_held(held);
+        }
+    }
+
+    /// Reduces the memory of a session if it exceeds its part and its tenant exceeds its limit. `live` and `tele`
+    /// frames are dropped at once. If that is not enough, the client must read some of the rest within
+    /// [`SLOW_CONSUMER_MS_MAX`].
+    pub fn shed(&mut self, now: Time, drops: &mut Drops) {
+        let Some(charge) = &self.charge else { return };
+        let keep = charge.account().keep();
+        if self.held() <= keep {
+            return;
+        }
+        self.guests.shed(keep.saturating_sub(self.control_held + self.classes.held()), drops);
+        self.classes.shed(keep.saturating_sub(self.control_held + self.guests.held()), None, drops);
+        if self.promised_held() + self.control_held > 0 && self.held() > keep {
+            self.full_since.get_or_insert(now);
+        }
+        self.charge_memory();
+    }
+
+    /// Returns the reason for drops in the last push.
+    #[must_use]
+    pub const fn lost_by(&self) -> DropReason {
+        if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
+    }
+
+    /// Returns the bytes of all queued frames, with their bookkeeping.
+    fn held(&self) -> usize {
+        self.classes.held() + self.guests.held() + self.control_held
+    }
+
+    /// Returns the part of [`Self::held`] in reliable lanes, which is never dropped.
+    fn promised_held(&self) -> usize {
+        self.classes.lane(Class::Ctrl).held() + self.classes.lane(Class::Bulk).held()
+    }
+
+    /// Queues a control frame after other control frames and before all classes.
+    ///
+    /// # Errors
+    /// [`ControlOverflow`] if too many are queued. All later calls fail, too.
+    pub fn push_control(&mut self, frame: Bytes) -> Result<(), ControlOverflow> {
+        let held = frame.len() + QUEUED_FRAME_OVERHEAD_BYTES;
+        self.begin();
+        let max = self.room.clamp(SESSION_CONTROL_QUEUE_BYTES_MIN, SESSION_CONTROL_QUEUE_BYTES_MAX);
+        self.overflowed |= self.control_held + held > max;
+        if self.overflowed {
+            return Err(ControlOverflow);
+        }
+        if !frame.is_empty() {
+            self.control_held += held;
+            self.control.push_back(frame);
+            self.charge_memory();
+        }
+        Ok(())
+    }
+
+    /// Returns true while so many answers are queued that the caller should read nothing more from the client: half of
+    /// the limit, which is low while the tenant exceeds its memory limit.
+    pub fn owes_answers(&mut self, now: Time) -> bool {
+        self.begin();
+        let behind_messages: usize = Class::ALL.iter().map(|class| self.classes.lane(*class).pinned_held()).sum();
+        let owes = self.control_held + behind_messages > self.room.min(SESSION_CONTROL_QUEUE_BYTES_MAX) / 2;
+        self.owes_since = self.owes_since.filter(|_| owes).or(owes.then_some(now));
+        owes
+    }
+
+    /// Queues an answer behind the messages in the lane of `class`, for protocols in which the order of answers and
+    /// messages matters. If the lane has no room for the answer, it goes ahead of all messages. The next [`Self::fill`]
+    /// or [`Self::clear_classes`] reports messages that were dropped for it.
+    ///
+    /// # Errors
+    /// Same as [`Self::push_control`].
+    pub fn push_answer(&mut self, class: Class, answer: Bytes, now: Time) -> Result<(), ControlOverflow> {
+        let frame = QueuedFrame::new(answer.clone()).pinned();
+        if self.classes.lane(class).pinned_held() + frame.held() > self.config.lane_max(class) {
+            return self.push_control(answer);
+        }
+        self.begin();
+        let pushed = if self.classes.lane_mut(class).extend_answers(&answer) {
+            Pushed::Queued
+        } else {
+            self.push(class, frame, now)
+        };
+        self.charge_memory();
+        match pushed {
+            Pushed::Queued => Ok(()),
+            Pushed::DroppedNewest => self.push_control(answer),
+            Pushed::DroppedOldest { frames, bytes } => {
+                self.displaced.add(None, class, self.lost_by(), Lost { frames, bytes });
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns true if a control frame was refused. The session must then be closed.
+    #[must_use]
+    pub const fn has_overflowed(&self) -> bool {
+        self.overflowed
+    }
+
+    /// Queues a frame in the lane of its class; where a full lane follows the rule of its class. A refused frame is dropped. Reliable messages
+    /// must ask for room before, see [`Self::ask`]. Copies for observers need not.
+    pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
+        // A stuck session is about to be closed, so it gets no room beyond its limits.
+        let frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
+        if class == Class::Live {
+            let max = self.live_max();
+            self.patience.pushed(self.classes.lane(class).held(), frame.held(), max, now);
+        }
+        let may_be_short = self.room != usize::MAX && !frame.admitted;
+        // An answer in a lane has as much room as other answers.
+        let room = if frame.pinned { self.room.max(SESSION_CONTROL_QUEUE_BYTES_MIN) } else { self.room };
+        self.is_short = may_be_short && self.held() + frame.held() > room;
+        if self.is_short {
+            self.classes.push_in_place(&self.config, class, frame, now)
+        } else {
+            self.classes.push(&self.config, class, frame, Pressure { excess: 0, is_short: may_be_short }, now)
+        }
+    }
+
+    /// Same as [`Self::push`], for a message of `tenant`. Messages of observed tenants have their own lanes.
+    pub fn push_of(&mut self, tenant: TenantKey, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
+        if self.own.is_none_or(|own| own == tenant) {
+            return self.push(class, frame, now);
+        }
+        // Room is never reserved for observers.
+        let frame = frame.admitted(false);
+        self.is_short = self.room != usize::MAX && self.held() + frame.held() > self.room;
+        self.guests.push(&self.config, tenant, (class, frame), self.is_short, now)
+    }
+
+    /// Returns true while publishers of the session's own tenant must wait for its `live` lane.
+    #[must_use]
+    pub fn slows_publishers(&self, now: Time) -> bool {
+        self.patience.is_asked(now)
+    }
+
+    /// Returns the bytes that the `live` lane may hold.
+    fn live_max(&self) -> usize {
+        self.config.lane_max(Class::Live).min(self.room)
+    }
+
+    /// Asks a reliable lane for room for `bytes`, with the bookkeeping of frames, beyond `reserved` bytes that are
+    /// still to come. Returns the free room. Less than requested counts as a refused frame, see [`Self::is_stuck`]. A
+    /// stuck session reports unlimited room, so that no publisher waits for it.
+    pub fn ask(&mut self, class: Class, bytes: usize, reserved: usize, now: Time) -> usize {
+        if self.is_stuck(now) {
+            return usize::MAX;
+        }
+        let lane = self.classes.lane(class);
+        let taken = reserved + if lane.takes_any() { 0 } else { lane.held() };
+        let free = if taken == 0 { usize::MAX } else { self.config.lane_max(class).saturating_sub(taken) };
+        self.begin();
+        let free = match self.room {
+            usize::MAX => free,
+            // Lossy frames are dropped for it, at the latest in [`Self::shed`].
+            room => free.min(room.saturating_sub(self.promised_held() + reserved)),
+        };
+        if free < bytes && reserved == 0 && self.may_fill_up(class) {
+            self.full_since.get_or_insert(now);
+        }
+        free
+    }
+
+    /// Returns true if a refusal in this lane means that the client does not read: the lane has reliable frames for it.
+    fn may_fill_up(&self, class: Class) -> bool {
+        class.is_reliable() && self.classes.lane(class).bytes() > 0
+    }
+
+    /// Returns true if a reliable lane was full, or too many answers were unread, for too long. The session must then
+    /// be closed: it is losing reliable messages, or its client writes without reading.
+    #[must_use]
+    pub fn is_stuck(&self, now: Time) -> bool {
+        let is_over = |since: &Time| now >= since.plus_millis(SLOW_CONSUMER_MS_MAX);
+        self.full_since.iter().chain(&self.owes_since).any(is_over)
+    }
+
+    /// Moves up to `max_bytes` of the stream to the end of `out`, for one write. Returns their number.
+    pub fn fill(&mut self, max_bytes: usize, now: Time, out: &mut Vec<Bytes>, drops: &mut Drops) -> usize {
+        self.fill_parts(max_bytes, usize::MAX, now, out, drops)
+    }
+
+    /// Same as [`Self::fill`], until `out` has `max_parts` parts: thousands of tiny frames take far more memory than
+    /// their bytes.
+    pub fn fill_parts(
+        &mut self,
+        max_bytes: usize,
+        max_parts: usize,
+        now: Time,
+        out: &mut Vec<Bytes>,
+        drops: &mut Drops,
+    ) -> usize {
+        drops.append(&mut self.displaced);
+        let mut filled = 0;
+        while filled < max_bytes && out.len() < max_parts {
+            let left = max_bytes - filled;
+            let is_between_frames = !self.is_mid_frame() && !self.guests.is_mid_frame();
+            if is_between_frames && !self.control.is_empty() {
+                let bytes = self.take_control(left, out);
+                self.full_since = None;
+                drops.take(Taken { tenant: None, class: None, messages: 0, bytes });
+                filled += bytes;
+                continue;
+            }
+            let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
+            drops.take(Taken { tenant, class: Some(slice.class), messages: slice.messages, bytes: slice.bytes });
+            filled += slice.bytes;
+            match slice.class {
+                _ if tenant.is_some() => {}
+                Class::Live => self.patience.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
+                Class::Tele => {}
+                Class::Ctrl | Class::Bulk => self.full_since = None,
+            }
+        }
+        if filled > 0 {
+            self.owes_since = None;
+        }
+        self.charge_memory();
+        filled
+    }
+
+    /// Moves the next slice to the end of `out`. Returns it with its tenant, if that is not the session's own.
+    fn take_slice(
+        &mut self,
+        max_bytes: usize,
+        now: Time,
+        out: &mut Vec<Bytes>,
+        drops: &mut Drops,
+    ) -> Option<(Option<TenantKey>, ClassSlice)> {
+        while !self.guests.is_empty() {
+            let turn = if self.is_mid_frame() { None } else { self.guests.next(self.classes.is_empty()) };
+            let Some(tenant) = turn else {
+                let turn_bytes = turn_bytes(self.classes.unfinished_bytes());
+                let slice = self.classes.pop_slice(&self.config, max_bytes.min(turn_bytes), None, now, out, drops);
+                // All its frames may have expired.
+                let Some(slice) = slice else { continue };
+                self.guests.served_own(slice.bytes);
+                return Some((None, slice));
+            };
+            if let Some(slice) = self.guests.pop_slice(&self.config, tenant, max_bytes, now, out, drops) {
+                return Some((Some(tenant), slice));
+            }
+        }
+        self.classes.pop_slice(&self.config, max_bytes, None, now, out, drops).map(|slice| (None, slice))
+    }
+
+    /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.
+    #[must_use]
+    pub fn unfinished_bytes(&self) -> usize {
+        let control = self.control.front().filter(|_| self.control_split).map_or(0, Bytes::len);
+        control + self.classes.unfinished_bytes() + self.guests.unfinished_bytes()
+    }
+
+    /// Returns true if the last slice of the session's own tenant ended inside a frame. Only its rest may follow.
+    fn is_mid_frame(&self) -> bool {
+        self.classes.is_mid_frame()
+    }
+
+    /// Changes the weights of the classes.
+    pub(crate) const fn set_weights(&mut self, weights: [u32; 4]) {
+        self.config.weights = weights;
+    }
+
+    /// Drops all frames of the class lanes and reports them as `Gone`. Control frames stay.
+    pub fn clear_classes(&mut self, drops: &mut Drops) {
+        drops.append(&mut self.displaced);
+        self.classes.clear(None, drops);
+        self.guests.clear(drops);
+        self.charge_memory();
+    }
+
+    /// Moves one control frame to `out`, or the part of it that fits into the write.
+    fn take_control(&mut self, max_bytes: usize, out: &mut Vec<Bytes>) -> usize {
+        let Some(frame) = self.control.front_mut() else { return 0 };
+        let part = frame.split_to(frame.len().min(max_bytes));
+        let taken = part.len();
+        out.push(part);
+        self.control_held -= taken;
+        self.control_split = !frame.is_empty();
+        if frame.is_empty() {
+            self.control_held -= QUEUED_FRAME_OVERHEAD_BYTES;
+            self.control.pop_front();
+        }
+        taken
+    }
+}
+
+impl Lanes for SessionLanes {
+    fn is_empty(&self) -> bool {
+        self.control.is_empty() && self.classes.is_empty() && self.guests.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests;

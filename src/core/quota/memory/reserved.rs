@@ -1,0 +1,194 @@
+//! Memory that its owner keeps until it ends: for sessions, subscriptions, and interest of other brokers.
+//!
+//! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
+//! Reservations take at most half of a node's memory; the other half is for messages. A tenant may reserve as much as
+//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the memory, the next
+//! one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free for every
+//! tenant.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{Account, Pool};
+use crate::limits::{MEMORY_STEP_BYTES, SPARE_RESERVED_PARTS, TENANT_RESERVED_BYTES_MIN};
+
+impl Pool {
+    /// Returns the number of reserved bytes.
+    #[must_use]
+    pub fn reserved(&self) -> usize {
+        self.usage.reserved.load(Ordering::Relaxed)
+    }
+
+    /// Returns the memory that reservations leave for messages, in bytes: at least half of the pool.
+    pub(super) fn unreserved(&self) -> usize {
+        let node_bytes = self.bounds().node_bytes;
+        node_bytes - self.reserved().min(node_bytes / 2)
+    }
+}
+
+impl Account {
+    /// Returns the number of bytes that the tenant has reserved.
+    #[must_use]
+    pub fn reserved(&self) -> usize {
+        self.usage.reserved.load(Ordering::Relaxed)
+    }
+
+    /// Reserves `bytes`. Returns false and changes nothing if there is no room.
+    #[must_use]
+    pub fn reserve(&self, bytes: usize) -> bool {
+        self.reserve_within(self.reservable(bytes).max(TENANT_RESERVED_BYTES_MIN), bytes)
+    }
+
+    /// Returns the largest total that the tenant may have after it reserves `bytes` more.
+    fn reservable(&self, bytes: usize) -> usize {
+        let free = (self.pool.bounds().node_bytes / 2).saturating_sub(self.pool.reserved());
+        (self.max() / 2).min(free.saturating_sub(bytes))
+    }
+
+    fn reserve_within(&self, most: usize, bytes: usize) -> bool {
+        let more = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= most);
+        let fits = self.usage.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
+        if fits {
+            self.pool.usage.reserved.fetch_add(bytes, Ordering::Relaxed);
+        }
+        fits
+    }
+
+    /// Gives back `bytes` that were reserved.
+    pub fn release(&self, bytes: usize) {
+        self.usage.reserved.fetch_sub(bytes, Ordering::Relaxed);
+        self.pool.usage.reserved.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Reserved memory of one owner. It is given back on drop.
+#[derive(Debug)]
+pub struct Reserved {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Reserved {
+    /// Returns an empty reservation.
+    #[must_use]
+    pub const fn new(account: Arc<Account>) -> Self {
+        Self { account, bytes: 0 }
+    }
+
+    /// Changes the reservation to `bytes`. Returns false and changes nothing if there is no room.
+    #[must_use]
+    pub fn resize(&mut self, bytes: usize) -> bool {
+        if bytes > self.bytes && !self.account.reserve(bytes - self.bytes) {
+            return false;
+        }
+        self.account.release(self.bytes.saturating_sub(bytes));
+        self.bytes = bytes;
+        true
+    }
+
+    /// Returns half of the memory that the tenant may reserve now, in bytes. An owner that stays below it leaves room for sessions.
+    #[must_use]
+    pub fn half_of_limit(&self) -> usize {
+        self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN) / 2
+    }
+
+    /// Changes the reservation to `bytes` even without room, for memory that is in use already.
+    pub fn force(&mut self, bytes: usize) {
+        if bytes != self.bytes && self.account.reserve_within(usize::MAX, bytes.saturating_sub(self.bytes)) {
+            self.account.release(self.bytes.saturating_sub(bytes));
+            self.bytes = bytes;
+        }
+    }
+
+    /// Reserves `bytes` more for an optimization. Returns false and changes nothing if too little would be left for the
+    /// tenant's sessions and subscriptions.
+    #[must_use]
+    pub fn add_spare(&mut self, bytes: usize) -> bool {
+        let fits = self.account.reserve_within(self.account.reservable(bytes) / SPARE_RESERVED_PARTS, bytes);
+        self.bytes += if fits { bytes } else { 0 };
+        fits
+    }
+
+    /// Changes the reservation to whole steps for `bytes`, so that owners of many small things rarely touch shared
+    /// counters. Returns false and changes nothing if there is no room.
+    #[must_use]
+    pub fn cover(&mut self, bytes: usize) -> bool {
+        let steps = bytes.next_multiple_of(MEMORY_STEP_BYTES);
+        steps == self.bytes || self.resize(steps)
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.account.release(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quota::memory::{Charge, MemoryBounds};
+
+    const MIB: usize = 1 << 20;
+
+    fn accounts(node_bytes: usize, count: usize) -> (Arc<Pool>, Vec<Arc<Account>>) {
+        let pool = Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes: node_bytes }));
+        let accounts = (0..count).map(|_| Arc::new(Account::new(Arc::clone(&pool)))).collect();
+        (pool, accounts)
+    }
+
+    /// Reserves as much as a tenant gets, in MiB.
+    fn take_all(account: &Account) -> usize {
+        while account.reserve(MIB) {}
+        account.reserved() / MIB
+    }
+
+    #[test]
+    fn each_tenant_leaves_room_for_the_next_one_and_all_leave_half_for_messages() {
+        let (pool, accounts) = accounts(1024 * MIB, 12);
+        let taken: Vec<_> = accounts.iter().map(|account| take_all(account)).collect();
+        assert_eq!(taken[..4], [256, 128, 64, 32]);
+        assert!(pool.reserved() <= 512 * MIB && pool.unreserved() >= 512 * MIB);
+        let last = accounts.last().unwrap();
+        last.release(last.reserved());
+        assert!(last.reserve(TENANT_RESERVED_BYTES_MIN), "something is free for everybody");
+        assert!(!last.reserve(MIB));
+        accounts[0].release(256 * MIB);
+        assert!(last.reserve(64 * MIB), "what is given back is free for all");
+    }
+
+    #[test]
+    fn a_tenant_reserves_half_of_its_own_bound_and_has_the_rest_for_messages() {
+        let (_, accounts) = accounts(1024 * MIB, 2);
+        let [own, other] = accounts.as_slice() else { panic!() };
+        own.set_own(Some(32 * MIB as u64));
+        assert_eq!(take_all(own), 16);
+        let mut messages = Charge::new(Arc::clone(own));
+        messages.set_held(16 * MIB);
+        assert_eq!((own.room(), other.room()), (usize::MAX, usize::MAX));
+        messages.set_held(17 * MIB);
+        assert_eq!((own.room(), other.room()), (16 * MIB, usize::MAX));
+    }
+
+    #[test]
+    fn spare_buffers_leave_most_of_the_memory_free() {
+        let (pool, accounts) = accounts(64 * MIB, 1);
+        let mut sessions: Vec<_> = (0..20).map(|_| Reserved::new(Arc::clone(&accounts[0]))).collect();
+        assert_eq!(sessions.iter_mut().filter_map(|one| one.add_spare(MIB).then_some(())).count(), 6);
+        assert!(sessions[10].resize(9 * MIB), "there is room for what is needed");
+        assert!(!sessions[11].add_spare(MIB));
+        drop(sessions);
+        assert_eq!(pool.reserved(), 0);
+    }
+
+    #[test]
+    fn a_reservation_changes_its_size_and_ends_with_its_owner() {
+        let (pool, accounts) = accounts(64 * MIB, 1);
+        let mut reserved = Reserved::new(Arc::clone(&accounts[0]));
+        assert!(reserved.resize(16 * MIB) && !reserved.resize(17 * MIB));
+        assert!(reserved.resize(3 * MIB));
+        assert_eq!((accounts[0].reserved(), pool.reserved()), (3 * MIB, 3 * MIB));
+        drop(reserved);
+        assert_eq!((accounts[0].reserved(), pool.reserved()), (0, 0));
+    }
+}
