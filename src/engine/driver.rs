@@ -23,16 +23,15 @@ use glocal_core::queue::sched::{Pushed, QueuedFrame};
 use glocal_core::time::Time;
 use glocal_wire::control as wire;
 
-use crate::batch::Batch;
-use crate::encoder;
-use crate::interest;
-use crate::link_state::Outbox;
-use crate::loss_report;
-use crate::reliable;
-use crate::routed::{self, RoutedControl};
+use crate::deliver::batch::Batch;
+use crate::deliver::routed::{self, RoutedControl};
+use crate::deliver::{loss_report, reliable};
+use crate::message::encoder;
 use crate::shared::Shared;
+use crate::shared::link_state::Outbox;
 
 mod change;
+pub(crate) mod interest;
 
 pub use change::{Change, NewIncarnation, Renewal};
 

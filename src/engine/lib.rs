@@ -5,38 +5,12 @@
 //! bytes, and both run this same code. The tenant is never read from a message: a session has the tenant of its
 //! principal, a lane the tenant of its opening, and both are checked.
 
-pub mod advisory;
-pub mod allowance;
-pub mod batch;
-mod cache;
-pub mod client;
-pub mod dedicated;
-mod delivery;
+pub mod bridge;
+pub mod deliver;
 pub mod driver;
-mod encoder;
-pub mod flows;
-mod forward;
-pub mod gossip;
-pub mod handshake;
-pub mod home;
-mod interest;
-pub mod lane_reader;
-pub mod lane_writer;
-pub mod link;
-pub mod link_state;
-pub mod liveness;
-pub mod loss_report;
-pub mod machine;
-mod matches;
 mod message;
-pub mod nats;
-pub mod redial;
-pub mod reliable;
-pub mod routed;
-mod sender;
 pub mod session;
 pub mod shared;
-pub mod written;
 
 #[cfg(test)]
 mod testing;

@@ -1,5 +1,10 @@
 //! Messages that pass through this broker.
 
+pub(crate) mod cache;
+pub(crate) mod encoder;
+pub(crate) mod matches;
+pub(crate) mod sender;
+
 use std::sync::Arc;
 
 use glocal_core::delivery::reliable::outgoing::Step;
@@ -8,7 +13,11 @@ use glocal_core::name::{Class, Destination, QueueGroup};
 use glocal_core::tenant::Tenant;
 use smallvec::SmallVec;
 
-use crate::sender::Sender;
+use crate::message::sender::Sender;
+
+/// A window or a lane has no room. The publisher must wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Full;
 
 /// One message, with all fields that are the same for every target.
 #[derive(Debug)]

@@ -1,5 +1,12 @@
 //! State that all sessions and bridges of one node share: policy, brokers, links and counters.
 
+pub mod caller;
+pub mod flows;
+pub mod home_queues;
+pub mod link;
+pub mod link_state;
+pub(crate) mod pullers;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -14,9 +21,9 @@ use glocal_core::policy::Policy;
 use glocal_core::tenant::{Tenant, Tenants};
 use parking_lot::Mutex;
 
-use crate::flows::Reliable;
-use crate::link::Link;
-use crate::sender::DeliveredSenders;
+use crate::message::sender::DeliveredSenders;
+use crate::shared::flows::Reliable;
+use crate::shared::link::Link;
 
 /// Shared state of one node.
 #[derive(Debug)]

@@ -23,14 +23,14 @@ use glocal_wire::ext::ExtBuilder;
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use glocal_wire::slice::{OpenHeader, SliceHeader, SliceKind};
 
+use crate::bridge::lane_reader::{Arrivals, BridgeFault, Carries, Incoming, LaneReader};
 use crate::driver::{Command, Driver, Outcome};
 use crate::fake_link_crypto::FakeLinkCrypto;
 use crate::fixtures::{self, filter, grant, label, node, section};
-use crate::lane_reader::{Arrivals, BridgeFault, Carries, Incoming, LaneReader};
-use crate::link::Link;
-use crate::machine::Machine;
-use crate::session::{Effects, NativeSession, take_replies};
+use crate::session::machine::Machine;
+use crate::session::native::{Effects, NativeSession, take_replies};
 use crate::shared::Shared;
+use crate::shared::link::Link;
 
 pub(crate) const NOW: Time = Time(1_000_000);
 /// Incarnation of every broker.

@@ -12,19 +12,20 @@ use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{DIAL_MS_MAX, HANDSHAKE_MS_MAX, TEXT_BYTES_MAX};
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
-use glocal_engine::allowance::Allowance;
+use glocal_engine::bridge::allowance::Allowance;
+use glocal_engine::bridge::handshake::{
+    EDGE_MODE_CODE, HandshakeError, Mac, PeerSet, allowed_frames, check_hello, hello,
+};
+use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::driver::{Command, Outcome};
-use glocal_engine::handshake::{EDGE_MODE_CODE, HandshakeError, Mac, PeerSet, allowed_frames, check_hello, hello};
-use glocal_engine::lane_reader::{Carries, Incoming};
-use glocal_engine::link::Link;
+use glocal_engine::shared::link::Link;
 use glocal_wire::control::{BridgeError, BridgeHello, Control, FEATURE_DEDICATED, Ready, clip};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::edge_status::{EdgeStatus, Failure, Holder, State};
-use crate::trust::PeerChain;
-use crate::trust::Usage;
+use crate::trust::{PeerChain, Usage};
 
 mod accept;
 mod control_stream;

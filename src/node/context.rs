@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
-use glocal_engine::advisory::Advisor;
 use glocal_engine::driver::{Command, Outcome};
+use glocal_engine::session::advisory::Advisor;
 use glocal_engine::shared::Shared;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::time::Time;
-use glocal_engine::client::Effects;
-use glocal_engine::session::take_replies;
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::native::take_replies;
 
 use crate::context::Context;
 

@@ -12,7 +12,7 @@ use glocal_core::limits::{
     HANDSHAKE_MS_MAX, HANDSHAKES_MAX, NATIVE_SEND_WINDOW_BYTES, NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES,
 };
 use glocal_core::quota::memory::Reserved;
-use glocal_engine::session::NativeSession;
+use glocal_engine::session::native::NativeSession;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -22,9 +22,8 @@ use crate::handshakes::{Handshakes, Place, Unfinished};
 use crate::random::rand_u64;
 use crate::read_ahead::ReadAhead;
 use crate::session;
-use crate::trust::PeerChain;
 use crate::trust::tls::{ALPN_NATIVE, require_alpn};
-use crate::trust::unix_now;
+use crate::trust::{PeerChain, unix_now};
 
 /// Maximum number of unsent bytes in a client's socket, on systems that can limit them. This is the size of one write.
 #[cfg(target_os = "linux")]

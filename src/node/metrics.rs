@@ -11,7 +11,7 @@ use glocal_core::count::{ClassCounters, Counter, Drop as DropReason};
 use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
-use glocal_engine::link::EdgeLanes;
+use glocal_engine::shared::link::EdgeLanes;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::limits::UDP_BUFFER_BYTES;
-use glocal_engine::advisory::Advisor;
 use glocal_engine::driver::Driver;
+use glocal_engine::session::advisory::Advisor;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -231,7 +231,7 @@ fn serve_nats(
     let tls = tls::nats_server_config(&context.trust)?;
     let listening = |listener: &TcpListener| {
         let address = listener.local_addr().unwrap_or(context.config().native_tcp);
-        glocal_engine::nats::Listening { host: address.ip().to_string(), port: address.port() }
+        glocal_engine::session::nats::Listening { host: address.ip().to_string(), port: address.port() }
     };
     for (listener, carrier) in [(tcp, Carrier::Tcp), (websocket, Carrier::WebSocket)] {
         let Some(listener) = listener else { continue };

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use glocal_core::limits::RELIABLE_TICK_MS;
-use glocal_engine::batch::Batch;
+use glocal_engine::deliver::batch::Batch;
+use glocal_engine::deliver::reliable;
 use glocal_engine::driver::Command;
-use glocal_engine::reliable;
 use tokio::time::MissedTickBehavior;
 
 use crate::context::Context;

@@ -14,8 +14,8 @@ use glocal_core::name::Label;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Change, Command, Renewal};
-use glocal_engine::link::Link;
 use glocal_engine::shared::Shared;
+use glocal_engine::shared::link::Link;
 use tokio::sync::Mutex;
 
 use crate::bridge;

@@ -12,8 +12,8 @@ use glocal_core::keys::TenantKey;
 use glocal_core::name::{Class, NodeId, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
-use glocal_engine::handshake::mode;
-use glocal_engine::link::Link;
+use glocal_engine::bridge::handshake::mode;
+use glocal_engine::shared::link::Link;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -20,11 +20,11 @@ use glocal_core::quota::memory::{Charge, Reading, Room};
 use glocal_core::quota::rate::Rest;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_engine::advisory::Event as Advisory;
-use glocal_engine::client::Effects;
 use glocal_engine::driver::Command;
-use glocal_engine::machine::{Farewell, Machine};
-use glocal_engine::written::Account;
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::event::Event as Advisory;
+use glocal_engine::session::machine::{Farewell, Machine};
+use glocal_engine::session::written::Account;
 use tokio::sync::watch;
 
 use crate::context::Context;

@@ -18,8 +18,8 @@ use glocal_core::quota::rate::TokenBucket;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;
-use glocal_engine::link::Link;
 use glocal_engine::shared::Shared;
+use glocal_engine::shared::link::Link;
 
 use crate::clock::Clock;
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Problem};

@@ -7,8 +7,8 @@ use glocal_core::name::Class;
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
-use glocal_engine::machine::Machine as _;
-use glocal_engine::session::NativeSession;
+use glocal_engine::session::machine::Machine as _;
+use glocal_engine::session::native::NativeSession;
 
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Todo, client_principal};

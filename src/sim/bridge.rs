@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::limits::BRIDGE_STREAMS;
 use glocal_core::time::Time;
-use glocal_engine::lane_reader::{Incoming, LaneReader};
-use glocal_engine::lane_writer::{LaneWriter, StreamWrite};
-use glocal_engine::liveness::Liveness;
+use glocal_engine::bridge::lane_reader::{Incoming, LaneReader};
+use glocal_engine::bridge::lane_writer::{LaneWriter, StreamWrite};
+use glocal_engine::bridge::liveness::Liveness;
 
 use crate::graph::pair;
 use crate::oracle::Violation;

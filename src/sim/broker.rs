@@ -11,12 +11,11 @@ use glocal_core::mesh::topology::LinkMessage;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
-use glocal_engine::batch::Batch;
+use glocal_engine::bridge::lane_reader::{Arrivals, Carries, Incoming};
+use glocal_engine::deliver::batch::Batch;
 use glocal_engine::driver::{Command, Driver};
-use glocal_engine::lane_reader::{Arrivals, Carries, Incoming};
-use glocal_engine::link::Link;
-use glocal_engine::link_state;
-use glocal_engine::shared::Shared;
+use glocal_engine::shared::link::Link;
+use glocal_engine::shared::{Shared, link_state};
 use glocal_wire::control::Control;
 use glocal_wire::frame::CONTROL_HEAD_BYTES;
 

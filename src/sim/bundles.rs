@@ -20,9 +20,9 @@ use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::Time;
-use glocal_engine::allowance::Allowance;
-use glocal_engine::gossip::Gossip;
-use glocal_engine::handshake::{Mac, PeerSet};
+use glocal_engine::bridge::allowance::Allowance;
+use glocal_engine::bridge::gossip::Gossip;
+use glocal_engine::bridge::handshake::{Mac, PeerSet};
 use glocal_wire::bundle::{Envelope, decode_head, decode_section};
 use glocal_wire::control::{AllowedApplied, AllowedSet, BundleNotice, BundlePart, Control, SectionOffer};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use glocal_engine::driver::Command;
-use glocal_engine::link_state;
+use glocal_engine::shared::link_state;
 
 use crate::bridge::Stage;
 use crate::broker::{Todo, link_message};

@@ -3,8 +3,8 @@
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
-use glocal_engine::allowance::Allowance;
-use glocal_engine::handshake::{Mac, PeerSet, allowed_frames};
+use glocal_engine::bridge::allowance::Allowance;
+use glocal_engine::bridge::handshake::{Mac, PeerSet, allowed_frames};
 
 use crate::oracle::{Violation, ensure};
 use crate::plan::{PlannedEdge, Tenants};

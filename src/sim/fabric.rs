@@ -11,8 +11,8 @@ use glocal_core::queue::sched::HdwrrConfig;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;
-use glocal_engine::link::Link;
 use glocal_engine::shared::Shared;
+use glocal_engine::shared::link::Link;
 
 use crate::fake_link_crypto::FakeLinkCrypto;
 use crate::graph::Ends;

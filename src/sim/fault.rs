@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use glocal_core::limits::KEEP_ALIVE_MS;
 use glocal_core::time::Time;
-use glocal_engine::liveness::Liveness;
+use glocal_engine::bridge::liveness::Liveness;
 
 use crate::bridge::Stage;
 use crate::plan::Plan;

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;
+use glocal_engine::bridge::lane_reader::{Arrivals, LaneReader};
 use glocal_engine::driver::Outcome;
-use glocal_engine::lane_reader::{Arrivals, LaneReader};
 use glocal_wire::control::{AnnounceBroker, AnnounceSender, Control, Presence};
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::ext::ExtBuilder;

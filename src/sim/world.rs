@@ -11,12 +11,12 @@ use glocal_core::name::{Class, RawName};
 use glocal_core::queue::sched::Drops;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
-use glocal_engine::batch::Batch;
+use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault};
+use glocal_engine::deliver::batch::Batch;
+use glocal_engine::deliver::reliable;
 use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
-use glocal_engine::lane_reader::{Arrivals, BridgeFault};
-use glocal_engine::machine::Machine as _;
-use glocal_engine::reliable;
-use glocal_engine::session::take_replies;
+use glocal_engine::session::machine::Machine as _;
+use glocal_engine::session::native::take_replies;
 
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};

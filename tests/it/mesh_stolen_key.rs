@@ -8,7 +8,7 @@ use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
 use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement, Observer};
 use glocal_core::name::Class;
-use glocal_engine::link_state::to_wire;
+use glocal_engine::shared::link_state::to_wire;
 use glocal_node::config::Config;
 use glocal_node::edge_status::Failure;
 use glocal_node::state::unix_ms;

@@ -16,8 +16,8 @@ use glocal_core::queue::port::SessionHandle;
 use glocal_core::time::Time;
 
 use super::{Command, Driver};
-use crate::link::Link;
-use crate::{loss_report, reliable};
+use crate::deliver::{loss_report, reliable};
+use crate::shared::link::Link;
 
 /// Change of a running node.
 #[derive(Debug)]

@@ -13,8 +13,7 @@ use crate::context::Context;
 use crate::edge_status::Failure;
 use crate::handshakes::{Handshakes, Place};
 use crate::listener::accepted_quic;
-use crate::trust::PeerChain;
-use crate::trust::{Usage, unix_now};
+use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep
 /// brokers out.

@@ -13,8 +13,8 @@ use glocal_core::limits::{BRIDGE_FRAMES_WAITING_MAX, BRIDGE_REFUSALS_MAX, CONTRO
 use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Command, Outcome};
-use glocal_engine::link::Link;
-use glocal_engine::link_state;
+use glocal_engine::shared::link::Link;
+use glocal_engine::shared::link_state;
 use glocal_wire::control::{BridgeError, BridgeHello, Control, PathProbeAck};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use tokio::io::AsyncReadExt;
@@ -26,8 +26,7 @@ use super::path::Path;
 use super::{Ended, version};
 use crate::context::Context;
 use crate::edge_status::{EdgeStatus, Failure};
-use crate::trust::PeerChain;
-use crate::trust::{Usage, deny_of_quic, unix_now};
+use crate::trust::{PeerChain, Usage, deny_of_quic, unix_now};
 
 /// Priority of the control stream over the data streams.
 const CONTROL_PRIORITY: i32 = 1;

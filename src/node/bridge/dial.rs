@@ -11,16 +11,15 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::HostPort;
-use glocal_engine::redial::Redial;
+use glocal_engine::bridge::redial::Redial;
 
 use super::{Candidate, Ended, note, run};
 use crate::context::Context;
 use crate::edge_status::{EdgeStatus, Failure};
 use crate::random::rand_u64;
 use crate::sockets::misfit;
-use crate::trust::PeerChain;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
-use crate::trust::{Side, Usage, deny_of_quic, unix_now};
+use crate::trust::{PeerChain, Side, Usage, deny_of_quic, unix_now};
 
 const NO_ANSWER: &str = "no answer; check that the peer runs, that the port is its bridge_port, and that UDP passes";
 const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";

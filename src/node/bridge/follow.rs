@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 
 use glocal_core::access::bundle::{Holding, Piece};
 use glocal_core::name::TenantId;
-use glocal_engine::allowance::Allowance;
+use glocal_engine::bridge::allowance::Allowance;
+use glocal_engine::bridge::gossip::{Arrival, Gossip};
 use glocal_engine::driver::{Change, Command};
-use glocal_engine::gossip::{Arrival, Gossip};
-use glocal_engine::link::Link;
+use glocal_engine::shared::link::Link;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{AllowedApplied, Control};
 
@@ -155,7 +155,7 @@ impl<'b> Follower<'b> {
     pub(super) async fn on_frame(&mut self, frame: Control, control: &ControlWriter) -> Result<Option<Control>, Ended> {
         let (context, now) = (self.context, self.context.clock.now());
         let holding = context.reloader.holding();
-        let fault = |error: glocal_engine::gossip::GossipFault| Ended::new(Failure::Fault, error);
+        let fault = |error: glocal_engine::bridge::gossip::GossipFault| Ended::new(Failure::Fault, error);
         match frame {
             Control::AllowedUpdate(frame) => {
                 if let Some(arrived) = self.allowance.on_update(frame, now)? {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use glocal_core::limits::{BRIDGE_STREAMS, FREED_SENDERS_MAX};
+use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault, Forgotten, Incoming, LaneReader};
 use glocal_engine::driver::{Command, Outcome};
-use glocal_engine::lane_reader::{Arrivals, BridgeFault, Forgotten, Incoming, LaneReader};
 use tokio::task::JoinSet;
 
 use super::Ended;

@@ -6,8 +6,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use glocal_core::limits::{BRIDGE_STREAMS, PATH_PROBE_MS};
-use glocal_engine::lane_writer::{Due, LaneWriter};
-use glocal_engine::link::{EdgeLanes, Link};
+use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
+use glocal_engine::shared::link::{EdgeLanes, Link};
 
 use super::Ended;
 use super::path::Path;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::NATS_TLS_MS_MAX;
-use glocal_engine::nats::{Listening, NatsSession, info};
+use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Escaped;
 use glocal_core::limits::NATS_TLS_MS_MAX;
-use glocal_engine::nats::{Listening, NatsSession, info};
+use glocal_engine::session::nats::{Listening, NatsSession, info};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 

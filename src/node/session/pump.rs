@@ -13,7 +13,7 @@ use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
 use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::Drops;
 use glocal_core::quota::memory::{Account as Memory, Reserved};
-use glocal_engine::written::Account;
+use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::polling::{BusyPolls, Polling};

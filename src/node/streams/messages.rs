@@ -6,7 +6,11 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_engine::home::{self as mesh, Arrival, Caller, News, Report, Request, Taken};
+use glocal_engine::session::home_port;
+use glocal_engine::session::home_port::Report;
+use glocal_engine::shared::caller::Caller;
+use glocal_engine::shared::home_queues;
+use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
 use glocal_stream::keeper::{Address, Answer, Operation, Rights, Target};
 
 use super::{Done, Task};
@@ -84,8 +88,8 @@ impl Task {
             match answer {
                 Answer { awaits_interest: true, .. } if served.port.hold(&answer.payload) => served.held.push(answer),
                 Answer { target: Target::Requester { to, shown }, reply, headers, payload, is_delivery, .. } => {
-                    let to = mesh::Address { inbox: to.inbox, origin: BrokerIndex(to.origin), token: to.token };
-                    let answer = mesh::Answer { to, shown, reply, headers, payload, is_delivery };
+                    let to = home_queues::Address { inbox: to.inbox, origin: BrokerIndex(to.origin), token: to.token };
+                    let answer = home_port::Answer { to, shown, reply, headers, payload, is_delivery };
                     served.port.send(shared, answer, now, &mut self.batch);
                 }
                 Answer { target: Target::Subject(name), payload, .. } => {
@@ -135,7 +139,7 @@ impl Task {
     }
 }
 
-fn address(mesh::Address { inbox, origin, token }: mesh::Address) -> Address {
+fn address(home_queues::Address { inbox, origin, token }: home_queues::Address) -> Address {
     Address { inbox, origin: origin.0, token }
 }
 

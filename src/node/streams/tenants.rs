@@ -8,7 +8,7 @@ use glocal_core::limits::{HOME_INTEREST_MS_MAX, HOME_OPENING_MAX};
 use glocal_core::name::{RawFilter, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
-use glocal_engine::home::Port;
+use glocal_engine::session::home_port::Port;
 use glocal_stream::keeper::{Answer, Quota};
 use glocal_stream::store::OwnError;
 

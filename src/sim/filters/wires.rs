@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::limits::BRIDGE_STREAMS;
 use glocal_core::time::Time;
+use glocal_engine::bridge::lane_reader::{Arrivals, LaneReader};
+use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
-use glocal_engine::lane_reader::{Arrivals, LaneReader};
-use glocal_engine::lane_writer::LaneWriter;
-use glocal_engine::link_state;
+use glocal_engine::shared::link_state;
 
 use super::site::{COMMANDS, Site};
 use crate::broker::{incoming, link_message};

@@ -5,7 +5,7 @@ use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::driver::FOLLOW_MS;
-use glocal_engine::session::Effects;
+use glocal_engine::session::native::Effects;
 
 use super::peer::Peer;
 use crate::filters::site::{Site, sites};

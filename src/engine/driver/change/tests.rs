@@ -10,12 +10,12 @@ use glocal_core::queue::sched::QueuedFrame;
 use glocal_wire::slice::{SliceEvent, SliceReader};
 
 use super::*;
+use crate::bridge::lane_reader::{Arrivals, BridgeFault};
+use crate::bridge::lane_writer::{Due, LaneWriter, StreamWrite};
 use crate::driver::Command;
 use crate::fixtures::label;
-use crate::lane_reader::{Arrivals, BridgeFault};
-use crate::lane_writer::{Due, LaneWriter, StreamWrite};
-use crate::link::Handles;
-use crate::machine::Machine as _;
+use crate::session::machine::Machine as _;
+use crate::shared::link::Handles;
 use crate::testing::{NOW, Node, denied, messages, publish, slice, subscribe};
 
 /// Applies a new bundle with changed sections.

@@ -2,8 +2,8 @@
 //! (RFC 8446 section 7.5). They are valid on one connection only, and do not reveal the tenant's name.
 
 use aws_lc_rs::hmac;
-use glocal_engine::handshake::Mac;
-use glocal_engine::link::Link;
+use glocal_engine::bridge::handshake::Mac;
+use glocal_engine::shared::link::Link;
 
 use super::super::{Ended, code_of, exported_key, own_macs};
 use super::AttachPoint;

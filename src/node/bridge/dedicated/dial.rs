@@ -7,7 +7,7 @@ use std::time::Duration;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::TenantId;
-use glocal_engine::redial::Redial;
+use glocal_engine::bridge::redial::Redial;
 use glocal_wire::control::{Control, TenantAttach};
 use tokio_util::sync::CancellationToken;
 

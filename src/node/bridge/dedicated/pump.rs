@@ -6,8 +6,8 @@
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::TENANT_BATCHES_MAX;
-use glocal_engine::lane_writer::{Due, LaneWriter, StreamWrite};
-use glocal_engine::link::{EdgeLanes, Link};
+use glocal_engine::bridge::lane_writer::{Due, LaneWriter, StreamWrite};
+use glocal_engine::shared::link::{EdgeLanes, Link};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::name::TenantId;
-use glocal_engine::lane_reader::{Carries, Incoming};
-use glocal_engine::link::Link;
+use glocal_engine::bridge::lane_reader::{Carries, Incoming};
+use glocal_engine::shared::link::Link;
 use glocal_wire::control::{Control, TenantAttached};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;

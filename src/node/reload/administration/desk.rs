@@ -17,10 +17,10 @@ use glocal_core::limits::{
 use glocal_core::name::{Class, REPLY_TOKEN, TenantId};
 use glocal_core::queue::sched::{Drops, SessionLanes};
 use glocal_core::quota::rate::TokenBucket;
-use glocal_engine::client::Effects;
 use glocal_engine::driver::Command;
-use glocal_engine::machine::Machine;
-use glocal_engine::session::NativeSession;
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::machine::Machine;
+use glocal_engine::session::native::NativeSession;
 use glocal_wire::bundle::{SignedRequest, encode_answer};
 use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Subscribe};
 use glocal_wire::data::{DataHead, DataKind};

@@ -1,0 +1,161 @@
+//! Prepared copies of relayed messages. A frame with the same extensions and name as an earlier one has the same
+//! targets, so it is forwarded without being decoded.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::loss_report::{self, Counts};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Destination, OwnedName};
+use glocal_core::quota::work::Work;
+use glocal_core::table::Withholding;
+use glocal_core::tenant::Tenant;
+use glocal_wire::data::{DataFrame, PlainRelay};
+use glocal_wire::frame::FrameLimits;
+use smallvec::SmallVec;
+
+use super::relay::{Addressed, Source};
+use super::{Incoming, Lane, Turn};
+use crate::deliver::batch::Prepared;
+use crate::deliver::reliable;
+use crate::message::cache::{Cache, Value};
+use crate::message::sender::{Delivered, Sender};
+use crate::message::{Body, Message, Plain};
+
+/// Cached route of all plain frames with the same extensions and name.
+#[derive(Debug)]
+pub(super) struct Way {
+    name: OwnedName,
+    hops: u8,
+    sender: Arc<Sender>,
+    /// The sender's handle in this lane.
+    handle: u32,
+    incarnation: u64,
+    /// For messages with local subscribers: the sequence numbers delivered for this sender, and the counts of messages
+    /// received from its broker.
+    here: Option<(Arc<Delivered>, Counts)>,
+    prepared: Prepared,
+    /// Copies that local subscribers may not read.
+    withheld: Box<[Withholding]>,
+    /// Versions that the decision is based on: policy epoch, generation of the tenant's table, version of the edge's
+    /// tenant sets.
+    decided_in: [u64; 3],
+}
+
+impl Value for Way {}
+
+/// Cached routes of a lane. The key is the part that all frames of a route have in common.
+pub(super) type Ways = Cache<Way>;
+
+fn decided_in(incoming: &Incoming, tenant: &Tenant) -> [u64; 3] {
+    [incoming.shared.policy_epoch(), tenant.generation(), incoming.edge.version()]
+}
+
+impl Lane {
+    /// Forwards the frame at the front of `bytes` if its route is cached, and returns its length in bytes. Returns
+    /// `None` if the frame must be decoded; nothing has been sent then.
+    pub(super) fn take_prepared(&mut self, bytes: &[u8], turn: &mut Turn<'_>) -> Option<usize> {
+        let Turn { incoming, tenant, now, .. } = *turn;
+        let (shared, batch) = (&incoming.shared, &mut turn.arrivals.batch);
+        let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
+        let place = self.ways.place((relay.fixed, relay.middle))?;
+        let way = self.ways.get(place)?;
+        let holds = way.decided_in == decided_in(incoming, tenant) && way.prepared.is_current(way.incarnation);
+        let known = self.senders.get_mut(&way.handle).filter(|known| relay.seq > known.last_seq)?;
+        if !holds || !Prepared::takes(relay.payload) {
+            return None;
+        }
+        known.last_seq = relay.seq;
+        *turn.number = turn.number.wrapping_add(1);
+        let counters = tenant.counters().class(self.class);
+        counters.relayed_in.add(1);
+        let is_new = way.here.as_ref().is_none_or(|(delivered, received)| {
+            loss_report::arrived(received, self.class);
+            delivered.note(self.class, relay.seq)
+        });
+        if is_new {
+            let PlainRelay { seq, headers, payload, .. } = relay;
+            let whole = || {
+                let destination = Destination::of(tenant.id(), self.class, way.name.name());
+                let pattern = Message::pattern(tenant, destination, &way.sender, way.incarnation);
+                Message { headers, payload, seq, hops: way.hops, ..pattern }
+            };
+            batch.send(
+                &way.prepared,
+                &Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } },
+                whole,
+            );
+            if !way.withheld.is_empty() {
+                tenant.note_withheld(way.name.name(), &way.withheld, now);
+            }
+            reliable::relieve(batch, shared, now);
+        } else {
+            counters.dropped(DropReason::Late, 1);
+        }
+        Some(relay.frame_bytes)
+    }
+
+    /// Caches the route of a frame if all later frames with the same extensions and name take the same one.
+    pub(super) fn note_way(
+        &mut self,
+        incoming: &Incoming,
+        (bytes, frame): (&[u8], &DataFrame<'_>),
+        message: &Message<'_>,
+        targets: &[Addressed],
+        source: &Source,
+    ) {
+        let fields = frame.ext.fields();
+        let is_common = !message.redelivered && !message.groups_only && message.reply_token.is_none();
+        let decided_in = decided_in(incoming, message.tenant);
+        let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
+        let is_plain = is_common && !self.class.is_reliable() && Prepared::takes(message.payload);
+        let Some(relay) = PlainRelay::split(bytes, &limits).filter(|_| is_plain) else { return };
+        let Some((handle, prepared)) = fields.sender.zip(self.prepare(incoming, message, targets)) else { return };
+        let here = targets.iter().any(|(broker, ..)| *broker == incoming.shared.own);
+        // The subscribers here are the entry that `prepare` has just looked up.
+        let found = self.cache.entries.last().filter(|_| here);
+        let withheld = found.and_then(|found| found.withheld.as_ref());
+        let withheld: Box<[_]> = withheld.map(|withheld| withheld.plain().into()).unwrap_or_default();
+        let bytes = prepared.bytes() + size_of_val(&*withheld);
+        let way = Way {
+            name: OwnedName::from(message.destination.raw()),
+            hops: message.hops,
+            sender: Arc::clone(&source.sender),
+            handle,
+            incarnation: message.incarnation,
+            here: here.then(|| (Arc::clone(&source.delivered), Arc::clone(&source.received))),
+            prepared,
+            withheld,
+            decided_in,
+        };
+        self.ways.put((relay.fixed, relay.middle), way, bytes);
+    }
+
+    /// Prepares the copies for local sessions and for other brokers. Returns `None` if there are queue groups.
+    fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[Addressed]) -> Option<Prepared> {
+        let shared = &incoming.shared;
+        if targets.iter().any(|(_, groups, _)| !groups.is_empty()) {
+            return None;
+        }
+        let is_here = |broker: &BrokerIndex| *broker == shared.own;
+        let here = if targets.iter().any(|(broker, ..)| is_here(broker)) {
+            Some(self.find(message.tenant, message.destination.raw(), &mut Work::default())?)
+        } else {
+            None
+        };
+        let mut prepared = Prepared::new(here.iter().flat_map(|found| &found.ports), message)?;
+        let onward: SmallVec<[BrokerIndex; 4]> =
+            targets.iter().map(|(broker, ..)| *broker).filter(|broker| !is_here(broker)).collect();
+        if !onward.is_empty() {
+            let routes = Arc::clone(message.tenant.table().routes());
+            let by_edge = routes.by_edge(&onward);
+            if by_edge.iter().map(|edge| edge.brokers.len()).sum::<usize>() != onward.len() {
+                return None;
+            }
+            for edge in by_edge {
+                prepared.add_edge(shared, &edge.edge, &edge.brokers, &[], message)?;
+            }
+        }
+        Some(prepared)
+    }
+}

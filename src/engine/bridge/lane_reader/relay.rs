@@ -1,0 +1,341 @@
+//! Relayed messages: for this broker, for other brokers, or both.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::loss_report::{self, Counts};
+use glocal_core::delivery::reliable::outgoing::Step;
+use glocal_core::limits::{HOPS_MAX, WORK_PUBLISH};
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::name::{Class, Destination, QueueGroup, RawName};
+use glocal_core::policy::Relay;
+use glocal_core::quota::work::Work;
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::data::{DataFrame, DataKind};
+use glocal_wire::frame::{FrameLimits, Next, next_frame};
+use smallvec::SmallVec;
+
+use super::{BridgeFault, Incoming, Lane, Turn};
+use crate::deliver::batch::Batch;
+use crate::deliver::forward::relay_to;
+use crate::deliver::local::{Piece, members};
+use crate::deliver::reliable::{self, Arrived};
+use crate::message::sender::{Delivered, Sender};
+use crate::message::{Message, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::flows::LocalDelivery;
+
+/// Sender of a frame, and the state of its sequence.
+pub(super) struct Source {
+    pub(super) sender: Arc<Sender>,
+    incarnation: u64,
+    last_seq: u64,
+    pub(super) delivered: Arc<Delivered>,
+    pub(super) received: Counts,
+}
+
+/// One target broker of a frame, with its queue groups and its position in a reliable sequence.
+pub(super) type Addressed = (BrokerIndex, Vec<QueueGroup>, Step);
+
+/// Frame that needs more than one turn.
+#[derive(Debug)]
+pub(super) enum Owed {
+    /// The search for local subscribers has not ended. The frame has had no effect yet.
+    Frame(Bytes),
+    /// Some local subscribers still wait for the message.
+    Delivery(Box<Delivery>),
+}
+
+impl Owed {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Frame(frame) => frame.len(),
+            Self::Delivery(delivery) => delivery.frame.len(),
+        }
+    }
+}
+
+/// Local delivery of a message that takes more than one turn.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    frame: Bytes,
+    sender: Arc<Sender>,
+    incarnation: u64,
+    turn: u64,
+    local: LocalDelivery,
+}
+
+/// Builds the message of a frame and counts one more hop.
+fn message<'m>(
+    tenant: &'m Arc<Tenant>,
+    (class, raw): (Class, RawName<'m>),
+    frame: &DataFrame<'m>,
+    sender: &'m Arc<Sender>,
+    incarnation: u64,
+) -> Message<'m> {
+    let fields = frame.ext.fields();
+    Message {
+        tenant,
+        destination: Destination::of(tenant.id(), class, raw),
+        reply: frame.reply,
+        headers: frame.headers,
+        payload: frame.payload,
+        ttl_ms: frame.ttl_ms,
+        sender,
+        incarnation,
+        seq: frame.seq.unwrap_or(0),
+        reply_token: fields.reply_token,
+        hops: frame.hops + 1,
+        redelivered: fields.redelivered,
+        groups_only: fields.groups_only,
+        shown: fields.shown.filter(|_| class.is_reliable()),
+    }
+}
+
+impl Lane {
+    /// Continues a delivery.
+    pub(super) fn go_on(&mut self, delivery: Delivery, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
+        let Turn { incoming, tenant, now, .. } = *turn;
+        let Delivery { frame: bytes, sender, incarnation, turn: number, local } = delivery;
+        let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
+        // The frame was parsed successfully before.
+        let Next::Data { frame, .. } = next_frame(&bytes, &limits)? else { return Ok(()) };
+        let Ok(raw) = RawName::parse(frame.name) else { return Ok(()) };
+        let own = |handle| self.brokers.get(&handle).is_some_and(|(index, _)| *index == incoming.shared.own);
+        let targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
+        let groups: Vec<QueueGroup> = targets
+            .filter(|target| own(target.handle))
+            .flat_map(|target| target.groups.iter().filter_map(|group| QueueGroup::parse(group).ok()))
+            .collect();
+        let message = message(tenant, (self.class, raw), &frame, &sender, incarnation);
+        let batch = &mut turn.arrivals.batch;
+        batch.begin();
+        self.deliver(&incoming.shared, (&bytes, &groups), &message, (number, local), now, batch);
+        reliable::relieve(batch, &incoming.shared, now);
+        Ok(())
+    }
+
+    pub(super) fn on_relay(
+        &mut self,
+        (bytes, frame): (&Bytes, &DataFrame<'_>),
+        turn: &mut Turn<'_>,
+    ) -> Result<(), BridgeFault> {
+        let Turn { incoming, tenant, now, .. } = *turn;
+        let batch = &mut turn.arrivals.batch;
+        if frame.kind != DataKind::Relay {
+            return Err(BridgeFault::Unexpected("data frame of a client"));
+        }
+        batch.work.add(WORK_PUBLISH);
+        let counters = tenant.counters().class(self.class);
+        let reply = if frame.reply.is_empty() { Ok(()) } else { RawName::parse(frame.reply).map(|_| ()) };
+        let raw = match reply.and_then(|()| RawName::parse(frame.name)) {
+            Ok(raw) if frame.class == Some(self.class) && frame.seq.is_some_and(|seq| seq > 0) => raw,
+            _ => {
+                counters.dropped(DropReason::Malformed, 1);
+                return incoming.refuse();
+            }
+        };
+        let relay = Relay { tenant, edge: &incoming.edge, class: self.class, raw };
+        let Ok(permit) = incoming.shared.policy().authorize(&incoming.peer, relay) else {
+            counters.dropped(DropReason::EdgeTenant, 1);
+            return incoming.refuse();
+        };
+        let tenant = permit.tenant().unwrap_or(tenant);
+        if self.class.is_reliable()
+            && self.is_for(incoming.shared.own, frame)
+            && self.find(tenant, raw, &mut batch.work).is_none()
+        {
+            self.owed = Some(Owed::Frame(bytes.clone()));
+            return Ok(());
+        }
+        counters.relayed_in.add(1);
+        if frame.hops >= HOPS_MAX {
+            counters.dropped(DropReason::HopLimit, 1);
+            return Ok(());
+        }
+        let fields = frame.ext.fields();
+        let seq = frame.seq.unwrap_or(0);
+        let Some(source) = self.source(incoming, tenant, frame) else {
+            counters.dropped(DropReason::BadTarget, 1);
+            let origin = fields.origin;
+            return if self.has_circled(incoming, tenant, origin, frame.hops) { Ok(()) } else { incoming.refuse() };
+        };
+        let Source { sender, incarnation, last_seq, received, .. } = &source;
+        // Redelivered messages may arrive after later ones.
+        if !self.class.is_reliable() && seq < *last_seq && !fields.redelivered {
+            counters.dropped(DropReason::Late, 1);
+            if self.is_for(incoming.shared.own, frame) {
+                // It counts as received, since this broker was a target.
+                loss_report::arrived(received, self.class);
+            }
+            return Ok(());
+        }
+        let message = message(tenant, (self.class, raw), frame, sender, *incarnation);
+        let targets = self.dispatch((bytes, frame), &message, &source, turn)?;
+        if let Some(known) = fields.sender.and_then(|handle| self.senders.get_mut(&handle)) {
+            known.last_seq = known.last_seq.max(seq);
+        }
+        if self.owed.is_none() {
+            self.note_way(incoming, (bytes, frame), &message, &targets, &source);
+        }
+        reliable::relieve(&mut turn.arrivals.batch, &incoming.shared, now);
+        Ok(())
+    }
+
+    /// Returns the sender of a frame. Returns `None` if a handle is unknown, if the origin cannot be behind this edge,
+    /// or if the frame names an incarnation of the origin that was not announced yet.
+    fn source(&mut self, incoming: &Incoming, tenant: &Tenant, frame: &DataFrame<'_>) -> Option<Source> {
+        let fields = frame.ext.fields();
+        let (origin, announced) = self.brokers.get(&fields.origin?).copied()?;
+        if !tenant.table().routes().is_behind(incoming.edge.key(), origin) {
+            return None;
+        }
+        // The announcement names the newest incarnation. A message in transit may be from an earlier one.
+        let incarnation = fields.incarnation.unwrap_or(announced);
+        if incarnation > announced {
+            return None;
+        }
+        let known = self.senders.get_mut(&fields.sender?)?;
+        let (last_seq, info) = (known.last_seq, &known.info);
+        let (sender, delivered, received) = known.sender.get_or_insert_with(|| {
+            let sender = Sender::remote(incoming.shared.numbers.sender(), origin, info.clone());
+            let delivered = incoming.shared.delivered.of(tenant.key(), origin, incarnation, info.session);
+            (sender, delivered, tenant.loss_reports().of(origin, incarnation))
+        });
+        let (sender, delivered, received) = (Arc::clone(sender), Arc::clone(delivered), Arc::clone(received));
+        (sender.origin() == origin).then_some(Source { sender, incarnation, last_seq, delivered, received })
+    }
+
+    /// Splits the target list and returns it. This broker delivers to its own sessions. Other brokers get one copy per
+    /// next hop.
+    fn dispatch(
+        &mut self,
+        (bytes, frame): (&Bytes, &DataFrame<'_>),
+        message: &Message<'_>,
+        source: &Source,
+        turn: &mut Turn<'_>,
+    ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
+        let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;
+        let (shared, batch) = (&incoming.shared, &mut turn.arrivals.batch);
+        let routes = Arc::clone(message.tenant.table().routes());
+        let targets = self.targets(incoming, frame, message, &routes)?;
+        batch.begin();
+        let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();
+        let mut here = None;
+        for target in &targets {
+            match target {
+                (broker, groups, step) if *broker == shared.own => here = Some((groups, *step)),
+                (broker, groups, step) => {
+                    onward.push(TargetGroups {
+                        groups: groups.iter().collect(),
+                        step: *step,
+                        ..TargetGroups::plain(*broker)
+                    });
+                }
+            }
+        }
+        relay_to(shared, &routes, onward, message, batch);
+        let Some((groups, step)) = here else { return Ok(targets) };
+        if self.class.is_reliable() {
+            let arrived = Arrived { shared, message, groups, step, deliverer, turn: number };
+            if !reliable::arrive(&arrived, self.cache.entries.last(), now, batch) {
+                incoming.refuse()?;
+            }
+            return Ok(targets);
+        }
+        loss_report::arrived(&source.received, self.class);
+        if message.redelivered || source.delivered.note(self.class, message.seq) {
+            self.deliver(shared, (bytes, groups), message, (number, LocalDelivery::default()), now, batch);
+        } else {
+            message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
+        }
+        Ok(targets)
+    }
+
+    fn is_for(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {
+        let mut targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
+        targets.any(|target| self.brokers.get(&target.handle).is_some_and(|(index, _)| *index == broker))
+    }
+
+    /// Returns the targets of a frame: each known broker once, never one that is reached over the same edge. All other
+    /// entries are dropped and counted.
+    fn targets(
+        &self,
+        incoming: &Incoming,
+        frame: &DataFrame<'_>,
+        message: &Message<'_>,
+        routes: &Routes,
+    ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
+        let counters = message.tenant.counters().class(self.class);
+        let (shared, fields) = (&incoming.shared, frame.ext.fields());
+        let mut list: SmallVec<[Addressed; 2]> = SmallVec::new();
+        let mut backs = fields.steps.into_iter().flat_map(|steps| steps.iter());
+        let mut incarnations = fields.incarnations.into_iter().flat_map(|incarnations| incarnations.iter());
+        for target in fields.targets.iter().flat_map(|targets| targets.iter()) {
+            let step = Step { back: backs.next().unwrap_or(0), incarnation: incarnations.next().unwrap_or(0) };
+            let index = self.brokers.get(&target.handle).map(|(index, _)| *index);
+            let back = index.is_some_and(|index| routes.leads_over(incoming.edge.key(), index));
+            match index.filter(|index| !back && list.iter().all(|(seen, ..)| seen != index)) {
+                Some(index) => {
+                    let groups = target.groups.iter().filter_map(|g| QueueGroup::parse(g).ok()).collect();
+                    list.push((index, groups, step));
+                }
+                None => {
+                    counters.dropped(DropReason::BadTarget, 1);
+                    // In a ring, the peer may not know yet that this broker has lost a route. The target is dropped,
+                    // but the peer is not blamed.
+                    let is_self = index.is_some() && index == shared.brokers().index(incoming.edge.peer());
+                    let is_only = shared.links().iter().filter(|link| !link.edge().is_retired()).count() == 1;
+                    if !back || is_self || is_only {
+                        incoming.refuse()?;
+                    }
+                }
+            }
+        }
+        Ok(list)
+    }
+
+    /// Returns the local subscribers of a name, from the lane's cache while the table is unchanged. Returns `None` if
+    /// the turn ends before all are found.
+    pub(super) fn find(&mut self, tenant: &Tenant, raw: RawName<'_>, work: &mut Work) -> Option<&Match> {
+        self.cache.subscribers(tenant, self.class, raw, work).ok()
+    }
+
+    /// Delivers the message of a frame to local sessions. If the turn ends before that, the rest is stored in `owed`.
+    fn deliver(
+        &mut self,
+        shared: &Shared,
+        (frame, groups): (&Bytes, &[QueueGroup]),
+        message: &Message<'_>,
+        (turn, mut local): (u64, LocalDelivery),
+        now: Time,
+        batch: &mut Batch,
+    ) {
+        let found = if local.pieces > 0 {
+            // A delivery that has begun continues with the same subscribers, even if the table has changed.
+            self.cache.entries.last()
+        } else {
+            self.find(message.tenant, message.destination.raw(), &mut batch.work)
+        };
+        let given = found.filter(|found| {
+            let ports = found.ports.iter().filter(|_| !message.groups_only);
+            local.deliver(ports.flat_map(Piece::plain), message, batch, |batch| reliable::goes_on(batch, shared, now))
+        });
+        let Some(found) = given else {
+            let sender = Arc::clone(message.sender);
+            let (frame, incarnation) = (frame.clone(), message.incarnation);
+            self.owed = Some(Owed::Delivery(Box::new(Delivery { frame, sender, incarnation, turn, local })));
+            return;
+        };
+        let plain = local.sessions > 0;
+        let mut memberless = Vec::new();
+        let members = members(found, groups, turn, &mut batch.work);
+        local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
+        if !message.reply.is_empty() && (!memberless.is_empty() || local.sessions == 0) {
+            reliable::unserved(shared, message, memberless, plain, now);
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! The sending half of a bridge: slices in scheduler order, each on the stream of its lane.
+//!
+//! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
+//! of small pieces cost several times as much as one more copy.
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::count::Drop as DropReason;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenants;
+use glocal_core::time::Time;
+use glocal_wire::slice::{OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
+use hashbrown::HashMap;
+
+use crate::shared::Shared;
+use crate::shared::link::{EdgeLanes, Link};
+
+/// Bytes for one data stream.
+#[derive(Debug)]
+pub struct StreamWrite {
+    /// Tenant of the lanes. On a shared edge the lanes may belong to several tenants; this is the first one.
+    pub tenant: TenantKey,
+    /// Index of the stream, below [`BRIDGE_STREAMS`].
+    pub stream: usize,
+    /// Data to write, in order.
+    pub parts: Vec<Bytes>,
+}
+
+/// Next step of a bridge with queued data.
+#[derive(Debug)]
+pub enum Due {
+    /// Write this data now.
+    Writes(Vec<StreamWrite>),
+    /// The edge is shaped and may not send before this time.
+    Later(Time),
+}
+
+#[derive(Debug)]
+struct OutLane {
+    id: u32,
+    used: Time,
+}
+
+/// Lanes that this side has opened on one bridge, or on the tenants' connections beside it.
+#[derive(Debug, Default)]
+pub struct LaneWriter {
+    newest_lane: u32,
+    lanes: HashMap<(TenantKey, Class), OutLane>,
+    parts: Vec<Bytes>,
+    joined: BytesMut,
+    /// Bytes of slice headers written since the last [`Self::next`].
+    head_bytes: usize,
+}
+
+/// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every packet
+/// short.
+const JOINED_BYTES: usize = 64 * 1024;
+
+impl LaneWriter {
+    /// Like [`Self::fill`], but reports when a shaped edge may send again. Returns `None` if nothing is queued. After
+    /// [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
+    /// [`glocal_core::queue::inbox::Inbox::poll_drain`].
+    pub fn next(
+        &mut self,
+        link: &Link,
+        lanes: &mut EdgeLanes,
+        shared: &Shared,
+        now: Time,
+        max_bytes: usize,
+    ) -> Option<Due> {
+        let writes = self.fill(link, lanes, shared, now, max_bytes);
+        let heads = std::mem::take(&mut self.head_bytes);
+        if lanes.sched().shaped_rate().is_some() {
+            // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.
+            let bytes: usize = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
+            let packets = bytes.div_ceil(lanes.sched().packet_bytes().saturating_sub(PACKET_OVERHEAD_BYTES).max(1));
+            lanes.sched_mut().charge(heads + packets * PACKET_OVERHEAD_BYTES, now);
+        }
+        if writes.is_empty() { lanes.sched_mut().ready_at(now).map(Due::Later) } else { Some(Due::Writes(writes)) }
+    }
+
+    /// Takes up to `max_bytes` from the lanes and returns the writes in order. Checks again that the edge allows each
+    /// tenant, because the queued data may be older than a change of the tenant set.
+    pub fn fill(
+        &mut self,
+        link: &Link,
+        lanes: &mut EdgeLanes,
+        shared: &Shared,
+        now: Time,
+        max_bytes: usize,
+    ) -> Vec<StreamWrite> {
+        let mut writes: Vec<StreamWrite> = Vec::new();
+        let mut filled = 0;
+        if self.joined.capacity() == 0 {
+            self.joined.reserve(JOINED_BYTES);
+        }
+        let tenants = shared.tenants();
+        let is_dedicated = link.edge().is_dedicated();
+        // The last tenant that passed the check. Consecutive slices often belong to one tenant.
+        let mut checked = None;
+        writes.extend(self.reset_purged(lanes, &tenants));
+        while filled < max_bytes {
+            self.parts.clear();
+            let Some(slice) = lanes.next_slice(now, &mut self.parts) else { break };
+            let may_send = |key| checked == Some(key) || link.edge().may_send(key);
+            let Some(tenant) = tenants.by_key(slice.tenant).filter(|t| may_send(t.key())) else {
+                let id = tenants.by_key(slice.tenant).map(|t| {
+                    let reason = link.edge().reason(DropReason::Gone);
+                    t.counters().class(slice.class).dropped(reason, 1);
+                    lanes.note_lost(slice.tenant, slice.class, reason, 1);
+                    t.id().to_string()
+                });
+                lanes.purge(slice.tenant, &tenants);
+                self.finish_part(writes.last_mut());
+                writes.extend(id.and_then(|id| self.reset_tenant(slice.tenant, &id)));
+                continue;
+            };
+            checked = Some(slice.tenant);
+            let stream = stream_of(tenant.id().as_str());
+            let key = slice.tenant.own();
+            let is_next = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
+            if !writes.last().is_some_and(is_next) {
+                self.finish_part(writes.last_mut());
+                writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
+            }
+            let before = self.joined.len();
+            self.write_header(slice.tenant, slice.class, tenant.id().as_str(), slice.bytes, now);
+            filled += self.joined.len() - before + slice.bytes;
+            self.join(writes.last_mut());
+        }
+        self.finish_part(writes.last_mut());
+        lanes.count_drops(&tenants);
+        writes
+    }
+
+    /// Appends the parts of one slice after its header: small parts joined, large parts as they are.
+    fn join(&mut self, mut write: Option<&mut StreamWrite>) {
+        let mut parts = std::mem::take(&mut self.parts);
+        for part in parts.drain(..) {
+            if part.len() < SHARED_PAYLOAD_BYTES_MIN {
+                self.joined.extend_from_slice(&part);
+            } else {
+                self.finish_part(write.as_deref_mut());
+                if let Some(write) = write.as_deref_mut() {
+                    write.parts.push(part);
+                }
+            }
+        }
+        // Reuses the memory for the next slice.
+        self.parts = parts;
+    }
+
+    fn finish_part(&mut self, write: Option<&mut StreamWrite>) {
+        if let Some(write) = write.filter(|_| !self.joined.is_empty()) {
+            write.parts.push(self.joined.split().freeze());
+        }
+    }
+
+    fn write_header(&mut self, tenant: TenantKey, class: Class, id: &str, bytes: usize, now: Time) {
+        let out = &mut self.joined;
+        let open = OpenHeader { class, tenant: id };
+        let (lane, kind, extra) = match self.lanes.get_mut(&(tenant, class)) {
+            Some(lane) => {
+                lane.used = now;
+                (lane.id, SliceKind::Data, 0)
+            }
+            None => {
+                self.newest_lane += 1;
+                self.lanes.insert((tenant, class), OutLane { id: self.newest_lane, used: now });
+                let kind = if tenant.is_granted() { SliceKind::OpenGranted } else { SliceKind::Open };
+                (self.newest_lane, kind, open.encoded_bytes())
+            }
+        };
+        let len = u32::try_from(bytes + extra).unwrap_or(u32::MAX);
+        let encoded = SliceHeader { lane, len, kind }.encode_into(out);
+        debug_assert!(encoded.is_ok(), "slices are cut to leave room for the open header: {encoded:?}");
+        self.head_bytes += SLICE_HEADER_BYTES + extra;
+        if extra > 0 {
+            let encoded = open.encode_into(out);
+            debug_assert!(encoded.is_ok(), "tenant ids have the form of lane tenants: {encoded:?}");
+        }
+    }
+
+    /// Resets the lanes of tenants that the edge stopped allowing since the last call. This must come before new data
+    /// of these tenants.
+    fn reset_purged(&mut self, lanes: &mut EdgeLanes, tenants: &Tenants) -> Vec<StreamWrite> {
+        let purged = lanes.take_purged();
+        purged.iter().filter_map(|key| self.reset_tenant(*key, tenants.by_key(*key)?.id().as_str())).collect()
+    }
+
+    /// Resets all open lanes of a purged tenant. The last frame may be incomplete.
+    fn reset_tenant(&mut self, tenant: TenantKey, id: &str) -> Option<StreamWrite> {
+        let tenant = tenant.own();
+        let mut lanes: Vec<_> = tenant.lanes().filter_map(|key| Some(self.lanes.remove(&key)?.id)).collect();
+        lanes.sort_unstable();
+        let parts: Vec<_> = lanes.into_iter().map(reset).collect();
+        (!parts.is_empty()).then(|| StreamWrite { tenant, stream: stream_of(id), parts })
+    }
+
+    /// Forgets the lanes of a tenant that has moved to another connection, where they are opened again. Lane numbers
+    /// continue, since they must increase on each stream.
+    pub fn forget(&mut self, tenant: TenantKey) {
+        tenant.lanes().for_each(|key| _ = self.lanes.remove(&key));
+    }
+
+    /// Resets the lanes that have been empty and unused for [`LANE_IDLE_MS`], so that both sides can free their state.
+    pub fn sweep(&mut self, lanes: &mut EdgeLanes, shared: &Shared, now: Time) -> Vec<StreamWrite> {
+        let tenants = shared.tenants();
+        let mut writes = self.reset_purged(lanes, &tenants);
+        let is_idle = |(tenant, class): &(TenantKey, Class), lane: &mut OutLane| {
+            now >= lane.used.plus_millis(LANE_IDLE_MS) && lanes.sched().lane_backlog(*tenant, *class) == 0
+        };
+        let mut idle: Vec<_> = self.lanes.extract_if(is_idle).collect();
+        // Sorted, because the order of the map differs between processes.
+        idle.sort_unstable_by_key(|(_, lane)| lane.id);
+        for ((tenant, class), lane) in idle {
+            lanes.forget_lane(tenant, class);
+            if let Some(held) = tenants.by_key(tenant) {
+                let tenant = tenant.own();
+                writes.push(StreamWrite { tenant, stream: stream_of(held.id().as_str()), parts: vec![reset(lane.id)] });
+            }
+        }
+        writes
+    }
+
+    /// Returns the number of open lanes.
+    #[must_use]
+    pub fn lanes(&self) -> usize {
+        self.lanes.len()
+    }
+}
+
+fn reset(lane: u32) -> Bytes {
+    let mut header = BytesMut::new();
+    let encoded = SliceHeader { lane, len: 0, kind: SliceKind::Reset }.encode_into(&mut header);
+    debug_assert!(encoded.is_ok(), "a reset has no length: {encoded:?}");
+    header.freeze()
+}
+
+/// Returns the stream of a tenant's lanes: FNV-1a hash of the tenant id.
+fn stream_of(tenant: &str) -> usize {
+    let hash = tenant.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    usize::try_from(hash % BRIDGE_STREAMS as u64).unwrap_or(0)
+}

@@ -1,0 +1,395 @@
+//! Batches: the frames that one read buffer produces, collected per target.
+//!
+//! A small message is copied into the chunk of each target. A large payload is copied once and shared by all targets.
+//! [`Batch::push`] locks each target once, appends its frames, and wakes it at most once.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{
+    BATCH_BYTES_MAX, CHUNK_BYTES_MAX, PUBLISHER_LOOK_MS, QUEUED_FRAME_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN,
+    WORK_EDGE_COPY, WORK_NAMED, WORK_SESSION_COPY,
+};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, NameForm};
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::queue::sched::Pushed;
+use glocal_core::quota::work::Work;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use smallvec::SmallVec;
+
+use crate::deliver::loss_report;
+use crate::message::encoder::{self, Encoded, Scratch};
+use crate::message::{Message, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::flows::OwedAck;
+use crate::shared::link::{Handles, Link};
+
+mod item;
+mod prepared;
+mod room;
+mod targets;
+
+use item::{Frame, append};
+use prepared::Open;
+pub(crate) use prepared::Prepared;
+#[cfg(test)]
+pub(crate) use prepared::testing;
+use room::Room;
+use targets::{Target, Targets};
+
+/// Frames collected for many targets.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// Work done in the current turn, including that of the caller.
+    pub work: Work,
+    ports: Targets<SessionHandle, ()>,
+    links: Targets<Link, Handles>,
+    /// Frames for fan-out groups. They follow the frames that `ports` has for the same sessions.
+    open: Option<Open>,
+    /// True while copies of a message are collected for sessions outside its fan-out groups.
+    beside: bool,
+    /// Memory for the copies of the current message.
+    pub(crate) scratch: Scratch,
+    /// Size in bytes of all collected frames, with their overhead.
+    held: usize,
+    /// Capacity in bytes for the chunk of the first target.
+    expected: usize,
+    /// Frames of reliable classes that an edge could not take.
+    pub(crate) refused: Vec<Refused>,
+    /// Summary of losses since the last [`Self::take_lost`].
+    room: Room,
+    /// Targets of the last flush that slow publishers down.
+    slow: Vec<Slow>,
+    /// Acknowledgements for the origins of messages in reliable classes. They are sent when the messages are in all lanes.
+    pub(crate) owed_acks: Vec<OwedAck>,
+    /// Subscriptions to end after their last delivery, as session and subscription number.
+    pub(crate) finished: Vec<(u64, u32)>,
+}
+
+impl Batch {
+    /// Begins a message and releases the shared memory of the last one.
+    pub fn begin(&mut self) {
+        self.scratch.begin();
+        self.beside = false;
+    }
+
+    /// Announces the size of the next input in bytes. Most of the output is for one target, so its chunk is allocated
+    /// with enough capacity at once.
+    pub(crate) fn foresee(&mut self, bytes: usize) {
+        self.expected = (bytes + bytes / 2).min(CHUNK_BYTES_MAX);
+    }
+
+    /// Returns the size in bytes of all collected frames, with their overhead.
+    #[cfg(test)]
+    pub(crate) const fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Returns true if stored messages wait for the next flush, which should follow soon.
+    #[must_use]
+    pub const fn is_behind(&self) -> bool {
+        !self.owed_acks.is_empty()
+    }
+
+    /// Returns true if nothing was collected.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ports.is_empty() && self.links.is_empty() && self.open.is_none()
+    }
+
+    /// Collects the message for the subscriptions of one session. Returns false if all of them have ended.
+    pub(crate) fn deliver<'s>(
+        &mut self,
+        port: &Arc<SessionHandle>,
+        form: NameForm,
+        subs: impl Iterator<Item = &'s Arc<Subscription>>,
+        message: &Message<'_>,
+    ) -> bool {
+        if !self.beside {
+            self.scatter();
+        }
+        let mut taking: SmallVec<[&Arc<Subscription>; 4]> = SmallVec::new();
+        for sub in subs {
+            let (taken, is_last) = sub.deliver(1);
+            if taken > 0 {
+                taking.push(sub);
+            }
+            if is_last {
+                self.finished.push((port.id(), sub.sid()));
+            }
+        }
+        if taking.is_empty() {
+            return false;
+        }
+        let Some(target) = self.ports.of(port, &mut self.expected) else { return true };
+        let (encoder, copied) = (encoder::of(port), message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN));
+        // Reliable classes need room, but observers never slow a publisher.
+        let admitted = message.destination.class().is_reliable() && taking.iter().any(|sub| !sub.is_observer());
+        for subs in taking.chunks(encoder.frame_subs_max()) {
+            self.work.add(WORK_SESSION_COPY);
+            self.work.add_many(subs.len() - 1, WORK_NAMED);
+            self.work.add_bytes(copied);
+            let delivery = encoder::Delivery { port, form, subs, message };
+            let encoded = encoder.encode(&delivery, &mut target.chunk, &mut self.scratch);
+            self.held += collect(target, encoded, admitted, message);
+        }
+        true
+    }
+
+    /// Collects the message for one subscription. Returns false if the subscription takes nothing more.
+    pub(crate) fn deliver_to(&mut self, sub: &Arc<Subscription>, message: &Message<'_>) -> bool {
+        self.deliver(sub.port(), sub.form(), std::iter::once(sub), message)
+    }
+
+    /// Returns true if the lanes of all sessions have room. All are asked, since each full one begins its own timeout.
+    pub(crate) fn have_room<'p>(
+        &mut self,
+        ports: impl Iterator<Item = &'p Arc<SessionHandle>>,
+        message: &Message<'_>,
+        now: Time,
+    ) -> bool {
+        let mut all = true;
+        for port in ports {
+            all &= self.has_room(port, message, now);
+        }
+        all
+    }
+
+    /// Returns true if a session's lane has room for one more message in a reliable class, after the collected ones.
+    fn has_room(&mut self, port: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
+        /// Allowance for the other parts of a delivery: head, extensions, qualified name.
+        const AROUND_BYTES: usize = 512;
+        let class = message.destination.class();
+        let parts = message.payload.len() + message.headers.len() + message.reply.len();
+        let bytes = parts + 2 * message.destination.raw().as_str().len() + AROUND_BYTES + QUEUED_FRAME_OVERHEAD_BYTES;
+        let Some(target) = self.ports.of(port, &mut self.expected) else { return true };
+        let (reserved, free) = target.reliable(class);
+        if *free < bytes {
+            *free = port.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
+        }
+        *free >= bytes
+    }
+
+    /// Collects the message for the brokers behind one edge. The caller has checked that the edge allows the tenant.
+    pub(crate) fn relay(&mut self, link: &Arc<Link>, targets: &[TargetGroups<'_>], message: &Message<'_>) {
+        self.work.add_many(targets.len(), WORK_EDGE_COPY);
+        let Some(target) = self.links.of(link, &mut self.expected) else { return };
+        let fits = message.payload.len() <= link.edge().max_payload_bytes();
+        let encoded =
+            fits.then(|| encoder::encode_relay(targets, message, &mut target.chunk, &mut self.scratch)).flatten();
+        if let Some((bytes, tail)) = encoded {
+            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+            let handles = Handles::of(message, targets.iter().map(|target| target.broker));
+            let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted: false, seq: message.seq };
+            let of = (message.tenant, message.destination.class());
+            append(&mut target.items, frame, of, |last| last.are_same(&handles), || handles.clone());
+        } else {
+            let class = message.destination.class();
+            message.tenant.counters().class(class).dropped(DropReason::TooLarge, 1);
+            if class.is_reliable() {
+                let (tenant, never) =
+                    (Arc::clone(message.tenant), targets.iter().map(|target| target.broker).collect());
+                let (origin, incarnation, seq) = (message.sender.origin(), message.incarnation, message.seq);
+                self.refused.push(Refused { tenant, class, origin, incarnation, seq, never });
+            }
+        }
+    }
+
+    /// Returns true if more than [`BATCH_BYTES_MAX`] bytes were collected.
+    pub(crate) const fn is_heavy(&self) -> bool {
+        self.held > BATCH_BYTES_MAX
+    }
+
+    /// Returns true if every edge has lost most of its frames since the last call, and no frame was for a session here.
+    pub fn take_lost(&mut self) -> bool {
+        std::mem::take(&mut self.room).is_nowhere()
+    }
+
+    /// Appends all frames to the lanes of their targets. Each target is locked once and woken at most once.
+    pub(crate) fn push(&mut self, shared: &Shared, now: Time) {
+        self.begin();
+        self.scatter();
+        self.held = 0;
+        if !(self.ports.is_empty() && self.links.is_empty()) {
+            self.slow.clear();
+        }
+        self.room.anywhere |= !self.ports.is_empty();
+        for mut target in self.ports.drain() {
+            let (mut chunk, items) = target.take();
+            items.iter().for_each(|item| item.counters().delivered.add(u64::from(item.frames)));
+            let mut items = Some(items);
+            let pushed = target.to.inbox().push_batch(|lanes| {
+                lanes.begin();
+                for item in items.take().into_iter().flatten() {
+                    let (class, frame, tenant) = item.into_frame(&mut chunk);
+                    let frames = frame.frames;
+                    let pushed = lanes.push_of(tenant.key().own(), class, frame, now);
+                    target.to.lost.add(count(&tenant, class, pushed, lanes.lost_by(), frames));
+                }
+                lanes.charge_memory();
+                lanes.slows_publishers(now)
+            });
+            if pushed == Some(true) {
+                self.slow.push(Slow::Port(target.to));
+            } else if pushed.is_none() {
+                items.into_iter().flatten().for_each(|item| item.count_dropped());
+            }
+        }
+        self.push_to_links(shared, now);
+    }
+
+    fn push_to_links(&mut self, shared: &Shared, now: Time) {
+        for mut target in self.links.drain() {
+            let (mut chunk, items) = target.take();
+            items.iter().for_each(|item| item.counters().relayed_out.add(u64::from(item.frames)));
+            let mut items = Some(items);
+            let link = &target.to;
+            let refused = &mut self.refused;
+            let (mut given, mut taken_out, mut last) = (0, 0, None);
+            let pushed = link.inbox().push_batch(|lanes| {
+                for mut item in items.take().into_iter().flatten() {
+                    let handles = std::mem::take(&mut item.handles);
+                    let seq = item.seq;
+                    let (class, frame, tenant) = item.into_frame(&mut chunk);
+                    let frames = frame.frames;
+                    loss_report::note(shared, &tenant, class, &handles, frames);
+                    last = Some(tenant.key());
+                    if link.edge().may_send(tenant.key()) {
+                        let pushed = lanes.push(tenant.key(), class, frame, &handles, &shared.brokers(), now);
+                        let reason = lanes.sched().lost_by();
+                        let lost = count(&tenant, class, pushed, reason, frames);
+                        lanes.note_lost(tenant.key(), class, reason, lost);
+                        given += u64::from(frames);
+                        taken_out += lost;
+                        if pushed != Pushed::Queued && class.is_reliable() {
+                            refused.extend(Refused::first(tenant, class, &handles, seq, refused.last()));
+                        }
+                    } else {
+                        // The origin counts the frame as lost, as it does when a bridge ends.
+                        let reason = link.edge().reason(DropReason::Gone);
+                        tenant.counters().class(class).dropped(reason, u64::from(frames));
+                        lanes.note_lost(tenant.key(), class, reason, u64::from(frames));
+                    }
+                }
+                lanes.count_drops(&shared.tenants());
+                last.is_some_and(|tenant| lanes.sched().slows_publishers(tenant, now))
+            });
+            self.room.add(given, taken_out);
+            if pushed == Some(true) {
+                self.slow.push(Slow::Link(target.to));
+            } else if pushed.is_none() {
+                items.into_iter().flatten().for_each(|item| {
+                    loss_report::note(shared, &item.tenant, item.class, &item.handles, item.frames);
+                    item.count_dropped();
+                });
+            }
+        }
+    }
+
+    /// Returns the time at which a publisher of `tenant` must check again, or `None` if it need not wait.
+    #[inline]
+    pub(crate) fn must_wait(&mut self, tenant: &Tenant, now: Time) -> Option<Time> {
+        if self.slow.is_empty() { None } else { self.must_wait_for_slow(tenant, now) }
+    }
+
+    fn must_wait_for_slow(&mut self, tenant: &Tenant, now: Time) -> Option<Time> {
+        while let Some(slow) = self.slow.last() {
+            if slow.slows(tenant, now) {
+                return Some(now.plus_millis(PUBLISHER_LOOK_MS));
+            }
+            self.slow.pop();
+        }
+        None
+    }
+}
+
+/// Adds an entry for a frame in a session's chunk, or counts a message that could not be encoded. Returns the frame's
+/// size in the chunk, with its overhead.
+fn collect(
+    target: &mut Target<SessionHandle, ()>,
+    encoded: Option<Encoded>,
+    admitted: bool,
+    message: &Message<'_>,
+) -> usize {
+    let class = message.destination.class();
+    let Some((bytes, tail)) = encoded else {
+        message.tenant.counters().class(class).dropped(DropReason::TooLarge, 1);
+        return 0;
+    };
+    if admitted {
+        let whole = bytes + tail.as_ref().map_or(0, |tail| tail.len()) + QUEUED_FRAME_OVERHEAD_BYTES;
+        let (reserved, free) = target.reliable(class);
+        *reserved += whole;
+        *free = free.saturating_sub(whole);
+    }
+    let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0 };
+    append(&mut target.items, frame, (message.tenant, class), |()| true, || ());
+    bytes + QUEUED_FRAME_OVERHEAD_BYTES
+}
+
+/// Counts the messages that a push has lost and returns their number.
+fn count(tenant: &Tenant, class: Class, pushed: Pushed, reason: DropReason, frames: u32) -> u64 {
+    let counters = tenant.counters().class(class);
+    let lost = match pushed {
+        Pushed::Queued => return 0,
+        Pushed::DroppedNewest => u64::from(frames),
+        Pushed::DroppedOldest { frames, .. } => frames,
+    };
+    counters.dropped(reason, lost);
+    lost
+}
+
+/// Frame for an edge in a reliable class that was not queued.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    pub(crate) tenant: Arc<Tenant>,
+    pub(crate) class: Class,
+    pub(crate) origin: BrokerIndex,
+    pub(crate) incarnation: u64,
+    pub(crate) seq: u64,
+    /// Target brokers to which the message can never be sent. Empty if there was only no room.
+    pub(crate) never: SmallVec<[BrokerIndex; 1]>,
+}
+
+impl Refused {
+    /// Returns the refused frame, or `None` if it follows one of the same origin: both are retransmitted together.
+    pub(crate) fn first(
+        tenant: Arc<Tenant>,
+        class: Class,
+        handles: &Handles,
+        seq: u64,
+        last: Option<&Self>,
+    ) -> Option<Self> {
+        let (origin, incarnation) = *handles.brokers.first()?;
+        let follows = |last: &Self| {
+            (last.origin, last.incarnation, last.class) == (origin, incarnation, class)
+                && Arc::ptr_eq(&last.tenant, &tenant)
+                && last.seq <= seq
+                && last.never.is_empty()
+        };
+        (!last.is_some_and(follows)).then_some(Self { tenant, class, origin, incarnation, seq, never: SmallVec::new() })
+    }
+}
+
+/// Target of the last flush with a nearly full `live` lane.
+#[derive(Debug)]
+enum Slow {
+    Port(Arc<SessionHandle>),
+    Link(Arc<Link>),
+}
+
+impl Slow {
+    /// Returns true while publishers of `tenant` must wait. A lane slows only publishers of its own tenant.
+    fn slows(&self, tenant: &Tenant, now: Time) -> bool {
+        match self {
+            Self::Port(port) => {
+                port.principal().tenant() == tenant.id()
+                    && !port.inbox().is_closed()
+                    && port.inbox().with(|lanes| lanes.slows_publishers(now))
+            }
+            Self::Link(link) => link.inbox().with(|lanes| lanes.sched().slows_publishers(tenant.key(), now)),
+        }
+    }
+}

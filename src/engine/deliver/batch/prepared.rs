@@ -1,0 +1,385 @@
+//! Prepared copies: frame templates for the plain messages of one route.
+//!
+//! A route prepares one copy for each target ([`Prepared::new`]). A *plain* message has no reply subject and no time to
+//! live, its payload is small, and its class is not acknowledged. [`Batch::send`] writes such a message into each
+//! prepared copy without encoding names, extensions or handles again.
+//!
+//! Sessions with equal copies form a fan-out group. A message is written once for the whole group, and the lanes of its
+//! sessions share the memory.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::limits::{
+    BYTES_PER_WORK, FANOUT_SESSIONS_MIN, PREPARED_COPIES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RUN_BYTES_MAX,
+    SHARED_PAYLOAD_BYTES_MIN, TARGETS_MAX, WORK_NAMED, WORK_PREPARED_COPY,
+};
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::queue::port::Subscription;
+use glocal_core::queue::sched::QueuedFrame;
+use glocal_core::table::PortTarget;
+use glocal_core::tenant::Tenant;
+use glocal_wire::data::DataTemplate;
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+
+use super::Batch;
+use super::item::{Frame, Item, append};
+use super::targets::shrunk;
+use crate::message::encoder::{self, Template};
+use crate::message::{Message, Plain, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::link::{Handles, Link};
+
+/// Number of bytes that cost as much work as the fixed part of one copy.
+const COPY_WORK_BYTES: usize = WORK_PREPARED_COPY as usize * BYTES_PER_WORK;
+
+/// Prepared copy for some subscriptions of one session.
+#[derive(Debug)]
+struct SessionCopy {
+    template: Template,
+    subs: Box<[Arc<Subscription>]>,
+    /// True if at least one subscription is not an observer's.
+    is_wanted: bool,
+}
+
+impl SessionCopy {
+    /// Counts one delivery. Returns false, and counts nothing, if a subscription has a maximum.
+    #[inline]
+    fn is_taken(&self) -> bool {
+        let is_endless = self.subs.iter().all(|sub| sub.is_endless());
+        if is_endless {
+            self.subs.iter().for_each(|sub| _ = sub.deliver(1));
+        }
+        is_endless
+    }
+}
+
+/// Sessions that get the same bytes. Each has one subscription for them.
+#[derive(Debug)]
+struct FanoutGroup {
+    template: Template,
+    subs: Vec<Arc<Subscription>>,
+}
+
+/// Prepared copy for brokers behind one edge.
+#[derive(Debug)]
+struct EdgeCopy {
+    template: DataTemplate,
+    link: Arc<Link>,
+    handles: Handles,
+    /// Version of the edge's tenant sets at the time of preparation.
+    version: u64,
+}
+
+/// Prepared copies for the plain messages of one route.
+#[derive(Debug, Default)]
+pub(crate) struct Prepared {
+    /// Fan-out groups. Each session is either in one group or in [`Self::sessions`].
+    groups: Option<Arc<[FanoutGroup]>>,
+    sessions: Vec<SessionCopy>,
+    edges: Vec<EdgeCopy>,
+    incarnation: u64,
+    /// True if another broker has subscribers that are not observers.
+    is_wanted_elsewhere: bool,
+    /// Work for the subscriptions after the first one of each copy, as a number of bytes.
+    named_work_bytes: usize,
+}
+
+impl Prepared {
+    /// Prepares copies for sessions. `pattern` has the fields that all messages have in common. Returns `None` if a
+    /// frame cannot be encoded, or if there are too many copies for one turn.
+    pub(crate) fn new<'p>(ports: impl Iterator<Item = &'p PortTarget> + Clone, pattern: &Message<'_>) -> Option<Self> {
+        if ports.clone().map(|target| target.subs.len()).sum::<usize>() > PREPARED_COPIES_MAX {
+            return None;
+        }
+        let mut prepared = Self { incarnation: pattern.incarnation, ..Self::default() };
+        for PortTarget { port, form, subs } in ports {
+            let encoder = encoder::of(port);
+            for subs in subs.chunks(encoder.frame_subs_max()) {
+                let named: SmallVec<[&Arc<Subscription>; 4]> = subs.iter().collect();
+                let delivery = encoder::Delivery { port, form: *form, subs: &named, message: pattern };
+                let (template, is_wanted) = (encoder.template(&delivery)?, subs.iter().any(|sub| !sub.is_observer()));
+                prepared.sessions.push(SessionCopy { template, subs: subs.into(), is_wanted });
+            }
+        }
+        let named: usize = prepared.sessions.iter().map(|copy| copy.subs.len().saturating_sub(1)).sum();
+        prepared.named_work_bytes = named * WORK_NAMED as usize * BYTES_PER_WORK;
+        if prepared.sessions.len() >= FANOUT_SESSIONS_MIN {
+            prepared.form_groups();
+        }
+        Some(prepared)
+    }
+
+    /// Moves sessions with equal copies into fan-out groups.
+    fn form_groups(&mut self) {
+        let id = |copy: &SessionCopy| copy.subs.first().map_or(0, |sub| sub.port().id());
+        let mut copies: HashMap<u64, u32> = HashMap::new();
+        self.sessions.iter().for_each(|copy| *copies.entry(id(copy)).or_default() += 1);
+        let joins = |copy: &SessionCopy| {
+            copies.get(&id(copy)) == Some(&1) && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_endless())
+        };
+        let mut alike: HashMap<Template, Vec<Arc<Subscription>>> = HashMap::new();
+        let joining: Vec<bool> = self.sessions.iter().map(joins).collect();
+        for (copy, _) in self.sessions.iter().zip(&joining).filter(|(_, joins)| **joins) {
+            alike.entry(copy.template.clone()).or_default().extend(copy.subs.iter().cloned());
+        }
+        alike.retain(|_, subs| subs.len() >= FANOUT_SESSIONS_MIN);
+        let mut joining = joining.into_iter();
+        self.sessions.retain(|copy| !(joining.next() == Some(true) && alike.contains_key(&copy.template)));
+        let groups: Arc<[_]> = alike.into_iter().map(|(template, subs)| FanoutGroup { template, subs }).collect();
+        self.groups = (!groups.is_empty()).then_some(groups);
+    }
+
+    /// Adds the copies for brokers behind one edge. Those in `observers` only observe. Returns `None` if the edge does
+    /// not carry the tenant or every plain message, or if a frame cannot be encoded.
+    pub(crate) fn add_edge(
+        &mut self,
+        shared: &Shared,
+        edge: &Edge,
+        brokers: &[BrokerIndex],
+        observers: &[BrokerIndex],
+        pattern: &Message<'_>,
+    ) -> Option<()> {
+        let (version, link) = (edge.version(), shared.link(edge.key())?);
+        if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN {
+            return None;
+        }
+        for brokers in brokers.chunks(TARGETS_MAX) {
+            let targets: SmallVec<[TargetGroups<'_>; 4]> = brokers.iter().copied().map(TargetGroups::plain).collect();
+            let template = encoder::relay_template(&targets, pattern)?;
+            let handles = Handles::of(pattern, brokers.iter().copied());
+            self.edges.push(EdgeCopy { template, link: Arc::clone(&link), handles, version });
+        }
+        self.is_wanted_elsewhere |= brokers.iter().any(|broker| !observers.contains(broker));
+        edge.may_send(pattern.tenant.key()).then_some(())
+    }
+
+    /// Returns true if the edges and this broker's incarnation are unchanged. The caller checks the table and the policy.
+    #[inline]
+    pub(crate) fn is_current(&self, incarnation: u64) -> bool {
+        self.edges.is_empty()
+            || self.incarnation == incarnation && self.edges.iter().all(|to| to.link.edge().version() == to.version)
+    }
+
+    /// Returns true if the payload is small enough to be copied into each frame.
+    #[inline]
+    pub(crate) fn takes(payload: &[u8]) -> bool {
+        #[cfg(test)]
+        if testing::is_off() {
+            return false;
+        }
+        payload.len() < SHARED_PAYLOAD_BYTES_MIN
+    }
+
+    /// Returns the approximate memory in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        /// Approximate size of one prepared copy.
+        const COPY_BYTES: usize = 160;
+        let groups = self.groups.iter().flat_map(|groups| groups.iter());
+        let grouped = groups.map(|group| COPY_BYTES + group.subs.len() * size_of::<usize>()).sum::<usize>();
+        (self.sessions.len() + self.edges.len()) * COPY_BYTES + grouped
+    }
+}
+
+/// Frames of fan-out groups that are not assigned to the sessions yet.
+#[derive(Debug)]
+pub(super) struct Open {
+    groups: Arc<[FanoutGroup]>,
+    tenant: Arc<Tenant>,
+    class: Class,
+    /// For each group: its frames, and the size in bytes of each frame.
+    written: Vec<(BytesMut, Vec<usize>)>,
+}
+
+impl Batch {
+    /// Writes a plain message into the prepared copies. Returns true if a subscriber gets it that is not an observer.
+    /// `whole` returns the same message for copies that need the general encoder.
+    #[inline]
+    pub(crate) fn send<'m>(
+        &mut self,
+        prepared: &Prepared,
+        message: &Plain<'_>,
+        whole: impl Fn() -> Message<'m>,
+    ) -> bool {
+        #[cfg(test)]
+        testing::sent();
+        self.beside = false;
+        let copies = prepared.sessions.len() + prepared.edges.len();
+        self.work.add_bytes(copies * (COPY_WORK_BYTES + message.body.payload.len()) + prepared.named_work_bytes);
+        match &prepared.groups {
+            Some(groups) => self.send_to_groups(groups, message),
+            None if self.open.is_some() => self.scatter(),
+            None => {}
+        }
+        let mut is_wanted = prepared.is_wanted_elsewhere || prepared.groups.is_some();
+        let frame = |bytes| Frame { bytes, seq: message.seq, ..Frame::default() };
+        let of = (message.tenant, message.class);
+        for copy in &prepared.sessions {
+            if !copy.is_taken() {
+                is_wanted |= self.deliver_whole(copy, &whole());
+                continue;
+            }
+            is_wanted |= copy.is_wanted;
+            let Some(target) = copy.subs.first().and_then(|sub| self.ports.of(sub.port(), &mut self.expected)) else {
+                continue;
+            };
+            let bytes = copy.template.write_into(&mut target.chunk, message);
+            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+            append(&mut target.items, frame(bytes), of, |()| true, || ());
+        }
+        for copy in &prepared.edges {
+            let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
+            let bytes =
+                copy.template.write_into(&mut target.chunk, message.seq, message.body.headers, message.body.payload);
+            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+            let same = |last: &Handles| last.are_same(&copy.handles);
+            append(&mut target.items, frame(bytes), of, same, || copy.handles.clone());
+        }
+        is_wanted
+    }
+
+    /// Delivers to subscriptions of which one has a maximum. The frame names only those that have not ended. Returns
+    /// true if it was delivered to a subscriber that is not an observer.
+    #[cold]
+    fn deliver_whole(&mut self, copy: &SessionCopy, message: &Message<'_>) -> bool {
+        let Some(sub) = copy.subs.first() else { return false };
+        self.deliver(sub.port(), sub.form(), copy.subs.iter(), message) && copy.is_wanted
+    }
+
+    /// Writes a message once for each group. Copies of the same message for other sessions may follow.
+    fn send_to_groups(&mut self, groups: &Arc<[FanoutGroup]>, message: &Plain<'_>) {
+        if self.open.as_ref().is_some_and(|open| !Arc::ptr_eq(&open.groups, groups)) {
+            self.scatter();
+        }
+        let mut open = self.open.take().unwrap_or_else(|| {
+            // Work of `scatter`, which gives each session all messages of its group at once.
+            self.work.add_many(groups.iter().map(|group| group.subs.len()).sum(), WORK_PREPARED_COPY);
+            let written = groups.iter().map(|_| (BytesMut::with_capacity(self.expected), Vec::new())).collect();
+            let (groups, tenant) = (Arc::clone(groups), Arc::clone(message.tenant));
+            Open { groups, tenant, class: message.class, written }
+        });
+        self.expected = 0;
+        for (group, (chunk, sizes)) in groups.iter().zip(&mut open.written) {
+            let bytes = group.template.write_into(chunk, message);
+            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+            self.work.add(WORK_PREPARED_COPY);
+            self.work.add_bytes(bytes);
+            sizes.push(bytes);
+        }
+        self.open = Some(open);
+        self.beside = true;
+    }
+
+    /// Assigns the frames of fan-out groups to their sessions. Must be called before later frames are collected.
+    pub(super) fn scatter(&mut self) {
+        let Some(Open { groups, tenant, class, written }) = self.open.take() else { return };
+        for (group, (chunk, sizes)) in groups.iter().zip(written) {
+            let runs = runs(shrunk(chunk), &sizes);
+            for sub in &group.subs {
+                // All of them, unless the subscription has got a maximum in the meantime.
+                let (taken, is_last) = sub.deliver(sizes.len() as u64);
+                if is_last {
+                    self.finished.push((sub.port().id(), sub.sid()));
+                }
+                let taken = usize::try_from(taken).unwrap_or(sizes.len());
+                let Some(target) = self.ports.of(sub.port(), &mut self.expected) else { continue };
+                target.items.extend(first(&runs, &sizes, taken).map(|frame| Item::shared(class, &tenant, frame)));
+            }
+        }
+    }
+}
+
+/// Divides frames in a row into queue entries of at most [`RUN_BYTES_MAX`] bytes. Only a larger frame exceeds that.
+fn runs(mut chunk: Bytes, sizes: &[usize]) -> Vec<QueuedFrame> {
+    let mut runs = Vec::new();
+    let (mut bytes, mut frames) = (0, 0);
+    for size in sizes {
+        if frames > 0 && bytes + size > RUN_BYTES_MAX {
+            runs.push(QueuedFrame::new(chunk.split_to(bytes)).with_frames(frames));
+            (bytes, frames) = (0, 0);
+        }
+        bytes += size;
+        frames += 1;
+    }
+    if frames > 0 {
+        runs.push(QueuedFrame::new(chunk).with_frames(frames));
+    }
+    runs
+}
+
+/// Returns the first `taken` frames of some runs.
+fn first<'r>(runs: &'r [QueuedFrame], sizes: &'r [usize], taken: usize) -> impl Iterator<Item = QueuedFrame> + 'r {
+    let mut left = taken;
+    let mut sizes = sizes.iter();
+    runs.iter().map_while(move |run| {
+        let frames = usize::try_from(run.frames).unwrap_or(usize::MAX);
+        if left == 0 {
+            return None;
+        }
+        if frames <= left {
+            left -= frames;
+            sizes.by_ref().take(frames).for_each(drop);
+            return Some(run.clone());
+        }
+        let bytes: usize = sizes.by_ref().take(left).sum();
+        let part = QueuedFrame::new(run.bytes.slice(..bytes.min(run.bytes.len())));
+        let part = part.with_frames(u32::try_from(left).unwrap_or(u32::MAX));
+        left = 0;
+        Some(part)
+    })
+}
+
+/// Switch and counter for tests that compare prepared copies with the general encoder.
+#[cfg(test)]
+pub(crate) mod testing {
+    use std::cell::Cell;
+
+    thread_local! {
+        static OFF: Cell<bool> = const { Cell::new(false) };
+        static SENT: Cell<usize> = const { Cell::new(0) };
+    }
+
+    pub(super) fn is_off() -> bool {
+        OFF.get()
+    }
+
+    pub(super) fn sent() {
+        SENT.set(SENT.get() + 1);
+    }
+
+    /// Number of messages of this thread that were written into prepared copies.
+    pub(crate) fn sent_prepared() -> usize {
+        SENT.get()
+    }
+
+    /// Runs a function without the use of prepared copies.
+    pub(crate) fn without_prepared<T>(run: impl FnOnce() -> T) -> T {
+        OFF.set(true);
+        let result = run();
+        OFF.set(false);
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_have_whole_frames_and_end_with_a_subscription() {
+        let sizes = [1_000, 2_000, 1_096, 4_200, 10, 20];
+        let chunk = Bytes::from((0..sizes.iter().sum()).map(|at: usize| at.to_le_bytes()[0]).collect::<Vec<_>>());
+        let runs = runs(chunk.clone(), &sizes);
+        let shape = |runs: &[QueuedFrame]| runs.iter().map(|run| (run.bytes.len(), run.frames)).collect::<Vec<_>>();
+        assert_eq!(shape(&runs), [(4_096, 3), (4_200, 1), (30, 2)]);
+        for taken in 0..=sizes.len() {
+            let part: Vec<_> = first(&runs, &sizes, taken).collect();
+            let bytes = part.iter().flat_map(|run| run.bytes.to_vec()).collect::<Vec<_>>();
+            assert_eq!(bytes, chunk[..sizes[..taken].iter().sum()], "{taken}");
+            assert_eq!(part.iter().map(|run| run.frames as usize).sum::<usize>(), taken);
+        }
+    }
+}

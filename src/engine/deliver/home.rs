@@ -1,0 +1,149 @@
+//! Messages between the clients of a tenant and its home: the broker that stores its streams.
+//!
+//! The home gets a copy of its own, always in an acknowledged class: `ctrl` for requests, `bulk` for messages to store. At the
+//! home, copies wait in [queues](crate::shared::home_queues) with their true sender. The home answers through a [port](crate::session::home_port).
+//!
+//! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent can read
+//! the messages that another one pulls, or make the home write to others for it.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
+use glocal_core::limits::WORK_TABLE_NODE;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, RawName};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::pulls::SessionPulls;
+use glocal_core::table::{Match, Withholding};
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::Undelivered;
+use parking_lot::Mutex;
+
+use crate::deliver::batch::Batch;
+use crate::deliver::routed;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+use crate::shared::home_queues::token;
+
+pub(crate) mod pull;
+
+use pull::{Status, timeout};
+
+/// Copy for the home, which the messages of one name need.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HomeCopy {
+    pub(crate) broker: BrokerIndex,
+    pub(crate) group: HomeGroup,
+    pub(crate) class: Class,
+}
+
+impl HomeCopy {
+    /// Returns the copy for a name with the subscribers `found`, or `None` if the home does not want the name.
+    #[inline]
+    pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
+        let is_request = is_for_home(name.as_str());
+        if !is_request && (found.homes.is_empty() || !may_be_stored(name)) {
+            return None;
+        }
+        let broker = shared.brokers().index(&tenant.section().streams.as_ref()?.home)?;
+        if is_request {
+            return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
+        }
+        let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
+        Some(Self { broker, group: of_home.map(|(_, group)| *group).min()?, class: Class::Bulk })
+    }
+}
+
+/// Queues a message that another broker has sent to `group`. Returns false if this broker is not the home, or does not want it.
+///
+/// # Errors
+/// [`Full`].
+pub(crate) fn accept(
+    shared: &Shared,
+    message: &Message<'_>,
+    found: &Match,
+    group: HomeGroup,
+    now: Time,
+) -> Result<bool, Full> {
+    let wanted = HomeCopy::of(shared, message.tenant, message.destination.raw(), found);
+    let Some(copy) = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group) else { return Ok(false) };
+    if message.redelivered && copy.class == Class::Bulk {
+        // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat it safely.
+        message.tenant.counters().class(copy.class).dropped(DropReason::Repeat, 1);
+    } else {
+        shared.reliable.home.push(message, None, now)?;
+    }
+    Ok(true)
+}
+
+/// Delivers an answer of the home to its requester on this broker. Returns false if the requester does not listen any more.
+///
+/// # Errors
+/// [`Full`].
+pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
+    let (table, section) = (message.tenant.table(), message.tenant.section());
+    let session = token(message.reply_token.unwrap_or(0), shared.incarnation());
+    let (inbox, class) = (message.destination.raw(), message.destination.class());
+    let (subs, nodes) = table.subscriptions_of(session, class, inbox);
+    batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
+    let Some(port) = subs.first().map(|sub| sub.port()) else { return Ok(false) };
+    // The home has checked the shown subject, too, but it may have an older bundle.
+    let shown = message.shown.and_then(|shown| RawName::parse(shown.as_bytes()).ok());
+    for name in shown.into_iter().chain([inbox]) {
+        if let Err(reason) = section.check_delivery(port.principal(), name) {
+            let copy = Withholding { reason, subscriber: Arc::clone(port.principal()), copies: 1 };
+            message.tenant.note_withheld(name, [&copy], now);
+            return Ok(false);
+        }
+    }
+    if port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
+        return Ok(false);
+    }
+    let moved = moved_pulls(port, message);
+    if moved.is_some_and(|pulls| pulls.lock().keep_for_repeat(inbox.as_str())) {
+        port.retry();
+        return Ok(true);
+    }
+    // Only the session's broker still knows the rest of such pulls.
+    let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
+    let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
+    batch.begin();
+    if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(port), message, now) {
+        return Err(Full);
+    }
+    count_answer(port, message);
+    Ok(subs.iter().filter(|sub| batch.deliver_to(sub, message)).count() > 0)
+}
+
+/// Returns the pulls of a session if the message says that the home has lost count of them.
+fn moved_pulls<'p>(port: &'p SessionHandle, message: &Message<'_>) -> Option<&'p Mutex<SessionPulls>> {
+    let is_moved = message.shown == Some("") && Status::parse(message.headers) == Some(Status::Moved);
+    port.pulls().filter(|_| is_moved)
+}
+
+/// Counts an answer against the pulls of its inbox.
+fn count_answer(port: &SessionHandle, message: &Message<'_>) {
+    let Some(pulls) = port.pulls() else { return };
+    let inbox = message.destination.raw().as_str();
+    if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
+        let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
+        pulls.lock().served(inbox, bytes as u64);
+    } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
+        pulls.lock().ended(inbox, unfilled);
+    }
+}
+
+/// Tells the home on another broker that no session has received a message or status of a consumer.
+pub(crate) fn report_undelivered(shared: &Shared, message: &Message<'_>, now: Time) {
+    if message.destination.class() == Class::Bulk {
+        let body = Undelivered {
+            token: message.reply_token.unwrap_or(0),
+            inbox: message.destination.raw().as_str().to_owned(),
+            reply: String::from_utf8_lossy(message.reply).into_owned(),
+        };
+        // If the report is lost, the lease expires.
+        routed::send(shared, message.tenant, message.sender.origin(), &body.into(), now);
+    }
+}

@@ -1,0 +1,143 @@
+//! Delivery of one message to its subscribers on this broker.
+//!
+//! The message comes from a session here, from a lane of a bridge, or from the stored messages of a reliable class. The caller
+//! chooses its subscriptions. [`LocalDelivery`] collects the copies, in as many turns as they need, and counts the sessions.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::home::is_for_home;
+use glocal_core::limits::WORK_GROUP_NAMED;
+use glocal_core::name::{NameForm, QueueGroup, RawName};
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::quota::work::Work;
+use glocal_core::table::{Match, PortTarget, choose_local};
+use glocal_core::time::Time;
+
+use crate::deliver::batch::Batch;
+use crate::message::matches::Pause;
+use crate::message::{Message, encoder};
+use crate::shared::flows::LocalDelivery;
+
+/// Subscriptions of one session that get a message in one step.
+pub(crate) struct Piece<'f> {
+    port: &'f Arc<SessionHandle>,
+    form: NameForm,
+    subs: &'f [Arc<Subscription>],
+    /// True if this is the first piece for the session.
+    is_first: bool,
+}
+
+impl<'f> Piece<'f> {
+    /// Returns the pieces for the plain subscriptions of a session.
+    pub(crate) fn plain(target: &'f PortTarget) -> impl Iterator<Item = Self> {
+        let PortTarget { port, form, subs } = target;
+        let pieces = subs.chunks(encoder::of(port).turn_subs_max()).enumerate();
+        pieces.map(move |(at, subs)| Self { port, form: *form, subs, is_first: at == 0 })
+    }
+
+    /// Returns the piece for the chosen member of a queue group.
+    pub(crate) fn member(sub: &'f Arc<Subscription>) -> Self {
+        Self { port: sub.port(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true }
+    }
+}
+
+/// Queue group and its chosen member here, if it has one.
+pub(crate) type Served<'f> = (&'f QueueGroup, Option<&'f Arc<Subscription>>);
+
+/// Chooses a member here for each queue group that a message of another broker names. `turn` spreads the choice.
+pub(crate) fn members<'f>(
+    found: &'f Match,
+    groups: &'f [QueueGroup],
+    turn: u64,
+    work: &mut Work,
+) -> impl Iterator<Item = Served<'f>> + use<'f> {
+    work.add_many(groups.len(), WORK_GROUP_NAMED);
+    let member = move |name| choose_local(found.group(name)?, turn, |sub| !sub.is_over());
+    groups.iter().map(move |name| (name, member(name)))
+}
+
+/// Reason why not all copies of a message are collected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// A target has no room in a reliable class, or the tenant has no memory for the list of subscribers. Nothing was
+    /// collected since the last pause.
+    Full,
+    /// The turn is over. The next one must collect the rest.
+    Paused,
+}
+
+impl From<Pause> for Stop {
+    fn from(pause: Pause) -> Self {
+        match pause {
+            Pause::Turn => Self::Paused,
+            Pause::Memory => Self::Full,
+        }
+    }
+}
+
+impl LocalDelivery {
+    /// Collects the copies for a list of pieces, and continues after a pause. The caller must pass the same list each
+    /// time. `goes_on` is called after each piece, and returns true if another one may follow in this turn. Returns
+    /// false if pieces are left.
+    pub(crate) fn deliver<'f>(
+        &mut self,
+        pieces: impl Iterator<Item = Piece<'f>>,
+        message: &Message<'_>,
+        batch: &mut Batch,
+        mut goes_on: impl FnMut(&mut Batch) -> bool,
+    ) -> bool {
+        let mut may_follow = true;
+        for Piece { port, form, subs, is_first } in pieces.skip(self.pieces) {
+            if !may_follow {
+                return false;
+            }
+            self.pieces += 1;
+            self.is_counted &= !is_first;
+            if batch.deliver(port, form, subs.iter(), message) {
+                let counts = subs.iter().any(|sub| !sub.is_observer());
+                self.sessions += usize::from(counts && !self.is_counted);
+                self.is_counted |= counts;
+            }
+            may_follow = goes_on(batch);
+        }
+        true
+    }
+
+    /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups without a
+    /// member are counted and passed to `without`. Withheld copies are counted. If a session may answer the message, the route of
+    /// the reply is stored.
+    pub(crate) fn finish<'f>(
+        &mut self,
+        found: &Match,
+        members: impl Iterator<Item = Served<'f>>,
+        message: &Message<'_>,
+        now: Time,
+        batch: &mut Batch,
+        mut without: impl FnMut(&QueueGroup),
+    ) {
+        let name = message.destination.raw();
+        if let Some(withheld) = found.withheld.as_ref().filter(|_| !message.groups_only) {
+            message.tenant.note_withheld(name, withheld.plain(), now);
+        }
+        for (group, sub) in members {
+            if sub.is_some_and(|sub| batch.deliver_to(sub, message)) {
+                self.sessions += 1;
+            } else {
+                message.tenant.counters().class(message.destination.class()).dropped(DropReason::NoMember, 1);
+                if let Some(withheld) = &found.withheld {
+                    message.tenant.note_withheld(name, withheld.of_group(group), now);
+                }
+                without(group);
+            }
+        }
+        if self.sessions > 0
+            && let Ok(reply) = RawName::parse(message.reply)
+            && !is_for_home(reply.as_str())
+        {
+            let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
+            message.tenant.remember_reply(reply.as_str(), route, now);
+        }
+    }
+}

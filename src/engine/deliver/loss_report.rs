@@ -1,0 +1,112 @@
+//! Loss reports for `live` and `tele`: the questions and answers of [`glocal_core::delivery::loss_report`].
+//!
+//! Copies are counted under the lock of their lane ([`note`]). The question is queued in the same lane under the same
+//! lock ([`tick`]), so it follows all copies that it asks about. A lost question is sent again.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::loss_report::{CLASSES, Sent};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::{Control, LossQuery, LossReport};
+
+use crate::deliver::routed;
+use crate::shared::Shared;
+use crate::shared::link::Handles;
+
+/// Counts frames for a lane, even if it has no room for them. The first broker in `handles` is the origin; the rest are
+/// targets.
+pub(crate) fn note(shared: &Shared, tenant: &Tenant, class: Class, handles: &Handles, frames: u32) {
+    let Some(((origin, _), targets)) = handles.brokers.split_first() else { return };
+    let is_own = *origin == shared.own && !class.is_reliable();
+    if is_own && tenant.loss_reports().send(class, targets.iter().map(|(target, _)| *target), u64::from(frames)) {
+        shared.open_loss_reports.lock().insert(tenant.key());
+    }
+}
+
+/// Sends the questions that are due. Copies count as lost if their target has not answered for too long. Called about
+/// once a second.
+pub(crate) fn tick(shared: &Shared, now: Time) {
+    let open = std::mem::take(&mut *shared.open_loss_reports.lock());
+    let tenants = shared.tenants();
+    let mut still = Vec::new();
+    for tenant in open.into_iter().filter_map(|key| tenants.by_key(key)) {
+        CLASSES.into_iter().for_each(|class| ask(shared, tenant, class, now));
+        if !tenant.loss_reports().rest() {
+            still.push(tenant.key());
+        }
+    }
+    shared.open_loss_reports.lock().extend(still);
+}
+
+/// Starts a new incarnation of this broker. Open copies of the previous one count as lost.
+pub(crate) fn begin_incarnation(shared: &Shared) {
+    for tenant in shared.tenants().iter().flat_map(|tenant| tenant.handles()) {
+        for (class, lost) in CLASSES.into_iter().zip(tenant.loss_reports().begin_incarnation()) {
+            tenant.counters().class(class).lost.add(lost);
+        }
+    }
+}
+
+/// Forgets counts for incarnations after the given one, which `broker` never had.
+pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
+    let tenants = shared.tenants();
+    tenants
+        .iter()
+        .flat_map(|tenant| tenant.handles())
+        .for_each(|tenant| tenant.loss_reports().forget_later_incarnation(broker, incarnation));
+}
+
+fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
+    let (mut due, mut lost) = (Vec::new(), 0);
+    tenant.loss_reports().sent(class, |sent| {
+        for (target, sent) in sent.iter_mut() {
+            lost += sent.give_up(now);
+            due.extend(Some(*target).filter(|_| sent.is_due(now)));
+        }
+    });
+    tenant.counters().class(class).lost.add(lost);
+    for target in due {
+        let question = || {
+            let copies = tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
+            let copies = copies.flatten().unwrap_or(0);
+            Control::from(LossQuery { class: class.code(), incarnation: shared.incarnation(), copies })
+        };
+        if !routed::send_behind(shared, tenant, class, target, question, now) {
+            // The target is unreachable. Its time to answer starts now.
+            tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
+        }
+    }
+}
+
+/// Processes a question or an answer of another broker. Returns any other control frame.
+pub(crate) fn on_routed(
+    shared: &Shared,
+    tenant: &Tenant,
+    (from, answered_in): (BrokerIndex, u64),
+    control: Control,
+    now: Time,
+) -> Option<Control> {
+    match control {
+        Control::LossQuery(LossQuery { class: code, incarnation, copies }) => {
+            let class = Class::from_code(code)?;
+            let received = tenant.loss_reports().received(class, from, incarnation);
+            let body = LossReport { class: code, incarnation, copies, received };
+            routed::send(shared, tenant, from, &body.into(), now);
+        }
+        Control::LossReport(LossReport { class, incarnation, copies, received }) => {
+            let class = Class::from_code(class).filter(|_| incarnation == shared.incarnation())?;
+            let counters = tenant.counters().class(class);
+            let answer = |sent: &mut Sent| sent.answer(answered_in, copies, received);
+            match tenant.loss_reports().sent(class, |sent| sent.get_mut(&from).and_then(answer)).flatten() {
+                Some(lost) => counters.lost.add(lost),
+                None => counters.dropped(DropReason::BadTarget, 1),
+            }
+        }
+        other => return Some(other),
+    }
+    None
+}

@@ -1,0 +1,158 @@
+//! Acknowledged delivery: connects the flows of `glocal_core::delivery::reliable` with real messages.
+//!
+//! - A session's publish reserves room and is stored ([`publish()`]).
+//! - A message of another broker is delivered in sequence ([`arrive`]) and acknowledged once it is in all lanes
+//!   ([`flush`]).
+//! - Messages without an acknowledgement are retransmitted ([`tick`]).
+//! - Acknowledgements and refusals of other brokers are processed in [`on_routed`].
+//!
+//! The state is in [`crate::shared::flows`]. Each lock belongs to one tenant and class, and is never held while waiting.
+
+use std::sync::Arc;
+
+use glocal_core::delivery::reliable::outgoing::{Finished, Way};
+use glocal_core::keys::TenantKey;
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::time::Time;
+use glocal_wire::control::{Ack, Delivered, Overflowed, Unsendable};
+
+use crate::deliver::batch::{Batch, Refused};
+use crate::deliver::local::Stop;
+use crate::deliver::routed;
+use crate::message::encoder;
+use crate::shared::Shared;
+use crate::shared::flows::{OwedAck, Waiting};
+
+mod arrival;
+mod publish;
+mod request;
+mod retransmit;
+
+pub(crate) use arrival::{Arrived, arrive};
+pub(crate) use publish::{Awaited, Chosen, Publisher, Targets, publish, take_room};
+pub(crate) use request::unserved;
+pub use retransmit::tick;
+pub(crate) use retransmit::{begin_incarnation, incarnations, on_routed};
+
+/// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
+/// messages.
+pub fn flush(batch: &mut Batch, shared: &Shared, now: Time) {
+    batch.push(shared, now);
+    acknowledge(batch, shared, now);
+    std::mem::take(&mut batch.refused).into_iter().for_each(|refused| refuse(shared, refused, now));
+}
+
+/// Flushes a batch that has become large. Otherwise a burst of small messages to many subscriptions could take
+/// unlimited memory.
+pub(crate) fn relieve(batch: &mut Batch, shared: &Shared, now: Time) {
+    if batch.is_heavy() {
+        flush(batch, shared, now);
+    }
+}
+
+/// Flushes a large batch between two copies of a message. Returns false if the turn is over.
+pub(crate) fn goes_on(batch: &mut Batch, shared: &Shared, now: Time) -> bool {
+    relieve(batch, shared, now);
+    !batch.work.is_spent()
+}
+
+/// Acknowledges messages that are in all lanes, and delivers the stored messages that follow them. This has its own budget of
+/// work. The rest waits for the next flush.
+fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
+    if batch.owed_acks.is_empty() {
+        return;
+    }
+    let caller = std::mem::take(&mut batch.work);
+    let mut owed = std::mem::take(&mut batch.owed_acks);
+    owed.retain_mut(|ack| !acknowledge_origin(ack, batch, shared, now));
+    // The next turn begins with another origin.
+    let further = usize::from(owed.len() > 1);
+    owed.rotate_left(further);
+    (batch.owed_acks, batch.work) = (owed, caller);
+}
+
+/// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more stored
+/// messages.
+fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, now: Time) -> bool {
+    let OwedAck { flow, tenant, origin, deliverer, is_due, unaware_origin } = owed;
+    loop {
+        let mut incoming = flow.incoming.lock();
+        let acknowledgement = incoming.acknowledge(*origin, *deliverer);
+        let (mut collected, mut is_over) = (false, true);
+        while let Some((seq, stored)) = incoming.ready(*origin, *deliverer, now) {
+            let stored = Arc::clone(stored);
+            is_over = !batch.work.is_spent();
+            if batch.is_heavy() || !is_over {
+                break;
+            }
+            match arrival::deliver_stored(shared, tenant, flow, (seq, &stored), now, batch) {
+                Ok(()) => {
+                    incoming.delivered(*origin, seq, *deliverer, &flow.budget, now);
+                    *is_due = true;
+                }
+                Err(Stop::Paused) => incoming.delivered_partly(*origin, *deliverer, now),
+                Err(Stop::Full) => break,
+            }
+            collected = true;
+        }
+        drop(incoming);
+        if collected {
+            batch.push(shared, now);
+            continue;
+        }
+        if !std::mem::take(is_due) {
+            return is_over;
+        }
+        let class = flow.class.code();
+        let known = acknowledgement.filter(|a| unaware_origin.is_none_or(|incarnation| incarnation == a.incarnation));
+        let body = match (known, *unaware_origin) {
+            (Some(a), _) => Delivered { class, incarnation: a.incarnation, through: a.through, gap: a.gap },
+            (None, Some(incarnation)) => Delivered { class, incarnation, through: 0, gap: false },
+            (None, None) => return is_over,
+        };
+        routed::send(shared, tenant, *origin, &body.into(), now);
+        return is_over;
+    }
+}
+
+/// Reports to the origin of a message, which may be this broker, that an edge had no room for it. Targets that the
+/// message can never reach are given up. Later messages continue, and the publisher is informed at the next [`tick`] of
+/// the origin.
+fn refuse(shared: &Shared, refused: Refused, now: Time) {
+    let Refused { tenant, class, origin, incarnation, seq, never } = refused;
+    if origin != shared.own {
+        let class = class.code();
+        if never.is_empty() {
+            routed::send(shared, &tenant, origin, &Overflowed { class, incarnation, seq }.into(), now);
+        }
+        for target in never.iter().filter_map(|target| shared.brokers().name(*target).map(ToString::to_string)) {
+            routed::send(shared, &tenant, origin, &Unsendable { class, incarnation, seq, target }.into(), now);
+        }
+        return;
+    }
+    let Some(flows) = shared.reliable.known(tenant.key()) else { return };
+    let flow = flows.of(class);
+    if never.is_empty() {
+        return flow.outgoing.lock().dropped(seq, now);
+    }
+    let orphans = flow.outgoing.lock().refuse(seq, never, &flow.budget);
+    flow.orphans.lock().extend(orphans);
+    flow.wake();
+}
+
+/// Returns the first hop towards a broker, if its edge carries the tenant now.
+fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<Way> {
+    let edge = &routes.hop(broker)?.edge;
+    let link = shared.link(edge.key())?;
+    link.edge().may_send(tenant).then(|| Way { edge: edge.key(), bridge: edge.bridge() })
+}
+
+/// Acknowledges completed publishes to their sessions.
+fn acknowledge_publishes(finished: impl IntoIterator<Item = Finished<Waiting>>) {
+    for Finished { to, targets } in finished {
+        encoder::answer(&to.port, &Ack { seq: to.number, targets: to.reported_targets.unwrap_or(targets) }.into());
+    }
+}
+
+#[cfg(test)]
+mod tests;

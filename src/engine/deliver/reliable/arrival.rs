@@ -1,0 +1,196 @@
+//! Messages of reliable classes that have reached their target: queued in sequence for the sessions, or stored.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::incoming::{Deliverer, Place, Verdict};
+use glocal_core::delivery::reliable::outgoing::Step;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
+use glocal_core::name::QueueGroup;
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::Memberless;
+use smallvec::SmallVec;
+
+use crate::deliver::batch::Batch;
+use crate::deliver::local::{Piece, Served, Stop, members};
+use crate::deliver::{home, routed};
+use crate::message::Message;
+use crate::shared::Shared;
+use crate::shared::flows::{Flow, LocalDelivery, OwedAck, StoredDelivery, StoredMessage};
+
+pub(crate) struct Arrived<'a, 'm> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) message: &'a Message<'m>,
+    pub(crate) groups: &'a [QueueGroup],
+    pub(crate) step: Step,
+    pub(crate) deliverer: Deliverer,
+    /// Number that selects the members of queue groups.
+    pub(crate) turn: u64,
+}
+
+/// Processes a message for this broker. `found` are its subscribers. Returns false if the message is malformed.
+pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time, batch: &mut Batch) -> bool {
+    let Arrived { shared, message, groups, step, deliverer, turn } = *arrived;
+    let (tenant, class, origin) = (message.tenant, message.destination.class(), message.sender.origin());
+    let counters = tenant.counters().class(class);
+    let flow = Arc::clone(shared.reliable.flows(tenant.key()).of(class));
+    if message.incarnation > shared.reliable.incarnation(origin) {
+        // The message may be ahead of the origin's signed incarnation. If it is valid, the origin retransmits it.
+        counters.dropped(DropReason::Early, 1);
+        return true;
+    }
+    if step.incarnation != shared.incarnation() {
+        // The origin does not know this incarnation yet. The acknowledgement contains it.
+        counters.dropped(DropReason::Late, 1);
+        owe_ack(batch, &flow, tenant, arrived, Some(message.incarnation));
+        return true;
+    }
+    let bytes = super::publish::cost(message);
+    let place = Place { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
+    let budget = &flow.budget;
+    let mut ended = Vec::new();
+    let mut incoming = flow.incoming.lock();
+    let verdict = incoming.offer(&place, deliverer, budget, now, &mut ended);
+    counters.dropped(DropReason::OriginGone, ended.len() as u64);
+    let is_delivered = match (verdict, found) {
+        (Verdict::Deliver, None) => return true,
+        (Verdict::Deliver, Some(found)) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
+            let local = &mut LocalDelivery::default();
+            deliver(shared, (found, local), (groups, turn), message, now, batch, |_| true).is_ok()
+        }
+        // The delivery of a stored message may take several turns.
+        _ => false,
+    };
+    match verdict {
+        _ if is_delivered => incoming.delivered(origin, message.seq, deliverer, budget, now),
+        Verdict::Deliver | Verdict::Early => {
+            let stored = StoredMessage::of(message, &mut batch.scratch);
+            let stored = StoredMessage { groups: groups.iter().cloned().collect(), ..stored };
+            incoming.keep(&place, Arc::new(stored), budget);
+        }
+        Verdict::Repeat => counters.dropped(DropReason::Repeat, 1),
+        Verdict::Stale => counters.dropped(DropReason::Late, 1),
+        Verdict::Full | Verdict::TooMany => counters.dropped(DropReason::Early, 1),
+        Verdict::Malformed => counters.dropped(DropReason::Malformed, 1),
+    }
+    drop(incoming);
+    match verdict {
+        Verdict::Malformed => return false,
+        Verdict::Stale | Verdict::TooMany => {}
+        _ => owe_ack(batch, &flow, tenant, arrived, None),
+    }
+    true
+}
+
+/// Notes that an origin needs an acknowledgement, once for each batch.
+fn owe_ack(
+    batch: &mut Batch,
+    flow: &Arc<Flow>,
+    tenant: &Arc<Tenant>,
+    arrived: &Arrived<'_, '_>,
+    unaware_origin: Option<u64>,
+) {
+    let origin = arrived.message.sender.origin();
+    match batch.owed_acks.iter_mut().find(|one| one.origin == origin && Arc::ptr_eq(&one.flow, flow)) {
+        Some(one) => (one.is_due, one.unaware_origin) = (true, one.unaware_origin.or(unaware_origin)),
+        None => batch.owed_acks.push(OwedAck {
+            flow: Arc::clone(flow),
+            tenant: Arc::clone(tenant),
+            origin,
+            deliverer: arrived.deliverer,
+            is_due: true,
+            unaware_origin,
+        }),
+    }
+}
+
+/// Delivers a stored message, in as many turns as it needs.
+///
+/// # Errors
+/// [`Stop`].
+pub(super) fn deliver_stored(
+    shared: &Shared,
+    tenant: &Arc<Tenant>,
+    flow: &Flow,
+    (seq, stored): (u64, &StoredMessage),
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Stop> {
+    let Some(message) = stored.message(tenant, flow.class, seq) else { return Ok(()) };
+    let mut deliveries = flow.deliveries.lock();
+    let key = (message.sender.origin(), message.incarnation);
+    let delivery = deliveries.entry(key).or_insert_with(|| StoredDelivery::new(tenant, &flow.lists));
+    if delivery.seq != seq {
+        (delivery.seq, delivery.local) = (seq, LocalDelivery::default());
+    }
+    let StoredDelivery { matches, local, .. } = delivery;
+    let found = if local.pieces > 0 {
+        // A delivery that has begun continues with the same subscribers, even if the table has changed.
+        matches.entries.last().ok_or(Stop::Paused)?
+    } else {
+        matches.subscribers(tenant, flow.class, message.destination.raw(), &mut batch.work)?
+    };
+    let goes_on = |batch: &mut Batch| !batch.is_heavy() && !batch.work.is_spent();
+    let delivered = deliver(shared, (found, local), (&stored.groups, seq), &message, now, batch, goes_on);
+    if delivered != Err(Stop::Paused) {
+        // The next call or the next tick drops the rest.
+        *local = LocalDelivery::default();
+        matches.settle(&mut batch.work);
+    }
+    delivered
+}
+
+/// Delivers to all local subscribers if all their lanes have room. Lanes of observers are not checked.
+///
+/// # Errors
+/// [`Stop`].
+fn deliver(
+    shared: &Shared,
+    (found, local): (&Match, &mut LocalDelivery),
+    (groups, turn): (&[QueueGroup], u64),
+    message: &Message<'_>,
+    now: Time,
+    batch: &mut Batch,
+    goes_on: impl FnMut(&mut Batch) -> bool,
+) -> Result<(), Stop> {
+    if message.shown.is_some() {
+        if !home::deliver(shared, message, now, batch).map_err(|_| Stop::Full)? {
+            home::report_undelivered(shared, message, now);
+        }
+        return Ok(());
+    }
+    if let [name] = groups
+        && let Some(group) = HomeGroup::of(name)
+    {
+        if !home::accept(shared, message, found, group, now).map_err(|_| Stop::Full)? {
+            without_member(shared, message, name, now);
+        }
+        return Ok(());
+    }
+    batch.begin();
+    let members: SmallVec<[Served<'_>; 2]> = members(found, groups, turn, &mut batch.work).collect();
+    let ports = if message.groups_only { &[] } else { found.ports.as_slice() };
+    if local.pieces == 0 {
+        let plain = ports.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
+        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.port()));
+        if !batch.have_room(plain.map(|target| &target.port).chain(members_of), message, now) {
+            return Err(Stop::Full);
+        }
+    }
+    if !local.deliver(ports.iter().flat_map(Piece::plain), message, batch, goes_on) {
+        return Err(Stop::Paused);
+    }
+    local.finish(found, members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));
+    Ok(())
+}
+
+/// Reports to the origin that a queue group has no member here, so that it chooses another broker.
+fn without_member(shared: &Shared, message: &Message<'_>, group: &QueueGroup, now: Time) {
+    let class = message.destination.class().code();
+    let (incarnation, seq) = (message.incarnation, message.seq);
+    let body = Memberless { class, incarnation, seq, group: group.as_str().to_owned() };
+    routed::send(shared, message.tenant, message.sender.origin(), &body.into(), now);
+}

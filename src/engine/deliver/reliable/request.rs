@@ -1,0 +1,117 @@
+//! Requests in unacknowledged classes. They are stored for a moment, in case a target has no subscriber left. Another
+//! member of the queue group is then chosen. If there is none, the requester is informed.
+//!
+//! Interest takes time to cross the mesh, and a member may leave meanwhile. The target then answers with
+//! [`glocal_wire::control::Unserved`]. Other `live` and `tele` messages are not stored: without a subscriber, the
+//! target counts them as `no-member`.
+
+use std::sync::Arc;
+
+use glocal_core::delivery::reliable::outgoing::{Groups, Sending};
+use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, UNSERVED_GROUPS_MAX};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, QueueGroup};
+use glocal_core::time::Time;
+use glocal_wire::control::Unserved;
+use smallvec::SmallVec;
+
+use super::publish::cost;
+use super::retransmit::{Replacement, Retransmitter};
+use super::{Awaited, Chosen};
+use crate::deliver::batch::Batch;
+use crate::deliver::routed;
+use crate::message::{Message, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::flows::{Kept, RequestTarget, StoredMessage};
+
+impl Awaited {
+    /// Stores a part of a request in an unacknowledged class, with its targets.
+    pub(crate) fn keep(
+        &self,
+        shared: &Shared,
+        message: &Message<'_>,
+        chosen: &[Chosen<'_>],
+        now: Time,
+        batch: &mut Batch,
+    ) {
+        let Some(requester) = &self.requester else { return };
+        let of = |one: &Chosen<'_>| {
+            (one.target.broker, one.plain, one.target.groups.iter().map(|group| (*group).clone()).collect())
+        };
+        let targets: SmallVec<[RequestTarget; 2]> = chosen.iter().filter(|one| !one.observes).map(of).collect();
+        if targets.is_empty() {
+            return;
+        }
+        let stored = Arc::new(StoredMessage {
+            requester: Some(requester.clone()),
+            ..StoredMessage::of(message, &mut batch.scratch)
+        });
+        let key = (message.destination.class().code(), message.sender.info.session, message.seq);
+        let bytes = cost(message);
+        let flows = shared.reliable.flows(message.tenant.key());
+        let mut latest = flows.requests.lock();
+        latest.shrink(REQUESTS_KEPT_MAX - 1, REQUESTS_BYTES_MAX.saturating_sub(bytes), now);
+        if !latest.reserve(message.tenant, bytes) {
+            return;
+        }
+        latest.bytes += bytes;
+        latest.order.push_back((now, key));
+        latest.kept.insert(key, Kept { stored, targets, bytes });
+    }
+}
+
+/// Reports to the origin of a request that it was not delivered here. `groups` have no member left. `plain` is true if
+/// the request reached plain subscribers.
+pub(crate) fn unserved(shared: &Shared, message: &Message<'_>, mut groups: Vec<String>, plain: bool, now: Time) {
+    groups.truncate(UNSERVED_GROUPS_MAX);
+    let body = Unserved {
+        class: message.destination.class().code(),
+        incarnation: message.incarnation,
+        session: message.sender.info.session,
+        seq: message.seq,
+        groups,
+        plain,
+    };
+    routed::send(shared, message.tenant, message.sender.origin(), &body.into(), now);
+}
+
+impl Retransmitter<'_> {
+    /// Processes the report that a target could not deliver a request. Chooses another member for each group, or informs
+    /// the requester if no possible answer is left. Returns false if the request did not go to that target.
+    pub(super) fn on_unserved(&mut self, from: BrokerIndex, body: &Unserved) -> bool {
+        let Some(class) = Class::from_code(body.class) else { return false };
+        let Some(flows) = self.shared.reliable.known(self.tenant.key()) else { return false };
+        let mut latest = flows.requests.lock();
+        let Some((kept, at)) = latest.kept.get_mut(&(body.class, body.session, body.seq)).and_then(|kept| {
+            let at = kept.targets.iter().position(|(broker, ..)| *broker == from)?;
+            Some((kept, at))
+        }) else {
+            return false;
+        };
+        let (_, plain, mut groups) = kept.targets.remove(at);
+        groups.retain(|group| body.groups.iter().any(|name| name == group.as_str()));
+        let stored = Arc::new(kept.stored.redirected(from));
+        let mut lost = usize::from(plain && !body.plain);
+        let mut instead: SmallVec<[(BrokerIndex, QueueGroup); 1]> = SmallVec::new();
+        for group in groups {
+            match self.choose_other_member(class, body.seq, &stored, &group) {
+                Some(Replacement::Here) => {}
+                Some(Replacement::There(other)) => instead.push((other, group)),
+                None => lost += 1,
+            }
+        }
+        if !instead.is_empty() {
+            kept.stored = Arc::clone(&stored);
+            kept.targets
+                .extend(instead.iter().map(|(other, group)| (*other, false, Groups::from_iter([group.clone()]))));
+        }
+        drop(latest);
+        for (target, group) in instead {
+            let (groups, step) = (Groups::from_iter([group]), TargetGroups::plain(target).step);
+            let sending = Sending { seq: body.seq, target, groups, step, message: Arc::clone(&stored) };
+            self.send(class, &sending);
+        }
+        stored.lose_answers(self.tenant, class, lost, self.batch);
+        true
+    }
+}

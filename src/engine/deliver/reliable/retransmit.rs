@@ -1,0 +1,381 @@
+//! Everything after the first attempt: retransmission, choice of other targets, and reports of other brokers.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Sending, Wanted, Way};
+use glocal_core::home::HomeGroup;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::QUALIFIED_BYTES_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
+use glocal_core::table::choose_local;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::{Control, Delivered, Memberless, NoResponders, clip};
+use smallvec::SmallVec;
+
+use super::{acknowledge_publishes, refuse, relieve, way};
+use crate::deliver::batch::{Batch, Refused};
+use crate::deliver::forward::relay_to;
+use crate::message::{Message, TargetGroups, encoder};
+use crate::shared::Shared;
+use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
+
+/// Retransmits due messages, delivers messages that waited for room in a lane, and gives up messages that have waited
+/// too long.
+pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
+    batch.work.begin();
+    let flows = shared.reliable.active.read().clone();
+    let tenants = shared.tenants();
+    for (key, flows) in flows {
+        flows.requests.lock().sweep(now);
+        let Some(tenant) = tenants.by_key(key) else { continue };
+        let mut retransmitter = Retransmitter { shared, tenant, now, batch };
+        for flow in flows.both() {
+            retransmitter.send_due(flow);
+            retransmitter.wake_kept(flow);
+            if flow.budget.take_short() {
+                // Room released by other flows of the tenant does not wake these sessions.
+                flow.wake();
+            }
+        }
+        relieve(batch, shared, now);
+        if flows.is_idle() {
+            drop(flows);
+            shared.reliable.rest(key);
+        }
+    }
+}
+
+/// Retransmission of one tenant's messages.
+pub(super) struct Retransmitter<'r> {
+    pub(super) shared: &'r Shared,
+    pub(super) tenant: &'r Arc<Tenant>,
+    now: Time,
+    pub(super) batch: &'r mut Batch,
+}
+
+impl Retransmitter<'_> {
+    fn send_due(&mut self, flow: &Flow) {
+        let (shared, tenant, now) = (self.shared, self.tenant, self.now);
+        let orphans = std::mem::take(&mut *flow.orphans.lock());
+        for (broker, orphan) in orphans {
+            self.adopt(flow, broker, orphan);
+        }
+        let mut outgoing = flow.outgoing.lock();
+        if outgoing.is_idle() {
+            return outgoing.sweep(now);
+        }
+        // Time at which the next frame in the flow's lane was queued.
+        let lane_since = |way: Way| {
+            let link = shared.link(way.edge)?;
+            link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
+        };
+        outgoing.hold(now, lane_since);
+        let routes = Arc::clone(tenant.table().routes());
+        let due = outgoing.due(now, &flow.budget, |broker| way(shared, &routes, tenant.key(), broker));
+        drop(outgoing);
+        due.sendings.iter().for_each(|sending| self.send(flow.class, sending));
+        let given_up = !due.orphans.is_empty();
+        for (broker, orphan) in due.orphans {
+            self.adopt(flow, broker, orphan);
+        }
+        if given_up {
+            flow.wake();
+        }
+    }
+
+    /// Collects stored messages that can be delivered now: they had no room before, or their reader has ended.
+    fn wake_kept(&mut self, flow: &Arc<Flow>) {
+        let (tenant, now) = (self.tenant, self.now);
+        let mut incoming = flow.incoming.lock();
+        let mut ended = Vec::new();
+        incoming.give_up(now, &flow.budget, &mut ended);
+        tenant.counters().class(flow.class).dropped(DropReason::OriginGone, ended.len() as u64);
+        let waiting: SmallVec<[(BrokerIndex, u64); 4]> = incoming.waiting().collect();
+        let work = &mut self.batch.work;
+        flow.deliveries.lock().retain(|of, delivery| {
+            if !waiting.contains(of) {
+                return delivery.matches.clear(work);
+            }
+            if delivery.local.pieces == 0 {
+                delivery.matches.settle(work);
+            }
+            true
+        });
+        let ready =
+            waiting.into_iter().map(|(origin, _)| origin).filter(|origin| incoming.ready(*origin, TICK, now).is_some());
+        self.batch.owed_acks.extend(ready.map(|origin| OwedAck {
+            flow: Arc::clone(flow),
+            tenant: Arc::clone(tenant),
+            origin,
+            deliverer: TICK,
+            is_due: true,
+            unaware_origin: None,
+        }));
+        if incoming.flows() > 0 {
+            incoming.sweep(now);
+        }
+    }
+
+    /// Returns the flow that a report refers to, if the report belongs to the current incarnation.
+    fn own_flow(&self, class: u8, incarnation: u64) -> Option<Arc<Flow>> {
+        let class = Class::from_code(class).filter(|class| class.is_reliable())?;
+        let flows = self.shared.reliable.known(self.tenant.key());
+        Some(Arc::clone(flows.filter(|_| incarnation == self.shared.incarnation())?.of(class)))
+    }
+
+    fn on_delivered(&mut self, (from, incarnation): (BrokerIndex, u64), body: &Delivered) {
+        let (shared, tenant) = (self.shared, self.tenant);
+        let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
+        let counters = tenant.counters().class(flow.class);
+        if incarnation > shared.reliable.incarnation(from) || !flow.outgoing.lock().is_target(from) {
+            return counters.dropped(DropReason::BadTarget, 1);
+        }
+        restarted(shared, tenant.key(), &flow, (from, incarnation), 0);
+        let (mut finished, through) = (Vec::new(), (body.through, body.gap));
+        let acknowledged =
+            flow.outgoing.lock().acknowledged(from, incarnation, through, &flow.budget, self.now, &mut finished);
+        match acknowledged {
+            Ok(true) => flow.wake(),
+            Ok(false) | Err(AckError::Stale) => {}
+            Err(AckError::NoTarget | AckError::NeverSent) => counters.dropped(DropReason::BadTarget, 1),
+        }
+        acknowledge_publishes(finished);
+    }
+
+    fn on_memberless(&mut self, from: BrokerIndex, body: &Memberless) {
+        let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
+        let Ok(group) = QueueGroup::parse(&body.group) else { return };
+        let orphan = flow.outgoing.lock().no_member(from, body.seq, &group);
+        match orphan {
+            Some(Orphan { message, receipt, .. }) if HomeGroup::of(&group).is_some() => {
+                // The home has certainly not stored the message.
+                message.lose_answers(self.tenant, flow.class, 1, self.batch);
+                flow.outgoing.lock().missed(receipt);
+                let finished = flow.outgoing.lock().release(receipt);
+                acknowledge_publishes(finished);
+            }
+            Some(orphan) => self.adopt(&flow, from, orphan),
+            None => self.tenant.counters().class(flow.class).dropped(DropReason::BadTarget, 1),
+        }
+    }
+
+    /// Handles a copy that its target will not deliver. It counts as lost for the plain subscribers there. For each
+    /// queue group another member is chosen.
+    fn adopt(&mut self, flow: &Flow, broker: BrokerIndex, orphan: Orphan<Arc<StoredMessage>>) {
+        let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
+        let (tenant, budget) = (self.tenant, &flow.budget);
+        let lose = || {
+            tenant.counters().class(flow.class).dropped(DropReason::TargetGone, 1);
+            flow.outgoing.lock().missed(receipt);
+        };
+        let mut lost = usize::from(plain && counts);
+        if plain {
+            lose();
+        }
+        let stored = Arc::new(stored.redirected(broker));
+        for group in &groups {
+            if HomeGroup::of(group).is_some() {
+                // The home may have stored the message, so the requester must not be told that there were no responders.
+                lose();
+                continue;
+            }
+            match self.choose_other_member(flow.class, 0, &stored, group) {
+                Some(Replacement::Here) => {}
+                Some(Replacement::There(other)) => {
+                    let groups = Groups::from_iter([group.clone()]);
+                    let wanted = Wanted {
+                        broker: other,
+                        groups: groups.clone(),
+                        plain: false,
+                        counts: true,
+                        incarnation: self.shared.reliable.incarnation(other),
+                        way: way(self.shared, tenant.table().routes(), tenant.key(), other),
+                    };
+                    let message = Arc::clone(&stored);
+                    let (seq, steps) =
+                        flow.outgoing.lock().accept(message, bytes, &[wanted], receipt, budget, self.now);
+                    if let Some(step) = steps.first().copied().flatten() {
+                        let message = Arc::clone(&stored);
+                        self.send(flow.class, &Sending { seq, target: other, groups, step, message });
+                    }
+                }
+                None => {
+                    lose();
+                    lost += 1;
+                }
+            }
+        }
+        stored.lose_answers(tenant, flow.class, lost, self.batch);
+        let finished = flow.outgoing.lock().release(receipt);
+        acknowledge_publishes(finished);
+    }
+
+    pub(super) fn send(&mut self, class: Class, sending: &Sending<Arc<StoredMessage>>) {
+        let Some(message) = sending.message.message(self.tenant, class, sending.seq) else { return };
+        self.batch.begin();
+        let groups = sending.groups.iter().collect();
+        let target = TargetGroups { groups, step: sending.step, ..TargetGroups::plain(sending.target) };
+        let routes = Arc::clone(self.tenant.table().routes());
+        relay_to(self.shared, &routes, SmallVec::from_iter([target]), &message, self.batch);
+    }
+
+    /// Chooses another member of a group. Prefers a local member and delivers to it at once. Otherwise returns the
+    /// nearest broker that was not tried yet.
+    pub(super) fn choose_other_member(
+        &mut self,
+        class: Class,
+        seq: u64,
+        stored: &StoredMessage,
+        group: &QueueGroup,
+    ) -> Option<Replacement> {
+        let message: Message<'_> = stored.message(self.tenant, class, seq)?;
+        let found = self.tenant.table().find(class, message.destination.raw(), &self.tenant.section());
+        let members = found.group(group)?;
+        self.batch.begin();
+        let turn = self.shared.numbers.turn();
+        if let Some(sub) = choose_local(members, turn, |sub| !sub.is_over())
+            && self.batch.deliver_to(sub, &message)
+        {
+            return Some(Replacement::Here);
+        }
+        let mut brokers = members.remotes.iter().map(|remote| remote.broker);
+        brokers.find(|broker| !stored.tried.contains(broker)).map(Replacement::There)
+    }
+}
+
+/// Location of the newly chosen member of a group.
+pub(super) enum Replacement {
+    Here,
+    There(BrokerIndex),
+}
+
+/// Returns the flows of all tenants.
+fn all_flows(shared: &Shared) -> Vec<(TenantKey, Arc<Flow>)> {
+    let tenants = shared.reliable.tenants.read();
+    tenants.iter().flat_map(|(tenant, flows)| flows.both().map(|flow| (*tenant, Arc::clone(flow)))).collect()
+}
+
+/// Records the incarnation of another broker, or zero if it is unknown. Copies for a later incarnation go to this one,
+/// because the broker never had the later one.
+pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
+    if incarnation == 0 {
+        shared.reliable.incarnations.write().remove(&broker);
+        return;
+    }
+    shared.reliable.incarnations.write().insert(broker, incarnation);
+    for (tenant, flow) in all_flows(shared) {
+        // Forgets everything received from later incarnations.
+        let forgotten = flow.incoming.lock().forget_later_incarnation(broker, incarnation, &flow.budget).len();
+        flow.outgoing.lock().forget_later_incarnation(broker, incarnation);
+        restarted(shared, tenant, &flow, (broker, incarnation), forgotten);
+    }
+}
+
+/// Takes back copies that an earlier incarnation of a broker has not acknowledged. Drops stored messages of its earlier
+/// incarnations, and counts them together with the `forgotten` ones.
+fn restarted(
+    shared: &Shared,
+    tenant: TenantKey,
+    flow: &Flow,
+    (broker, incarnation): (BrokerIndex, u64),
+    forgotten: usize,
+) {
+    let ended = forgotten + flow.incoming.lock().restarted(broker, incarnation, &flow.budget).len();
+    if let Some(tenant) = shared.tenants().by_key(tenant) {
+        tenant.counters().class(flow.class).dropped(DropReason::OriginGone, ended as u64);
+    }
+    let orphans = flow.outgoing.lock().restarted(broker, incarnation, &flow.budget);
+    if !orphans.is_empty() {
+        flow.orphans.lock().extend(orphans.into_iter().map(|orphan| (broker, orphan)));
+        flow.wake();
+    }
+}
+
+/// Starts a new incarnation of this broker. Unacknowledged copies get new sequence numbers and are sent to the same
+/// targets.
+pub(crate) fn begin_incarnation(shared: &Shared, incarnation: u64, now: Time) {
+    for (_, flow) in all_flows(shared) {
+        let budget = &flow.budget;
+        let mut outgoing = flow.outgoing.lock();
+        for (broker, orphan) in outgoing.restart(budget) {
+            let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
+            let target_incarnation = shared.reliable.incarnation(broker);
+            let wanted = Wanted { broker, groups, plain, counts, incarnation: target_incarnation, way: None };
+            outgoing.accept(Arc::new(stored.in_incarnation(incarnation)), bytes, &[wanted], receipt, budget, now);
+            // Never the last reference: the accepted copy holds the receipt.
+            let _ = outgoing.release(receipt);
+        }
+    }
+}
+
+/// Processes the report of another broker about this broker's messages. Returns any other control frame.
+pub(crate) fn on_routed(
+    shared: &Shared,
+    tenant: &Arc<Tenant>,
+    (from, incarnation): (BrokerIndex, u64),
+    control: Control,
+    now: Time,
+    batch: &mut Batch,
+) -> Option<Control> {
+    let mut retransmitter = Retransmitter { shared, tenant, now, batch };
+    match control {
+        Control::Delivered(body) => retransmitter.on_delivered((from, incarnation), &body),
+        Control::Overflowed(body) => {
+            if let Some(flow) = retransmitter.own_flow(body.class, body.incarnation) {
+                flow.outgoing.lock().dropped(body.seq, now);
+            }
+        }
+        Control::Unsendable(body) => {
+            let target = NodeId::parse(&body.target).ok().and_then(|node| shared.brokers().index(&node));
+            if let Some((flow, target)) = retransmitter.own_flow(body.class, body.incarnation).zip(target) {
+                let (tenant, never, origin) = (Arc::clone(tenant), SmallVec::from_iter([target]), shared.own);
+                let (class, incarnation, seq) = (flow.class, body.incarnation, body.seq);
+                refuse(shared, Refused { tenant, class, origin, incarnation, seq, never }, now);
+            }
+        }
+        Control::Unserved(body) => {
+            let known = body.incarnation == shared.incarnation() && retransmitter.on_unserved(from, &body);
+            if let Some(class) = Class::from_code(body.class).filter(|_| !known) {
+                tenant.counters().class(class).dropped(DropReason::BadTarget, 1);
+            }
+        }
+        Control::Memberless(body) => retransmitter.on_memberless(from, &body),
+        Control::Undelivered(body) => shared.reliable.home.push_undelivered(tenant, from, body, now),
+        other => return Some(other),
+    }
+    None
+}
+
+impl StoredMessage {
+    /// Notes that `lost` possible answers will not come. Informs the requester if none is left.
+    pub(super) fn lose_answers(&self, tenant: &Arc<Tenant>, class: Class, lost: usize, batch: &mut Batch) {
+        let requester = self.requester.as_ref().filter(|requester| requester.lose(lost));
+        if let Some((requester, message)) = requester.zip(self.message(tenant, class, 0)) {
+            no_responders(requester, &message, batch);
+        }
+    }
+}
+
+/// Informs the requester that no answer will come, if the tenant's subscription table is complete.
+pub(super) fn no_responders(requester: &Requester, message: &Message<'_>, batch: &mut Batch) {
+    let tenant = message.tenant;
+    if !tenant.table().in_sync() {
+        return;
+    }
+    let name = message.destination.raw().as_str().as_bytes();
+    let Some(headers) = encoder::of(&requester.port).no_responders(name) else {
+        let (subject, reply) = (clip(name, QUALIFIED_BYTES_MAX), clip(message.reply, QUALIFIED_BYTES_MAX));
+        return encoder::answer(&requester.port, &NoResponders { seq: requester.number, subject, reply }.into());
+    };
+    let Ok(raw) = RawName::parse(message.reply) else { return };
+    let found = tenant.table().find(Class::Live, raw, &tenant.section());
+    let destination = Destination::of(tenant.id(), Class::Live, raw);
+    let status = Message { destination, reply: b"", headers: &headers, payload: b"", ..*message };
+    batch.begin();
+    for target in found.ports.iter().filter(|target| target.port.id() == requester.port.id()) {
+        batch.deliver(&target.port, target.form, target.subs.iter(), &status);
+    }
+}

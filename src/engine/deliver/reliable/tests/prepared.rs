@@ -1,0 +1,93 @@
+//! Prepared copies give the same result at every broker as messages that are processed one by one.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::deliver::batch::testing::{sent_prepared, without_prepared};
+
+const NAMES: [&str; 3] = ["x.y", "x.z", "y"];
+const FILTERS: [&str; 4] = ["x.y", "x.>", ">", "y"];
+
+#[derive(Clone, Debug)]
+enum Step {
+    Publish { who: usize, name: usize, class: Class, bytes: usize, times: usize },
+    Subscribe { reader: usize, filter: usize, group: bool },
+    Unsubscribe { reader: usize, filter: usize, max: Option<u64> },
+    Reconnect { edge: usize },
+    Carry,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let class = prop_oneof![4 => Just(Class::Live), 1 => Just(Class::Tele), 1 => Just(Class::Ctrl)];
+    let bytes = prop_oneof![6 => 0..40_usize, 1 => 4_000..4_200_usize];
+    let publish = (0..2_usize, 0..NAMES.len(), class, bytes, 1..8_usize)
+        .prop_map(|(who, name, class, bytes, times)| Step::Publish { who, name, class, bytes, times });
+    let subscribe = (0..3_usize, 0..FILTERS.len(), prop::bool::weighted(0.2))
+        .prop_map(|(reader, filter, group)| Step::Subscribe { reader, filter, group });
+    let unsubscribe = (0..3_usize, 0..FILTERS.len(), prop::option::of(1..30_u64))
+        .prop_map(|(reader, filter, max)| Step::Unsubscribe { reader, filter, max });
+    let reconnect = (0..2_usize).prop_map(|edge| Step::Reconnect { edge });
+    prop_oneof![12 => publish, 3 => subscribe, 1 => unsubscribe, 1 => reconnect, 2 => Just(Step::Carry)]
+}
+
+/// Returns the messages of three readers and two publishers, and the counters of all brokers.
+fn carry_out(steps: &[Step]) -> (Vec<Vec<Got>>, Vec<u64>) {
+    let mut line = Line::new();
+    let mut publishers = [line.publisher("alice"), line.publisher("bob")];
+    let mut readers = [(G, line.client(G, "near")), (B, line.client(B, "far")), (B, line.client(B, "other"))];
+    let mut number = 0_u8;
+    let mut incarnations = 7;
+    for step in steps {
+        match step {
+            Step::Publish { who, name, class, bytes, times } => {
+                let mut frames = BytesMut::new();
+                for _ in 0..*times {
+                    number = number.wrapping_add(1);
+                    frames.unsplit(publish(Some(*class), None, NAMES[*name], "", &vec![number; *bytes]));
+                }
+                publishers[*who].feed(&mut line.nodes[A], &frames).unwrap();
+            }
+            Step::Subscribe { reader, filter, group } => {
+                let (at, client) = &mut readers[*reader];
+                let sid = u32::try_from(*filter).unwrap();
+                let wish = if *group { in_group(sid, FILTERS[*filter], "g") } else { subscribe(sid, FILTERS[*filter]) };
+                client.feed(&mut line.nodes[*at], &encode(&wish)).unwrap();
+            }
+            Step::Unsubscribe { reader, filter, max } => {
+                let (at, client) = &mut readers[*reader];
+                let wish = Unsubscribe { sid: u32::try_from(*filter).unwrap(), max: *max };
+                client.feed(&mut line.nodes[*at], &encode(&wish.into())).unwrap();
+            }
+            Step::Reconnect { edge } => {
+                incarnations += 1;
+                line.reconnect(*edge, [incarnations, incarnations]);
+            }
+            Step::Carry => line.carry(),
+        }
+    }
+    line.carry();
+    let counted = line.nodes.iter().flat_map(|node| node.counted("tenantA")).collect();
+    let got = readers.iter_mut().map(|(_, client)| client.read()).chain(publishers.iter_mut().map(Client::read));
+    (got.collect(), counted)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+    #[test]
+    fn deliveries_and_counters_do_not_depend_on_prepared_copies(steps in prop::collection::vec(step(), 1..50)) {
+        let with = carry_out(&steps);
+        let without = without_prepared(|| carry_out(&steps));
+        prop_assert_eq!(with, without);
+    }
+}
+
+#[test]
+fn it_is_so_at_every_broker_on_the_way() {
+    let before = sent_prepared();
+    let publish = Step::Publish { who: 0, name: 0, class: Class::Live, bytes: 16, times: 100 };
+    let subscribe = Step::Subscribe { reader: 1, filter: 0, group: false };
+    let (got, _) = carry_out(&[subscribe, Step::Carry, publish]);
+    assert_eq!(messages(&got[1]).len(), 100);
+    // At the later brokers, only the first message is not a prepared copy.
+    assert!(sent_prepared() - before >= 3 * 99, "{}", sent_prepared() - before);
+}

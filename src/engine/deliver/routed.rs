@@ -1,0 +1,135 @@
+//! Routed control frames: from one broker to another within a tenant, over any number of hops.
+//!
+//! They travel in the lanes of the tenant, count against its limits, and use only edges that allow it. Most use the
+//! `ctrl` lane. A frame that must stay behind messages of another class uses the lane of that class. Brokers on the
+//! path forward them without reading the content. They may be lost like any frame, so the sender must repeat them if
+//! they have to arrive.
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::HOPS_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::queue::sched::{Pushed, QueuedFrame};
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::{Control, Routed};
+
+use crate::message::encoder::append;
+use crate::shared::Shared;
+use crate::shared::link::Handles;
+
+/// Control frame that has reached its target broker.
+#[derive(Clone)]
+pub struct RoutedControl {
+    /// Tenant of the frame's lane.
+    pub tenant: Arc<Tenant>,
+    /// Broker that sent the frame.
+    pub origin: BrokerIndex,
+    /// Incarnation of the origin.
+    pub incarnation: u64,
+    /// The frame.
+    pub control: Control,
+}
+
+impl fmt::Debug for RoutedControl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { tenant, origin, incarnation, control } = self;
+        write!(f, "RoutedControl of {} for tenant {}: {control:?}", origin.0, tenant.id())?;
+        write!(f, " in incarnation {incarnation}")
+    }
+}
+
+/// Sends `control` to another broker on behalf of `tenant`. Returns true if it was queued for the next hop. Otherwise
+/// the loss is counted.
+pub fn send(shared: &Shared, tenant: &Tenant, target: BrokerIndex, control: &Control, now: Time) -> bool {
+    send_behind(shared, tenant, Class::Ctrl, target, || control, now)
+}
+
+/// Sends a control frame to another broker, behind all frames already queued in the tenant's lane of `class`. `make`
+/// builds the frame under the lock of that lane. Returns true if the frame was queued.
+pub(crate) fn send_behind<C: Borrow<Control>>(
+    shared: &Shared,
+    tenant: &Tenant,
+    class: Class,
+    target: BrokerIndex,
+    make: impl FnOnce() -> C,
+    now: Time,
+) -> bool {
+    let ends = (target, shared.own, shared.incarnation());
+    let make = || {
+        let body = make().borrow().to_body();
+        debug_assert!(body.is_ok(), "own control frames are within their limits: {body:?}");
+        let (kind, body) = body.ok()?;
+        Some(Routed { target: target.0, origin: shared.own.0, hops: 1, kind, body })
+    };
+    queue(shared, tenant, class, ends, make, now)
+}
+
+/// Forwards a frame towards its target in the tenant's lane of `class`, and counts one more hop. Returns true if the
+/// frame was queued.
+pub(crate) fn pass_on(
+    shared: &Shared,
+    tenant: &Tenant,
+    class: Class,
+    ends: (BrokerIndex, BrokerIndex, u64),
+    routed: Routed,
+    now: Time,
+) -> bool {
+    if routed.hops >= HOPS_MAX {
+        return lose(tenant, class, DropReason::HopLimit);
+    }
+    let make = || Some(Routed { target: ends.0.0, origin: ends.1.0, hops: routed.hops + 1, ..routed });
+    queue(shared, tenant, class, ends, make, now)
+}
+
+/// Counts a lost control frame and returns false. In the lane of another class it does not count as a lost message of
+/// that class.
+fn lose(tenant: &Tenant, class: Class, reason: DropReason) -> bool {
+    let reason = if class == Class::Ctrl { reason } else { DropReason::Unsaid };
+    tenant.counters().class(class).dropped(reason, 1);
+    false
+}
+
+/// Queues a frame in the lane towards its target. Returns true if there was room. Otherwise the loss is counted.
+fn queue(
+    shared: &Shared,
+    tenant: &Tenant,
+    class: Class,
+    (target, origin, incarnation): (BrokerIndex, BrokerIndex, u64),
+    make: impl FnOnce() -> Option<Routed>,
+    now: Time,
+) -> bool {
+    let lost = |reason| lose(tenant, class, reason);
+    let routes = Arc::clone(tenant.table().routes());
+    let Some(hop) = routes.hop(target) else { return lost(DropReason::Unsaid) };
+    let Some(link) = shared.link(hop.edge.key()) else { return lost(DropReason::Unsaid) };
+    if !link.edge().may_send(tenant.key()) {
+        return lost(DropReason::Unsaid);
+    }
+    let mut handles = Handles::default();
+    handles.brokers.push((origin, incarnation));
+    handles.brokers.push((target, 0));
+    let brokers = shared.brokers();
+    let pushed = link.inbox().push_batch(|lanes| {
+        let Some(routed) = make() else { return Pushed::DroppedNewest };
+        let mut frame = BytesMut::new();
+        append(&mut frame, &routed.into());
+        let frame = QueuedFrame::new(frame.freeze()).pinned();
+        let pushed = lanes.push(tenant.key(), class, frame, &handles, &brokers, now);
+        if let Pushed::DroppedOldest { frames, .. } = pushed {
+            let reason = lanes.sched().lost_by();
+            lanes.note_lost(tenant.key(), class, reason, frames);
+            tenant.counters().class(class).dropped(reason, frames);
+        }
+        pushed
+    });
+    match pushed {
+        Some(Pushed::DroppedNewest) | None => lost(DropReason::Unsaid),
+        Some(Pushed::DroppedOldest { .. } | Pushed::Queued) => true,
+    }
+}

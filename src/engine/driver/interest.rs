@@ -1,0 +1,108 @@
+//! Conversion between frames and the records and messages about presence and interest.
+
+use bytes::BytesMut;
+use glocal_core::control::{Message, Outgoing};
+use glocal_core::mesh::interest::presence::Record;
+use glocal_core::mesh::interest::stream::{Pull, Start, Update};
+use glocal_core::mesh::interest::{Change, Interest, Members, Sum};
+use glocal_core::name::{ClassSet, QueueGroup, RawFilter};
+use glocal_wire::control as wire;
+
+use crate::message::encoder::append;
+use crate::shared::link::Handles;
+
+/// Returns the frame of a record for a neighbour, and the handles that it uses.
+pub(crate) fn frame(outgoing: &Outgoing) -> (BytesMut, Handles) {
+    let mut handles = Handles::default();
+    let (origin, incarnation) = (outgoing.origin.0, outgoing.incarnation);
+    if !matches!(outgoing.record, Record::Sum { .. } | Record::End { .. }) {
+        handles.brokers.push((outgoing.origin, 0));
+    }
+    let control: wire::Control = match &outgoing.record {
+        Record::Presence { seq, present } => {
+            wire::Presence { origin, incarnation, seq: *seq, present: *present }.into()
+        }
+        Record::Exclusion { edge, seq, excluded } => {
+            let edge = edge.as_str().to_owned();
+            wire::EdgeExclusion { origin, incarnation, seq: *seq, edge, excluded: *excluded }.into()
+        }
+        Record::Sum { digest } => wire::PresenceSum { digest: *digest }.into(),
+        Record::End { sent } => wire::PresenceEnd { sent: *sent }.into(),
+    };
+    let mut frame = BytesMut::new();
+    append(&mut frame, &control);
+    (frame, handles)
+}
+
+/// Encodes a message for a broker of the mesh.
+pub(crate) fn body(message: &Message) -> wire::Control {
+    match message {
+        Message::Pull(pull) => {
+            let Pull { stream, taken, have, end } = *pull;
+            wire::InterestPull { stream, taken, have: sum(have), end }.into()
+        }
+        Message::Update(update) => wire::InterestUpdate {
+            stream: update.stream,
+            number: update.number,
+            start: match update.start {
+                None => 0,
+                Some(Start::Anew) => 1,
+                Some(Start::Kept) => 2,
+            },
+            changes: update.changes.iter().flat_map(changes).collect(),
+            complete: update.complete.map(sum),
+        }
+        .into(),
+    }
+}
+
+const fn sum(sum: Sum) -> wire::InterestSum {
+    wire::InterestSum { digest: sum.digest, count: sum.count }
+}
+
+/// Encodes a change. An added interest with several members of a queue group is repeated for each step of their number.
+fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<> {
+    let interest = &change.interest;
+    let entry = wire::InterestChange {
+        add: change.add,
+        filter: interest.filter.as_str().to_owned(),
+        classes: interest.classes.bits(),
+        queue: interest.queue.as_ref().map(|queue| queue.as_str().to_owned()),
+        observer: interest.observer,
+    };
+    std::iter::repeat_n(entry, if change.add { usize::from(change.members.step()) } else { 1 })
+}
+
+/// Decodes a pull.
+pub(crate) const fn pull(body: &wire::InterestPull) -> Pull {
+    let have = Sum { digest: body.have.digest, count: body.have.count };
+    Pull { stream: body.stream, taken: body.taken, have, end: body.end }
+}
+
+/// Decodes a message of a stream. Returns `None` if an interest in it is invalid.
+pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
+    let repeated = body.changes.chunk_by(|one, next| one.add && one == next);
+    let changes =
+        repeated.filter_map(|same| Some((same.first()?, Members::from_step(same.len())))).map(|(change, members)| {
+            let interest = Interest {
+                filter: RawFilter::parse(change.filter.as_bytes()).ok()?,
+                classes: ClassSet::from_bits(change.classes)?,
+                queue: change.queue.as_deref().map(QueueGroup::parse).transpose().ok()?,
+                observer: change.observer,
+            };
+            // Observers are in no queue group.
+            let is_whole = !(interest.observer && interest.queue.is_some());
+            is_whole.then_some(Change { add: change.add, interest, members })
+        });
+    Some(Update {
+        stream: body.stream,
+        number: body.number,
+        start: match body.start {
+            1 => Some(Start::Anew),
+            2 => Some(Start::Kept),
+            _ => None,
+        },
+        changes: changes.collect::<Option<_>>()?,
+        complete: body.complete.map(|sum| Sum { digest: sum.digest, count: sum.count }),
+    })
+}

@@ -1,0 +1,241 @@
+//! Cached matches: the subscribers of the names that one session or one lane of a bridge uses.
+//!
+//! A match that is not cached is searched for in the table. A long search takes several turns.
+//!
+//! Everything that stays between two turns is charged to the tenant, except short lists. If the tenant has no memory for a list,
+//! the list needs a [`Claim`] from the end of its first turn until it is dropped.
+
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
+use glocal_core::name::{Class, OwnedName, RawName};
+use glocal_core::queue::claims::{Claim, Claims};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::memory::Account;
+use glocal_core::quota::work::Work;
+use glocal_core::table::{Found, Match, Table};
+use glocal_core::tenant::Tenant;
+
+use crate::message::cache::{Cache, Key, Value};
+
+/// Reason why the subscribers are not known yet. The search continues at the next request for the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    /// The turn is over.
+    Turn,
+    /// The tenant has no memory for the list, and other lists come first.
+    Memory,
+}
+
+/// Cache of matches, or of decisions that include one.
+#[derive(Debug)]
+pub(crate) struct MatchCache<V> {
+    pub(crate) entries: Cache<V>,
+    search: Search,
+    /// Queue for lists that cannot be charged, and the session that is woken if it waits there.
+    queue: (Arc<Claims>, Option<Arc<SessionHandle>>),
+    /// Claim for the current search.
+    claim: Option<Claim>,
+    /// Claim for the entry that is not charged, until it is dropped.
+    list: Option<Claim>,
+    /// True if the last request must be repeated.
+    is_unfinished: bool,
+}
+
+impl<V: Value> MatchCache<V> {
+    /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in a queue, and wake
+    /// the session when they may continue.
+    pub(crate) fn new(account: Option<Arc<Account>>, queue: (Arc<Claims>, Option<Arc<SessionHandle>>)) -> Self {
+        let (entries, search) = (Cache::new(account), Search::default());
+        Self { entries, search, queue, claim: None, list: None, is_unfinished: false }
+    }
+
+    /// Returns the entry under a key, even if it is outdated.
+    #[inline]
+    pub(crate) fn get_mut(&mut self, key: Key<'_>) -> Option<&mut V> {
+        let place = self.entries.place(key)?;
+        self.entries.get_mut(place)
+    }
+
+    /// Returns the entry under a key if `holds` returns true for it. Otherwise `decide` returns a new entry and its
+    /// memory in bytes. The flag is true for a new entry.
+    ///
+    /// # Errors
+    /// [`Pause`], and the errors of `decide`, which are not cached.
+    pub(crate) fn find<E: From<Pause>>(
+        &mut self,
+        key: Key<'_>,
+        holds: impl FnOnce(&V) -> bool,
+        work: &mut Work,
+        decide: impl FnOnce(&mut Search, &mut Work) -> Result<(V, usize), E>,
+    ) -> Result<(&V, bool), E> {
+        let held = self.entries.place(key).filter(|place| self.entries.get(*place).is_some_and(holds));
+        let place = match held {
+            Some(place) => place,
+            None => {
+                self.is_unfinished = true;
+                if self.drop_lists(work) {
+                    return Err(Pause::Turn.into());
+                }
+                if self.claim.as_ref().is_some_and(|claim| !claim.is_due()) {
+                    return Err(Pause::Memory.into());
+                }
+                work.add(WORK_DECISION);
+                let decided = decide(&mut self.search, work);
+                self.search.begun = self.search.paused.take();
+                self.is_unfinished = self.search.begun.is_some();
+                if decided.is_err() && !self.keep_search() {
+                    return Err(Pause::Turn.into());
+                }
+                let (entry, bytes) = decided?;
+                self.put(key, entry, bytes, work)?
+            }
+        };
+        self.entries.get(place).map(|entry| (entry, held.is_none())).ok_or_else(|| Pause::Turn.into())
+    }
+
+    /// Reserves memory for the rest of a paused search. If there is none, the search ends, and begins again when it may
+    /// go on without. Then it returns false.
+    fn keep_search(&mut self) -> bool {
+        let room = self.search.begun.as_ref().map_or(0, |begun| begun.room);
+        let is_kept = self.entries.keep_room(room) || self.is_due();
+        if !is_kept {
+            // This was the first turn, so there is little to drop.
+            self.search.begun = None;
+        }
+        is_kept
+    }
+
+    /// Adds an entry. Without memory, it is dropped again unless its claim is due.
+    fn put(&mut self, key: Key<'_>, entry: V, bytes: usize, work: &mut Work) -> Result<usize, Pause> {
+        let place = self.entries.put(key, entry, bytes);
+        if self.entries.is_unpaid() && !self.is_due() {
+            // The list is dropped at once, since the next turn may be far away. It was found in one turn.
+            let mut dropping = Work::default();
+            self.entries.forget_unpaid(&mut dropping);
+            work.add(dropping.units());
+            self.is_unfinished = true;
+            return Err(Pause::Turn);
+        }
+        self.list = self.claim.take().filter(|_| self.entries.is_unpaid());
+        Ok(place)
+    }
+
+    /// Returns true if a list may exist without memory. Otherwise the session is woken when it may.
+    fn is_due(&mut self) -> bool {
+        let (queue, port) = &self.queue;
+        self.claim.get_or_insert_with(|| Claim::new(queue, port.as_ref())).is_due()
+    }
+
+    /// Drops removed entries and the one that is not charged. Returns true if another turn is needed.
+    #[inline]
+    fn drop_lists(&mut self, work: &mut Work) -> bool {
+        let is_left = self.entries.forget_unpaid(work);
+        if !is_left {
+            self.list = None;
+        }
+        is_left
+    }
+
+    /// Drops everything that is not charged, unless the last request must be repeated. Returns true if another turn is needed.
+    #[inline]
+    pub(crate) fn settle(&mut self, work: &mut Work) -> bool {
+        if self.is_unfinished {
+            return false;
+        }
+        self.claim = None;
+        self.drop_lists(work)
+    }
+
+    /// Ends a request that is not repeated.
+    #[inline]
+    pub(crate) fn abandon(&mut self) {
+        if std::mem::take(&mut self.is_unfinished) {
+            self.search.begun = None;
+            self.entries.keep_room(0);
+        }
+    }
+
+    /// Drops all entries. Returns true if another turn is needed.
+    pub(crate) fn clear(&mut self, work: &mut Work) -> bool {
+        self.abandon();
+        self.entries.clear();
+        self.settle(work)
+    }
+}
+
+impl MatchCache<Match> {
+    /// Returns the subscribers of a name, from the cache while the tenant's table is unchanged.
+    ///
+    /// # Errors
+    /// [`Pause`].
+    pub(crate) fn subscribers(
+        &mut self,
+        tenant: &Tenant,
+        class: Class,
+        name: RawName<'_>,
+        work: &mut Work,
+    ) -> Result<&Match, Pause> {
+        let generation = tenant.generation();
+        let holds = |found: &Match| found.generation == generation;
+        let found = self.find((0, name.as_str().as_bytes()), holds, work, |search, work| {
+            let found = search.find(tenant, class, name, work)?;
+            let bytes = found.bytes();
+            Ok::<_, Pause>((found, bytes))
+        });
+        found.map(|(found, _)| found)
+    }
+}
+
+/// State of one search.
+///
+/// The result is used once even if the table has changed meanwhile. Otherwise a tenant that keeps changing its table
+/// could never publish.
+#[derive(Debug, Default)]
+pub(crate) struct Search {
+    /// Search to continue.
+    begun: Option<Begun>,
+    /// Search that has paused in this turn.
+    paused: Option<Begun>,
+}
+
+#[derive(Debug)]
+struct Begun {
+    tenant: TenantKey,
+    class: Class,
+    name: OwnedName,
+    table: Arc<Table>,
+    found: Found,
+    /// Largest memory that the result may need, in bytes.
+    room: usize,
+}
+
+impl Search {
+    /// Returns all subscribers of a name.
+    ///
+    /// # Errors
+    /// [`Pause::Turn`] if the turn ends first.
+    pub(crate) fn find(
+        &mut self,
+        tenant: &Tenant,
+        class: Class,
+        name: RawName<'_>,
+        work: &mut Work,
+    ) -> Result<Match, Pause> {
+        let key = tenant.key();
+        let is_same = |begun: &Begun| (begun.tenant, begun.class, begun.name.name()) == (key, class, name);
+        let current = tenant.table();
+        let (table, found, room) = match self.begun.take().filter(is_same) {
+            Some(begun) => (Some(begun.table), begun.found, begun.room),
+            None => (None, Found::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
+        };
+        let table = table.as_ref().unwrap_or(&current);
+        let save = |found: Box<Found>| {
+            let (table, found) = (Arc::clone(table), *found);
+            self.paused = Some(Begun { tenant: key, class, name: OwnedName::from(name), table, found, room });
+            Pause::Turn
+        };
+        table.search(class, name, &tenant.section(), found, work).map_err(save)
+    }
+}

@@ -1,0 +1,541 @@
+//! Client sessions of all protocols: subscriptions, publishes and refusals.
+//!
+//! The protocol machines (such as [`crate::session::native`]) turn bytes into calls of [`Client`], and results into bytes. The
+//! principal is fixed before the first byte, and the client cannot change it. Policy decides about each publish and
+//! subscription. A refusal is counted and logged here, once, and the session continues.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::home::HomeGroup;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH};
+use glocal_core::name::{Class, QueueGroup};
+use glocal_core::policy::{Read, Rule};
+use glocal_core::queue::inbox::Inbox;
+use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::queue::sched::SessionLanes;
+use glocal_core::quota::work::Work;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use hashbrown::HashSet;
+
+use crate::deliver::batch::{Batch, Prepared};
+use crate::deliver::local::Stop;
+use crate::deliver::reliable::{self, Publisher};
+use crate::driver::Command;
+use crate::message::matches::{MatchCache, Pause};
+use crate::message::sender::Sender;
+use crate::message::{Body, Message, Plain};
+use crate::session::event::Event;
+use crate::session::puller::Puller;
+use crate::shared::Shared;
+
+mod accepted;
+mod cache;
+mod identity;
+mod pulls;
+mod quota;
+mod route;
+
+use accepted::Accepted;
+use cache::{Route, Unrouted};
+pub(crate) use identity::Identity;
+use quota::PublishQuota;
+use route::{Begun, Reached};
+
+/// Results of a session machine, which its caller must carry out.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// Commands for the control half, in order. The caller must not read more of this session before they have taken effect.
+    pub commands: Vec<Command>,
+    /// Bytes for this client, to be sent before those of its lanes.
+    pub replies: BytesMut,
+    /// Frames for other sessions and edges.
+    pub batch: Batch,
+    /// Log lines of refusals, escaped and limited in rate.
+    pub denials: Vec<String>,
+    /// Events of the session for advisories to its tenant.
+    pub events: Vec<Event>,
+    /// Log lines of permits, if they are enabled.
+    pub allowances: Vec<String>,
+    /// True if the session must wait for room or for its rate. The caller must pass the unread input again later.
+    pub waits: bool,
+    /// Latest time at which the input must be passed again, if it is known.
+    pub until: Option<Time>,
+    /// Size in bytes of the first incomplete operation, as far as it is known. Zero if there is none.
+    pub needs: usize,
+    /// True if the turn's budget is used up and work is left. The caller must pass the rest of the input again in a new
+    /// turn, without reading more, even if the rest is empty.
+    pub more: bool,
+}
+
+impl Effects {
+    /// Begins a turn of a session with `bytes` bytes of input.
+    pub(crate) fn begin(&mut self, bytes: usize) {
+        (self.waits, self.until, self.needs, self.more) = (false, None, 0, false);
+        self.batch.work.begin();
+        self.batch.foresee(bytes);
+    }
+
+    /// Flushes the batch, see [`reliable::flush`].
+    pub fn flush(&mut self, shared: &Shared, now: Time) {
+        reliable::flush(&mut self.batch, shared, now);
+    }
+
+    /// Returns true if the turn must end before the next operation: its budget is used up, or many replies wait for the client.
+    pub(crate) fn ends_turn(&self) -> bool {
+        self.batch.work.is_spent() || self.replies.len() >= TURN_REPLIES_BYTES_MAX
+    }
+
+    /// Ends the subscriptions after their last delivery.
+    fn end_finished(&mut self) {
+        self.commands.extend(Command::end_finished(&mut self.batch));
+    }
+
+    /// Ends a turn in the middle of a publish.
+    fn pause(&mut self) -> Unpublished<'static> {
+        self.end_finished();
+        self.more = true;
+        Unpublished::Later
+    }
+
+    /// Makes the session wait. The caller passes the rest of its input again soon, or at `until` at the latest.
+    pub(crate) const fn wait(&mut self, until: Option<Time>) {
+        (self.waits, self.until) = (true, until);
+    }
+}
+
+/// Message as a client publishes it. Its names are not checked yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Outgoing<'m> {
+    /// Raw or qualified name.
+    pub(crate) name: &'m [u8],
+    /// Reply subject, or empty.
+    pub(crate) reply: &'m [u8],
+    /// Header block, verbatim.
+    pub(crate) headers: &'m [u8],
+    /// Payload, within the fabric's limit.
+    pub(crate) payload: &'m [u8],
+    /// Class for a raw name. The default is that of the session.
+    pub(crate) class: Option<Class>,
+    /// Time to live in milliseconds.
+    pub(crate) ttl_ms: Option<u32>,
+    /// Client's own number for the message, which its acknowledgement repeats.
+    pub(crate) number: Option<u64>,
+}
+
+impl<'m> Outgoing<'m> {
+    /// Returns the message that goes to subscribers.
+    fn message(&self, route: &'m Route, sender: &'m Arc<Sender>, incarnation: u64, seq: u64) -> Message<'m> {
+        Message {
+            reply: self.reply,
+            headers: self.headers,
+            payload: self.payload,
+            ttl_ms: self.ttl_ms,
+            seq,
+            reply_token: (!self.reply.is_empty()).then_some(sender.info.session),
+            ..route.pattern(sender, incarnation)
+        }
+    }
+}
+
+/// Reason why a publish was not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unpublished<'m> {
+    /// This name or reply subject was refused. The refusal is not counted or logged yet.
+    Denied(&'m [u8], Deny),
+    /// The session must wait until the given time or, without one, for room in a reliable class. Then the caller must
+    /// try the same publish again, before any other operation of the session.
+    Wait(Option<Time>),
+    /// The caller must try the same publish again, before any other operation of the session: when the commands in
+    /// [`Effects::commands`] have taken effect or, if [`Effects::more`] is set, in the next turn.
+    Later,
+    /// The publish is above the rate limit. It was counted.
+    Over {
+        /// Time in milliseconds after which the client should try again.
+        retry_after_ms: u32,
+        /// True if the client must get an error. The refusal is counted with that error.
+        is_reported: bool,
+    },
+}
+
+impl<'m> From<(&'m [u8], Deny)> for Unpublished<'m> {
+    fn from((name, reason): (&'m [u8], Deny)) -> Self {
+        Self::Denied(name, reason)
+    }
+}
+
+/// Result of an accepted publish.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Published {
+    /// Class of the message.
+    pub(crate) class: Class,
+    /// Number of sessions here and brokers elsewhere that were given a copy, without observers. Always 1 under a grant.
+    pub(crate) targets: u32,
+    /// True if the message asks for a reply and certainly reached no responder.
+    pub(crate) no_responders: bool,
+    /// True if the acknowledgement comes later.
+    pub(crate) pending: bool,
+}
+
+/// Session that may subscribe and publish.
+#[derive(Debug)]
+pub(crate) struct Client {
+    port: Arc<SessionHandle>,
+    sender: Arc<Sender>,
+    default_class: Class,
+    seqs: [u64; 4],
+    turn: u64,
+    cache: MatchCache<Route>,
+    /// Time since which a publish waits for room.
+    waiting: Option<Time>,
+    /// True if the session must wait when its removed lists of subscribers are dropped.
+    owes_wait: bool,
+    /// Current publish, if its copies need more than one turn.
+    begun: Option<Begun>,
+    quota: PublishQuota,
+    accepted: Accepted,
+    /// Tenants for which this session is announced as a publisher.
+    announced: HashSet<TenantKey>,
+    /// Tenant of the last announced publish.
+    announced_last: Option<TenantKey>,
+    /// Made for the session's first pull.
+    puller: Option<Box<Puller>>,
+    /// True once the puller knows that the session has ended.
+    is_closed: bool,
+}
+
+impl Client {
+    /// Opens a session of a tenant. If `echo` is true, it gets its own messages, too.
+    pub(crate) fn open(
+        identity: &Identity,
+        tenant: Arc<Tenant>,
+        dialect: Dialect,
+        default_class: Class,
+        echo: bool,
+        now: Time,
+    ) -> Self {
+        let shared = &identity.shared;
+        let handle = shared.numbers.sender();
+        let account = Some(Arc::clone(tenant.memory()));
+        let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
+        let port = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
+        let accepted = Accepted::new(tenant.key());
+        let lists = Arc::clone(tenant.claims());
+        let port = Arc::new(port.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
+        Self {
+            sender: Sender::local(handle, shared.own, identity.id, &identity.principal),
+            port: Arc::clone(&port),
+            default_class,
+            seqs: [0; 4],
+            turn: u64::from(handle),
+            cache: MatchCache::new(account, (lists, Some(port))),
+            waiting: None,
+            owes_wait: false,
+            begun: None,
+            quota: PublishQuota::new(tenant, now),
+            accepted,
+            announced: HashSet::new(),
+            announced_last: None,
+            puller: None,
+            is_closed: false,
+        }
+    }
+
+    /// Returns the session's handle, which has its lanes.
+    pub(crate) const fn port(&self) -> &Arc<SessionHandle> {
+        &self.port
+    }
+
+    /// Returns the class of publishes that name none.
+    pub(crate) const fn default_class(&self) -> Class {
+        self.default_class
+    }
+
+    /// Asks policy for a subscription and, if it is permitted, adds the command for it to `effects`. `tag` is the
+    /// client's text for the subscription, if the client does not use numbers. Other brokers do not learn of
+    /// `local_only` subscriptions.
+    ///
+    /// # Errors
+    /// The reason for the refusal, which is not counted or logged yet.
+    #[expect(clippy::too_many_arguments, reason = "called once per protocol, each argument a fact of its own type")]
+    pub(crate) fn subscribe(
+        &self,
+        identity: &Identity,
+        text: &[u8],
+        queue: Option<&str>,
+        sid: u32,
+        tag: &[u8],
+        local_only: bool,
+        effects: &mut Effects,
+    ) -> Result<(), Deny> {
+        let (policy, principal) = (identity.shared.policy(), &identity.principal);
+        effects.batch.work.add(policy.sink_work(text.len()));
+        let filter = policy.translate(principal, None, text)?.filter(principal.tenant())?;
+        let queue = queue.map(QueueGroup::parse).transpose()?;
+        if queue.as_ref().and_then(HomeGroup::of).is_some() {
+            return Err(Deny::HomeOnly);
+        }
+        let permit = policy.authorize(principal, Read(filter))?;
+        identity.log_allowance(Access::Read, text, permit.rule(), effects);
+        if let Some(tenant) = permit.tenant().filter(|_| permit.rule().is_observer()) {
+            tenant.counters().foreign_subscribed.add(1);
+        }
+        let port = Arc::clone(&self.port);
+        effects.commands.push(Command::Subscribe { port, sid, tag: Box::from(tag), permit, queue, local_only });
+        Ok(())
+    }
+
+    /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached route and prepared
+    /// copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The rate limiter may already
+    /// have charged or reserved the message.
+    #[inline]
+    pub(crate) fn offer_plain(
+        &mut self,
+        identity: &Identity,
+        (class, name): (Option<Class>, &[u8]),
+        body: Body<'_>,
+        now: Time,
+        effects: &mut Effects,
+    ) -> bool {
+        let (shared, class) = (&identity.shared, class.unwrap_or(self.default_class));
+        if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
+            return false;
+        }
+        let found = self.cache.prepared(shared, (&self.sender, &self.port), class, name);
+        let Some((route, prepared)) = found.filter(|_| Prepared::takes(body.payload)) else { return false };
+        let (tenant, class) = (&route.tenant, route.class);
+        let Body { headers, payload, .. } = body;
+        let bytes = name.len() + headers.len() + payload.len();
+        if self.announced_last != Some(tenant.key().own())
+            || tenant.replies().are_awaited(route.name.name().as_str(), now)
+            || effects.batch.must_wait(&self.quota.tenant, now).is_some()
+            || !self.quota.pay_at_once(class, bytes as u64, now)
+        {
+            return false;
+        }
+        effects.batch.work.add(WORK_OPERATION);
+        effects.batch.work.add_bytes(bytes);
+        self.turn = self.turn.wrapping_add(1);
+        let seq = next_seq(&mut self.seqs, class);
+        let whole = || Message { headers, payload, seq, ..route.pattern(&self.sender, shared.incarnation()) };
+        let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
+        self.accepted.add(tenant, class, payload.len(), is_wanted);
+        route.note_withheld(now);
+        if !effects.batch.finished.is_empty() {
+            effects.end_finished();
+        }
+        reliable::relieve(&mut effects.batch, shared, now);
+        true
+    }
+
+    /// Charges a message to the rate limits, and then publishes it. After [`Unpublished::Wait`] and
+    /// [`Unpublished::Later`] the caller must call it again for the same message, which is charged only once.
+    ///
+    /// # Errors
+    /// [`Unpublished`].
+    pub(crate) fn offer<'m>(
+        &mut self,
+        identity: &Identity,
+        outgoing: &Outgoing<'m>,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Published, Unpublished<'m>> {
+        if std::mem::take(&mut self.owes_wait) {
+            return Err(Unpublished::Wait(None));
+        }
+        self.pay(outgoing, now)?;
+        if self.begun.is_none()
+            && let Some(until) = effects.batch.must_wait(&self.quota.tenant, now)
+        {
+            return Err(Unpublished::Wait(Some(until)));
+        }
+        let published = if Self::may_be_pull(outgoing) {
+            self.publish_request(identity, outgoing, now, effects)
+        } else {
+            self.publish(identity, outgoing, true, now, effects)
+        };
+        if !matches!(published, Err(Unpublished::Wait(_) | Unpublished::Later)) {
+            self.done();
+        }
+        published
+    }
+
+    /// Charges a publish before [`Self::offer`]. If it is then refused without that call, [`Self::done`] must follow.
+    ///
+    /// # Errors
+    /// [`Unpublished::Wait`] or [`Unpublished::Over`].
+    pub(crate) fn pay(&mut self, outgoing: &Outgoing<'_>, now: Time) -> Result<(), Unpublished<'static>> {
+        let class = outgoing.class.unwrap_or(self.default_class);
+        self.quota.pay(outgoing, class, now)
+    }
+
+    /// Charges a subscription, its end or a ping to the rate limits, before it is carried out. Returns false if the
+    /// session is above its limit. Then it must wait, and repeat the operation.
+    pub(crate) fn may_command(&mut self, now: Time, effects: &mut Effects) -> bool {
+        let paid = self.quota.commands.pay(self.quota.tenant.commands(), now);
+        paid.map_err(|until| effects.wait(Some(until))).is_ok()
+    }
+
+    /// Clears the caches at the end of the session. Returns true if another turn is needed to drop their memory.
+    pub(crate) fn forget(&mut self, work: &mut Work) -> bool {
+        self.begun = None;
+        self.cache.clear(work)
+    }
+
+    /// Discards the rest of a publish that is not tried again.
+    pub(crate) fn abandon(&mut self) {
+        self.begun = None;
+        self.cache.abandon();
+        while self.cache.settle(&mut Work::default()) {}
+    }
+
+    /// Ends a publish that was charged, but refused before [`Self::offer`]. The next one is charged separately.
+    pub(crate) fn done(&mut self) {
+        self.quota.limiter.done();
+        self.cache.abandon();
+    }
+
+    /// Ends the processing of the input: updates the counters, and returns unused tokens to the tenant's rate limiter.
+    pub(crate) fn finish_input(&mut self, effects: &mut Effects) {
+        self.accepted.flush_counters();
+        if self.begun.is_none() && self.cache.settle(&mut effects.batch.work) {
+            // A session that waits must not keep a list of subscribers that is not charged.
+            self.owes_wait = std::mem::take(&mut effects.waits);
+            effects.more = true;
+        }
+        self.quota.limiter.refund();
+    }
+
+    /// Asks policy for a publish and, if it is permitted, collects its copies in `effects`. If `announces` is true, the
+    /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
+    ///
+    /// # Errors
+    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are the next
+    /// ones until there is room. If a part of the message was already sent, the rest waits without this limit.
+    pub(crate) fn publish<'m>(
+        &mut self,
+        identity: &Identity,
+        outgoing: &Outgoing<'m>,
+        announces: bool,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Published, Unpublished<'m>> {
+        effects.batch.work.add(WORK_PUBLISH);
+        let shared = &identity.shared;
+        let class = outgoing.class.unwrap_or(self.default_class);
+        let begun = self.begun.take();
+        let held = if begun.is_some() { self.cache.entries.last() } else { None };
+        let (route, fresh) = match held {
+            Some(route) => (route, false),
+            None => {
+                match self.cache.route(shared, &identity.principal, class, outgoing.name, &mut effects.batch.work) {
+                    Ok(found) => found,
+                    Err(Unrouted::Denied(reason)) => return Err((outgoing.name, reason).into()),
+                    Err(Unrouted::Unfound(pause)) => return Err(unfound(pause, now, effects)),
+                }
+            }
+        };
+        if fresh {
+            identity.log_allowance(Access::Write, outgoing.name, &route.rule, effects);
+        }
+        let (tenant, class) = (&route.tenant, route.class);
+        let mut begun = match begun {
+            Some(begun) => begun,
+            None => {
+                let key = tenant.key().own();
+                if announces && self.announced_last != Some(key) {
+                    self.announced_last = Some(key);
+                    if self.announced.insert(key) {
+                        effects.commands.push(Command::PublishFrom { session: identity.id, tenant: key });
+                        return Err(Unpublished::Later);
+                    }
+                }
+                check(identity, route, outgoing)?;
+                self.turn = self.turn.wrapping_add(1);
+                let seq = next_seq(&mut self.seqs, class);
+                Begun::new(seq, self.turn)
+            }
+        };
+        let message = outgoing.message(route, &self.sender, shared.incarnation(), begun.seq);
+        let own = Publisher { port: &self.port, number: outgoing.number };
+        let reached = match route::publish(shared, route, &message, &own, &mut begun, now, &mut effects.batch) {
+            Ok(reached) => reached,
+            Err(Stop::Paused) => {
+                self.begun = Some(begun);
+                return Err(effects.pause());
+            }
+            Err(Stop::Full) if begun.is_under_way() => {
+                self.begun = Some(begun);
+                return Err(Unpublished::Wait(None));
+            }
+            Err(Stop::Full) => return Err(full(&mut self.waiting, outgoing.name, now)),
+        };
+        self.waiting = None;
+        if let Some(seq) = self.seqs.get_mut(class.index()) {
+            *seq += reached.further;
+        }
+        self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
+        route.note_withheld(now);
+        effects.end_finished();
+        let published = published(outgoing, route, reached);
+        reliable::relieve(&mut effects.batch, shared, now);
+        Ok(published)
+    }
+}
+
+/// Returns the next sequence number of a session's messages in a class.
+#[inline]
+fn next_seq(seqs: &mut [u64; 4], class: Class) -> u64 {
+    seqs.get_mut(class.index()).map_or(0, |seq| {
+        *seq += 1;
+        *seq
+    })
+}
+
+/// Returns the result of a publish whose subscribers are not known yet.
+fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'static> {
+    match pause {
+        Pause::Turn => effects.pause(),
+        // The session is woken when it may continue.
+        Pause::Memory => Unpublished::Wait(Some(now.plus_millis(RELIABLE_WAIT_MS_MAX))),
+    }
+}
+
+/// Returns the result of a publish without room: wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
+fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+    let is_patient = now < waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
+    if is_patient { Unpublished::Wait(None) } else { (name, Deny::Congested).into() }
+}
+
+fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Published {
+    if matches!(route.rule, Rule::Grant(_)) {
+        // The sender must not learn how many subscribers another tenant has.
+        return Published { class: route.class, targets: 1, no_responders: false, pending: reached.pending };
+    }
+    Published {
+        class: route.class,
+        targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
+        no_responders: !outgoing.reply.is_empty() && !reached.responders && route.found.in_sync,
+        pending: reached.pending,
+    }
+}
+
+/// Checks the size of a message and its reply subject, which may be empty.
+fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), (&'m [u8], Deny)> {
+    let (Identity { shared, principal, .. }, reply) = (identity, outgoing.reply);
+    // Messages of the broker itself pass no parser, and the next broker would close the bridge.
+    if outgoing.payload.len() > shared.max_payload_bytes as usize {
+        return Err((outgoing.name, Deny::PayloadTooLarge));
+    }
+    if reply.is_empty() {
+        return Ok(());
+    }
+    let checked = shared.policy().check_reply(principal, &route.tenant, (&route.rule, route.class), reply);
+    checked.map_err(|reason| (reply, reason))
+}
+
+#[cfg(test)]
+mod tests;

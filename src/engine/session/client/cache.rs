@@ -1,0 +1,247 @@
+//! Decision cache of a session. An entry has the decision of policy about a name, the subscribers, and the prepared copies.
+//!
+//! A decision holds for one policy epoch and one generation of its tenant's table. Its key is the class and the name,
+//! byte for byte as the client wrote it.
+
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::deny::Deny;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::PREPARED_COPIES_MAX;
+use glocal_core::name::{Class, Destination, OwnedName};
+use glocal_core::policy::{Permit, Rule, Scope, Write};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::work::Work;
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use crate::deliver::batch::Prepared;
+use crate::deliver::home::HomeCopy;
+use crate::message::Message;
+use crate::message::cache::{Key, Value};
+use crate::message::matches::{MatchCache, Pause};
+use crate::message::sender::Sender;
+use crate::shared::Shared;
+
+/// Permitted destination with its subscribers. It can only be made from a permit, and holds for one policy epoch and
+/// one generation of the tenant's table.
+#[derive(Debug)]
+pub(crate) struct Route {
+    /// Tenant of the destination, with its handle for granted messages if a grant permits the route.
+    pub(super) tenant: Arc<Tenant>,
+    /// Rule of the policy that permits it.
+    pub(super) rule: Rule,
+    pub(super) class: Class,
+    pub(super) name: OwnedName,
+    epoch: u64,
+    /// Subscribers.
+    pub(super) found: Match,
+    /// Copy for the tenant's home.
+    pub(super) home: Option<HomeCopy>,
+    copies: Copies,
+}
+
+/// Prepared copies of a route, if it has any.
+#[derive(Debug)]
+enum Copies {
+    /// Not prepared yet, since many names are published to only once.
+    Unknown,
+    /// Not prepared, since a copy depends on the individual message, as with queue groups.
+    PerMessage,
+    Prepared(Prepared),
+}
+
+impl Value for Route {
+    fn dismantle(&mut self, work: &mut Work) -> bool {
+        self.found.dismantle(work)
+    }
+}
+
+/// Reason why there is no route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unrouted {
+    /// The publish is refused.
+    Denied(Deny),
+    /// The subscribers are not known yet.
+    Unfound(Pause),
+}
+
+impl From<Pause> for Unrouted {
+    fn from(pause: Pause) -> Self {
+        Self::Unfound(pause)
+    }
+}
+
+impl From<Deny> for Unrouted {
+    fn from(reason: Deny) -> Self {
+        Self::Denied(reason)
+    }
+}
+
+impl Route {
+    fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
+        let Write(destination) = permit.object();
+        let (rule, name) = (permit.rule().clone(), OwnedName::from(destination.raw()));
+        let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
+        let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
+        let home = home.filter(|home| home.group == HomeGroup::Serves || !(found.responders || found.far_responders));
+        Self {
+            tenant,
+            rule,
+            class: destination.class(),
+            name,
+            epoch: permit.epoch(),
+            found,
+            home,
+            copies: Copies::Unknown,
+        }
+    }
+
+    #[inline]
+    fn holds(&self, shared: &Shared) -> bool {
+        self.epoch == shared.policy_epoch()
+            && self.found.generation == self.tenant.generation()
+            && match &self.copies {
+                Copies::Prepared(prepared) => prepared.is_current(shared.incarnation()),
+                Copies::Unknown | Copies::PerMessage => true,
+            }
+    }
+
+    /// Returns the fields that all plain messages of a sender here have in common.
+    pub(super) fn pattern<'r>(&'r self, sender: &'r Arc<Sender>, incarnation: u64) -> Message<'r> {
+        let destination = Destination::of(self.tenant.id(), self.class, self.name.name());
+        Message::pattern(&self.tenant, destination, sender, incarnation)
+    }
+
+    /// Counts the copies of one published message that subscribers here may not read.
+    #[inline]
+    pub(super) fn note_withheld(&self, now: Time) {
+        if let Some(withheld) = &self.found.withheld {
+            self.tenant.note_withheld(self.name.name(), withheld.at_origin(), now);
+        }
+    }
+
+    /// Returns the size in bytes of its other memory, including prepared copies.
+    fn bytes(&self) -> usize {
+        /// Approximate size of one prepared copy.
+        const COPY_BYTES: usize = 160;
+        let targets = self.found.weight();
+        self.name.name().as_str().len() + self.found.bytes() + targets.min(PREPARED_COPIES_MAX) * COPY_BYTES
+    }
+
+    /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
+    fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
+        let Match { ports, groups, edges, unreached, observers, .. } = &self.found;
+        if self.class.is_reliable() || !groups.is_empty() || *unreached > 0 || self.home.is_some() {
+            return None;
+        }
+        let pattern = self.pattern(sender, shared.incarnation());
+        let ports = ports.iter().filter(|target| own.echo() || target.port.id() != own.id());
+        let mut prepared = Prepared::new(ports, &pattern)?;
+        for edge in edges {
+            prepared.add_edge(shared, &edge.edge, &edge.brokers, observers, &pattern)?;
+        }
+        Some(prepared)
+    }
+}
+
+impl MatchCache<Route> {
+    /// Returns the route of a name, and true if it was decided now instead of found in the cache. The search pauses at
+    /// the end of the current turn.
+    pub(crate) fn route(
+        &mut self,
+        shared: &Shared,
+        principal: &Arc<Principal>,
+        class: Class,
+        text: &[u8],
+        work: &mut Work,
+    ) -> Result<(&Route, bool), Unrouted> {
+        self.find(
+            key(class, text),
+            |route| route.holds(shared),
+            work,
+            |search, work| {
+                let policy = shared.policy();
+                work.add(policy.sink_work(text.len()));
+                let translated = policy.translate(principal, Some(class), text)?;
+                let destination = Destination::qualify(principal.tenant(), class, &translated.text);
+                let permit = policy.authorize(principal, Write(destination.map_err(Deny::from)?))?;
+                let Write(destination) = permit.object();
+                let Scope::One(tenant) = permit.scope() else { return Err(Deny::AllTenants.into()) };
+                let found = search.find(tenant, destination.class(), destination.raw(), work)?;
+                let route = Route::new(shared, &permit, tenant, found);
+                let bytes = route.bytes();
+                Ok((route, bytes))
+            },
+        )
+    }
+
+    /// Returns the cached route of a name and its prepared copies, if it still holds and has them.
+    #[inline]
+    pub(super) fn prepared(
+        &mut self,
+        shared: &Shared,
+        (sender, own): (&Arc<Sender>, &SessionHandle),
+        class: Class,
+        text: &[u8],
+    ) -> Option<(&Route, &Prepared)> {
+        let route = self.get_mut(key(class, text))?;
+        if !route.holds(shared) {
+            return None;
+        }
+        if let Copies::Unknown = route.copies {
+            route.copies = route.prepare(shared, sender, own).map_or(Copies::PerMessage, Copies::Prepared);
+        }
+        match &route.copies {
+            Copies::Prepared(prepared) => Some((route, prepared)),
+            Copies::Unknown | Copies::PerMessage => None,
+        }
+    }
+}
+
+/// Returns the key of a decision: the class, and the name as the client wrote it.
+fn key(class: Class, text: &[u8]) -> Key<'_> {
+    (class.code().into(), text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{NOW, Node, principal};
+    use glocal_core::queue::port::SessionHandle;
+
+    fn alice() -> Arc<SessionHandle> {
+        let principal = principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
+        let inbox = glocal_core::queue::inbox::Inbox::new(glocal_core::queue::sched::SessionLanes::default());
+        Arc::new(SessionHandle::new(1, principal, true, inbox))
+    }
+
+    #[test]
+    fn cached_names_are_found_by_class_and_bytes_while_their_decision_holds() {
+        let mut node = Node::new(1);
+        let port = alice();
+        let mut cache = MatchCache::new(None, Default::default());
+        let mut fresh = |node: &Node, class, text: &str| {
+            let (route, fresh) =
+                cache.route(&node.shared, port.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();
+            assert_eq!((route.name.name().as_str(), route.class), (text.trim_start_matches("T.tenantA.ctrl."), class));
+            fresh
+        };
+        for text in ["a", "b", "c"] {
+            assert!(fresh(&node, Class::Live, text) && !fresh(&node, Class::Live, text));
+        }
+        assert!(fresh(&node, Class::Ctrl, "a") && fresh(&node, Class::Ctrl, "T.tenantA.ctrl.a"));
+        for text in ["a", "c", "b", "b", "a"] {
+            assert!(!fresh(&node, Class::Live, text), "{text}");
+        }
+        let filter = glocal_core::name::Filter::qualify(port.principal().tenant(), b"b").unwrap();
+        let permit = node.shared.policy().authorize(port.principal(), glocal_core::policy::Read(filter)).unwrap();
+        let (sid, tag, queue, port) = (1, Box::default(), None, Arc::clone(&port));
+        node.driver.apply(crate::driver::Command::Subscribe { port, sid, tag, permit, queue, local_only: false });
+        node.driver.commit(NOW);
+        assert!(fresh(&node, Class::Live, "b") && !fresh(&node, Class::Live, "b"), "another generation");
+        assert!(fresh(&node, Class::Live, "a") && !fresh(&node, Class::Live, "a"));
+    }
+}

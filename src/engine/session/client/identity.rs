@@ -1,0 +1,73 @@
+//! Identity of a session, and the log lines of its refusals and permits.
+
+use core::net::SocketAddr;
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::policy::{DenyLine, Rule};
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use super::Effects;
+use crate::session::event::Event;
+use crate::shared::Shared;
+
+/// Principal and connection of a session.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    /// Shared state of the node.
+    pub(crate) shared: Arc<Shared>,
+    /// Principal of the session.
+    pub(crate) principal: Arc<Principal>,
+    /// Number of the session.
+    pub(crate) id: u64,
+    /// Address of the client, for log lines.
+    pub(super) remote: Option<SocketAddr>,
+}
+
+impl Identity {
+    /// Returns the identity of a new session of `principal`. `remote` is the client's address.
+    pub(crate) fn new(shared: Arc<Shared>, principal: Arc<Principal>, remote: Option<SocketAddr>) -> Self {
+        let id = shared.numbers.session();
+        Self { shared, principal, id, remote }
+    }
+
+    /// Returns the tenant, or `None` if it is not in the fabric.
+    pub(crate) fn tenant(&self) -> Option<Arc<Tenant>> {
+        self.shared.tenant(self.principal.tenant().as_str())
+    }
+
+    /// Returns the prefix of the session's reply subjects. It has the session's own name if only owners may read
+    /// replies, and `random` otherwise.
+    pub(crate) fn inbox_prefix(&self, random: u64) -> String {
+        let owner_only = self.tenant().is_some_and(|tenant| tenant.section().owner_only_replies);
+        match self.principal.named().filter(|_| owner_only) {
+            Some((region, agent)) => format!("_INBOX.{region}.{agent}."),
+            None => format!("_INBOX.{random:016x}."),
+        }
+    }
+
+    /// Counts and logs a refusal, and returns its text for the client.
+    pub(crate) fn refuse(&self, access: Access, name: &[u8], reason: Deny, now: Time, effects: &mut Effects) -> String {
+        let tenant = self.shared.tenants().ever(self.principal.tenant().as_str()).cloned();
+        if let Some(tenant) = &tenant {
+            tenant.counters().deny(access, reason);
+        }
+        if tenant.is_some_and(|tenant| tenant.lines().denials.allow(now)) {
+            let line = DenyLine { access, destination: name, principal: &self.principal, reason };
+            effects.denials.push(line.to_string());
+            let access = if access == Access::Read { "read" } else { "write" };
+            effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });
+        }
+        reason.text(self.principal.tenant().as_str())
+    }
+
+    pub(super) fn log_allowance(&self, access: Access, name: &[u8], rule: &Rule, effects: &mut Effects) {
+        // Access across tenants is always logged, all other access only if the operator wants it.
+        if self.shared.log_allow() || rule.is_observer() {
+            let (access, name) = (access.as_str(), Escaped(name));
+            effects.allowances.push(format!("ALLOW {access} '{name}' for {} : {rule}", self.principal));
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Pulls of a session. They are publishes that the broker also keeps count of, see [`Puller`].
+
+use glocal_core::deny::Deny;
+use glocal_core::home::{CREDIT_SUBJECT, STREAMS_PREFIX};
+use glocal_core::limits::WORK_PULL_BYTE;
+use glocal_core::time::Time;
+
+use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
+use crate::deliver::home::pull::{Pull, with_window};
+use crate::session::puller::Puller;
+
+impl Client {
+    /// Returns true if a message could be a pull.
+    #[inline]
+    pub(super) fn may_be_pull(outgoing: &Outgoing<'_>) -> bool {
+        !outgoing.reply.is_empty() && outgoing.name.starts_with(STREAMS_PREFIX.as_bytes())
+    }
+
+    /// Publishes a request for the home. A pull is counted, and gets the session's window.
+    ///
+    /// # Errors
+    /// [`Unpublished`].
+    #[inline(never)]
+    pub(super) fn publish_request<'m>(
+        &mut self,
+        identity: &Identity,
+        outgoing: &Outgoing<'m>,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Published, Unpublished<'m>> {
+        // A client that gave itself credit could fill its session, and block its whole tenant on this broker.
+        if outgoing.name == CREDIT_SUBJECT.as_bytes() {
+            return Err(Unpublished::Denied(outgoing.name, Deny::HomeOnly));
+        }
+        let has_home = self.quota.tenant.section().streams.is_some();
+        let pull = Pull::parse(outgoing.name, outgoing.payload).filter(|_| has_home);
+        let (Some(pull), Ok(inbox)) = (pull, std::str::from_utf8(outgoing.reply)) else {
+            return self.publish(identity, outgoing, true, now, effects);
+        };
+        effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
+        let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.port, &self.sender));
+        let puller = self.puller.get_or_insert_with(open);
+        let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
+            return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
+        };
+        puller.expect(inbox, pull, now);
+        let windowed = Outgoing { headers: &headers, ..*outgoing };
+        self.publish(identity, &windowed, true, now, effects).map_err(|unpublished| {
+            if let Some(puller) = &self.puller {
+                puller.withdraw(inbox, pull);
+            }
+            unpublished.about(outgoing)
+        })
+    }
+
+    /// Notes that subscriptions end, so that their pulls end, too.
+    pub(crate) fn unsubscribes(&mut self) {
+        if let Some(puller) = &mut self.puller {
+            puller.review_at(Time::default());
+        }
+    }
+
+    /// See [`crate::session::machine::Machine::tend`].
+    pub(crate) fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        let puller = self.puller.as_mut()?;
+        if self.port.inbox().is_closed() && !std::mem::replace(&mut self.is_closed, true) {
+            puller.review_at(now);
+        }
+        effects.batch.work.begin();
+        puller.tend(now, &mut effects.batch)
+    }
+}
+
+impl Unpublished<'_> {
+    /// Returns the same result for the message from which the published one was copied.
+    fn about<'m>(self, original: &Outgoing<'m>) -> Unpublished<'m> {
+        match self {
+            Self::Denied(name, reason) if name == original.reply => Unpublished::Denied(original.reply, reason),
+            Self::Denied(_, reason) => Unpublished::Denied(original.name, reason),
+            Self::Wait(until) => Unpublished::Wait(until),
+            Self::Later => Unpublished::Later,
+            Self::Over { retry_after_ms, is_reported } => Unpublished::Over { retry_after_ms, is_reported },
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Events of a session. They become advisories to its tenant.
+
+/// Event of a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The session was opened.
+    Connect,
+    /// The session has ended.
+    Disconnect {
+        /// Reason for the end.
+        reason: String,
+    },
+    /// An operation was refused.
+    Denied {
+        /// `read` or `write`.
+        access: &'static str,
+        /// Subject as the client wrote it, possibly cut.
+        subject: String,
+        /// Code from the catalogue of deny reasons.
+        code: &'static str,
+    },
+    /// The session reads more slowly than messages arrive for it.
+    SlowConsumer {
+        /// Number of messages that it has lost so far for this reason.
+        dropped: u64,
+    },
+}
+
+impl Event {
+    pub(super) const fn token(&self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Disconnect { .. } => "disconnect",
+            Self::Denied { .. } => "denied",
+            Self::SlowConsumer { .. } => "slow-consumer",
+        }
+    }
+}

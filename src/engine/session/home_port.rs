@@ -1,0 +1,298 @@
+//! Session of the home in one tenant: it subscribes to the subjects of streams, and sends answers.
+//!
+//! The home never waits for room. Answers without room wait in an outbox for their broker and class, so a slow broker delays no
+//! other.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::access::identity::Principal;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::{
+    HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
+};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, Destination, Filter, RawFilter, RawName};
+use glocal_core::policy::Read;
+use glocal_core::queue::inbox::Inbox;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::sched::SessionLanes;
+use glocal_core::quota::memory::Charge;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use crate::deliver::batch::Batch;
+use crate::deliver::home::deliver;
+use crate::deliver::reliable::{self, Awaited, Chosen, Publisher, Targets};
+use crate::driver::Command;
+use crate::message::sender::Sender;
+use crate::message::{Full, Message, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::home_queues::Address;
+
+/// Message of the home for one requester.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// Requester.
+    pub to: Address,
+    /// Subject that the client sees instead of its reply subject.
+    pub shown: Option<Arc<str>>,
+    /// Subject for the client's acknowledgement, or empty.
+    pub reply: String,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+    /// True for messages and statuses of a consumer. They travel in `bulk`, all other answers in `ctrl`.
+    pub is_delivery: bool,
+}
+
+impl Answer {
+    const fn class(&self) -> Class {
+        if self.is_delivery { Class::Bulk } else { Class::Ctrl }
+    }
+
+    fn bytes(&self) -> usize {
+        let names = self.to.inbox.len() + self.shown.as_deref().map_or(0, str::len) + self.reply.len();
+        names + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
+    }
+}
+
+/// Event that concerns the deliveries of consumers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// No session gets the delivery with this reply subject, which may be empty.
+    Undelivered(Address, String),
+    /// A broker has no route or no room for deliveries (true), or has both again (false).
+    Congested(BrokerIndex, bool),
+    /// A broker has lost its route or has restarted. Its pulls must end.
+    Lost(BrokerIndex),
+}
+
+/// Session of the home in one tenant, with the role INTERNAL.
+#[derive(Debug)]
+pub struct Port {
+    tenant: Arc<Tenant>,
+    session: Arc<SessionHandle>,
+    sender: Arc<Sender>,
+    /// Subscriptions with their numbers.
+    subscribed: Vec<((HomeGroup, RawFilter), u32)>,
+    last_sid: u32,
+    /// Answers that wait for room, each with the time at which it is given up.
+    outboxes: BTreeMap<(BrokerIndex, Class), VecDeque<(Time, Answer)>>,
+    /// Size of all waiting answers in bytes.
+    bytes: usize,
+    charge: Charge,
+    /// Size of the answers that the caller holds back, in bytes.
+    held_bytes: usize,
+    /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
+    origins: BTreeMap<BrokerIndex, Option<u64>>,
+    reports: Vec<Report>,
+}
+
+impl Port {
+    /// Opens a session without subscriptions.
+    #[must_use]
+    pub fn open(shared: &Shared, tenant: Arc<Tenant>) -> Self {
+        let (id, principal) = (shared.numbers.session(), Arc::new(Principal::internal(tenant.id().clone())));
+        // Messages for the home wait in its queues, not in the lanes of this session.
+        let inbox = Inbox::new(SessionLanes::default());
+        inbox.close();
+        Self {
+            sender: Sender::local(shared.numbers.sender(), shared.own, id, &principal),
+            session: Arc::new(SessionHandle::new(id, principal, false, inbox)),
+            subscribed: Vec::new(),
+            last_sid: 0,
+            outboxes: BTreeMap::new(),
+            bytes: 0,
+            held_bytes: 0,
+            charge: Charge::new(Arc::clone(tenant.memory())),
+            origins: BTreeMap::new(),
+            reports: Vec::new(),
+            tenant,
+        }
+    }
+
+    /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of the
+    /// tenant's streams are unknown. The commands must take effect before those of the next call.
+    pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
+        let mut wanted: BTreeSet<_> = match filters {
+            Some(filters) => filters.iter().map(|filter| (HomeGroup::Serves, filter.clone())).collect(),
+            None => RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)).collect(),
+        };
+        let ended: Vec<_> = self.subscribed.extract_if(.., |(known, _)| !wanted.remove(known)).collect();
+        let mut commands = Vec::new();
+        for (group, raw) in wanted {
+            let filter = Filter::qualify(self.tenant.id(), raw.as_str().as_bytes()).ok();
+            let permit =
+                filter.and_then(|filter| shared.policy().authorize(self.session.principal(), Read(filter)).ok());
+            // Policy refuses only if the tenant has left the bundle.
+            let Some(permit) = permit else { continue };
+            self.last_sid = self.last_sid.wrapping_add(1);
+            let (port, sid, queue) = (Arc::clone(&self.session), self.last_sid, Some(group.name().clone()));
+            commands.push(Command::Subscribe { port, sid, tag: Box::default(), permit, queue, local_only: false });
+            self.subscribed.push(((group, raw), sid));
+        }
+        // Old filters end last, so a name that an old and a new one match is never without subscription.
+        let session = self.session.id();
+        commands.extend(ended.into_iter().map(|(_, sid)| Command::Unsubscribe { session, sid, max: None }));
+        commands
+    }
+
+    /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must then call
+    /// [`Self::release`] for the same payload.
+    pub const fn hold(&mut self, payload: &[u8]) -> bool {
+        let has_room = self.held_bytes < HOME_HELD_BYTES_MAX;
+        if has_room {
+            self.held_bytes += payload.len() + HOME_MESSAGE_OVERHEAD_BYTES;
+        }
+        has_room
+    }
+
+    /// Ends the wait of an answer that was held back.
+    pub const fn release(&mut self, payload: &[u8]) {
+        self.held_bytes = self.held_bytes.saturating_sub(payload.len() + HOME_MESSAGE_OVERHEAD_BYTES);
+    }
+
+    /// Ends the session. Returns the command that removes its subscriptions.
+    #[must_use]
+    pub fn close(self) -> Command {
+        Command::CloseSession { session: self.session.id() }
+    }
+
+    /// Sends an answer, after the waiting ones for the same broker and class.
+    pub fn send(&mut self, shared: &Shared, answer: Answer, now: Time, batch: &mut Batch) {
+        let key = (answer.to.origin, answer.class());
+        let is_first = !self.outboxes.contains_key(&key);
+        if is_first && let Ok(lost) = self.try_send(shared, &answer, now, batch) {
+            return self.finish(answer, lost);
+        }
+        if !is_first && self.bytes + answer.bytes() > HOME_OUTBOX_BYTES_MAX.min(self.tenant.memory().max() / 4) {
+            return self.finish(answer, Some(DropReason::Congested));
+        }
+        if is_first && answer.is_delivery {
+            self.reports.push(Report::Congested(answer.to.origin, true));
+        }
+        self.bytes += answer.bytes();
+        self.charge.set_held(self.bytes);
+        self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
+    }
+
+    /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.
+    pub fn watch(&mut self, origin: BrokerIndex) {
+        let reach = self.reach(origin);
+        let old = self.origins.insert(origin, reach);
+        if old.flatten().is_some() && old != Some(reach) {
+            self.reports.push(Report::Lost(origin));
+        }
+        if old != Some(reach) {
+            self.report_congestion(origin);
+        }
+    }
+
+    /// Reports the brokers with pulls whose routes have changed.
+    pub fn follow_routes(&mut self) {
+        for origin in self.origins.keys().copied().collect::<Vec<_>>() {
+            self.watch(origin);
+        }
+    }
+
+    /// Returns the incarnation of a broker, if a route leads to it.
+    fn reach(&self, origin: BrokerIndex) -> Option<u64> {
+        let table = self.tenant.table();
+        table.routes().hop(origin).map(|_| table.routes().incarnation(origin))
+    }
+
+    fn report_congestion(&mut self, origin: BrokerIndex) {
+        let is_unreached = self.origins.get(&origin) == Some(&None);
+        let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Class::Bulk));
+        self.reports.push(Report::Congested(origin, is_congested));
+    }
+
+    /// Returns true if answers wait for room. Then [`Self::retry`] must be called soon.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        !self.outboxes.is_empty()
+    }
+
+    /// Sends the waiting answers that have room now, and gives up those that have waited too long.
+    pub fn retry(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
+        for ((origin, class), mut outbox) in std::mem::take(&mut self.outboxes) {
+            while let Some((until, answer)) = outbox.pop_front() {
+                let lost = match self.try_send(shared, &answer, now, batch) {
+                    Ok(lost) => lost,
+                    Err(Full) if now >= until => Some(DropReason::Congested),
+                    Err(Full) => {
+                        outbox.push_front((until, answer));
+                        break;
+                    }
+                };
+                self.bytes -= answer.bytes();
+                self.finish(answer, lost);
+            }
+            if !outbox.is_empty() {
+                self.outboxes.insert((origin, class), outbox);
+            } else if class == Class::Bulk {
+                self.report_congestion(origin);
+            }
+        }
+        self.charge.set_held(self.bytes);
+    }
+
+    /// Returns the events since the last call.
+    pub fn take_reports(&mut self) -> Vec<Report> {
+        std::mem::take(&mut self.reports)
+    }
+
+    /// Collects the copy of an answer. Returns a reason if the answer is lost instead.
+    fn try_send(
+        &self,
+        shared: &Shared,
+        answer: &Answer,
+        now: Time,
+        batch: &mut Batch,
+    ) -> Result<Option<DropReason>, Full> {
+        let Answer { to, shown, reply, headers, payload, .. } = answer;
+        // The next broker would close the bridge, for all tenants.
+        if payload.len() > shared.max_payload_bytes as usize || headers.len() > HEADERS_BYTES_MAX {
+            return Ok(Some(DropReason::TooLarge));
+        }
+        let shown = shown.as_deref().unwrap_or_default();
+        let are_names = [shown, reply].iter().all(|name| name.is_empty() || RawName::parse(name.as_bytes()).is_ok());
+        let Some(inbox) = RawName::parse(to.inbox.as_bytes()).ok().filter(|_| are_names) else {
+            return Ok(Some(DropReason::Malformed));
+        };
+        let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
+        let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
+        let (reply, reply_token, shown) = (reply.as_bytes(), Some(to.token), Some(shown));
+        let message = Message { reply, headers, payload, reply_token, shown, ..pattern };
+        reliable::relieve(batch, shared, now);
+        if to.origin == shared.own {
+            return Ok((!deliver(shared, &message, now, batch)?).then_some(DropReason::Gone));
+        }
+        let table = self.tenant.table();
+        let routes = table.routes();
+        if routes.hop(to.origin).is_none() && !routes.is_missed(to.origin) {
+            return Ok(Some(DropReason::NoRoute));
+        }
+        let target = TargetGroups::plain(to.origin);
+        let chosen = Targets::from_iter([Chosen { target, plain: true, observes: false, is_counted: false }]);
+        reliable::take_room(shared, &message, &chosen, &self.session)?;
+        batch.begin();
+        let own = Publisher { port: &self.session, number: None };
+        reliable::publish(shared, routes, &message, chosen, (&mut Awaited::default(), &own, None), now, batch);
+        Ok(None)
+    }
+
+    /// Counts and reports an answer if it was lost.
+    fn finish(&mut self, answer: Answer, lost: Option<DropReason>) {
+        let Some(reason) = lost else { return };
+        self.tenant.counters().class(answer.class()).dropped(reason, 1);
+        // A message that can never be sent keeps its lease. Otherwise it would be the next message of its consumer for ever.
+        if answer.is_delivery && !matches!(reason, DropReason::TooLarge | DropReason::Malformed) {
+            self.reports.push(Report::Undelivered(answer.to, answer.reply));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Interface between the node and a client protocol. One trait lets one pump move the bytes of all protocols.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use glocal_core::access::identity::Principal;
+use glocal_core::deny::Deny;
+use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::work::Work;
+use glocal_core::time::Time;
+
+use crate::session::client::Effects;
+
+/// Reason to end a session that did not break its protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Farewell {
+    /// Catalogued reason: expired certificate, revocation, shutdown of this node.
+    Deny(Deny),
+    /// The client did not answer probes.
+    Silent,
+    /// The client did not complete the handshake in time.
+    Late,
+}
+
+/// Protocol machine of one client session.
+pub trait Machine: Send {
+    /// Protocol error that ends a session.
+    type End: fmt::Display + fmt::Debug + Send + Sync;
+
+    /// Returns the session's number.
+    fn id(&self) -> u64;
+
+    /// Returns the authenticated principal of the client.
+    fn principal(&self) -> &Arc<Principal>;
+
+    /// Returns the session's outgoing queue, once the handshake is complete.
+    fn port(&self) -> Option<&Arc<SessionHandle>>;
+
+    /// Returns the time limit for the handshake in milliseconds.
+    fn patience_ms(&self) -> u64 {
+        HANDSHAKE_MS_MAX
+    }
+
+    /// Appends the greeting of a protocol in which the server speaks first.
+    fn greet(&mut self, _out: &mut BytesMut) {}
+
+    /// Processes the complete operations at the front of `buffer` and returns their length in bytes.
+    ///
+    /// # Errors
+    /// The reason to end the session. `effects` holds the results of earlier operations.
+    fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, Self::End>;
+
+    /// Does the work for the session's pulls, and returns the time of the next call. The caller must also call it when commands
+    /// have taken effect, when the session is woken or has credit, and after it has closed the session's inbox.
+    fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time>;
+
+    /// Frees the caches of a session that has ended. Returns true if this needs another turn.
+    fn forget(&mut self, work: &mut Work) -> bool;
+
+    /// Appends a probe.
+    fn probe(&self, number: u64, out: &mut BytesMut);
+
+    /// Appends the announcement that the node shuts down in `grace_ms`.
+    fn leaving(&self, grace_ms: u32, out: &mut BytesMut);
+
+    /// Appends the error message for a protocol error of the client.
+    fn reproach(&self, end: &Self::End, out: &mut BytesMut);
+
+    /// Appends the message that the node ends the session for `reason`.
+    fn farewell(&self, reason: Farewell, out: &mut BytesMut);
+}

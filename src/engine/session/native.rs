@@ -1,0 +1,379 @@
+//! Protocol machine of one native session: bytes in, effects out.
+//!
+//! It translates frames to calls of [`crate::session::client`], and results to frames. A refusal is answered and leaves the
+//! session open. A protocol error ends the session.
+
+use core::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::access::identity::Principal;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::limits::{
+    CONTROL_BYTES_MAX, QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
+};
+use glocal_core::name::Class;
+use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::quota::work::Work;
+use glocal_core::time::Time;
+use glocal_wire::FrameError;
+use glocal_wire::control::{
+    Ack, Control, Denied, Error, Goodbye, Hello, NoResponders, PROTOCOL_VERSION, Ping, Pong, Subscribe, Welcome, clip,
+};
+use glocal_wire::data::{DataFrame, DataKind, PlainPublish};
+use glocal_wire::frame::{FrameLimits, Next, next_frame};
+
+use crate::driver::Command;
+use crate::message::Body;
+use crate::message::encoder::append;
+use crate::session::client::{Client, Identity, Outgoing, Published, Unpublished};
+use crate::session::machine::{Farewell, Machine};
+use crate::shared::Shared;
+
+pub use crate::session::client::Effects;
+
+/// Suggested delay before a client retries after congestion, in milliseconds.
+const RETRY_AFTER_MS: u32 = 1_000;
+
+/// Reason why a session ends.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SessionEnd {
+    /// The client broke the protocol.
+    #[error("protocol error: {0}")]
+    Frame(#[from] FrameError),
+    /// A kind of frame that is not allowed in this state.
+    #[error("protocol error: unexpected {0}")]
+    Unexpected(&'static str),
+    /// No protocol version in common.
+    #[error("no protocol version in common, this node speaks {PROTOCOL_VERSION}")]
+    Version,
+    /// The principal's tenant is not in the fabric.
+    #[error("tenant is not in the fabric")]
+    UnknownTenant,
+}
+
+impl SessionEnd {
+    /// Stable code: log field and `code` of the error frame.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Frame(error) => error.code(),
+            Self::Unexpected(_) => "unexpected-frame",
+            Self::Version => "version",
+            Self::UnknownTenant => "unknown-tenant",
+        }
+    }
+}
+
+/// One native session.
+#[derive(Debug)]
+pub struct NativeSession {
+    identity: Identity,
+    inbox_prefix: String,
+    client: Option<Client>,
+}
+
+impl NativeSession {
+    /// Creates a session of `principal`, connected from `remote`, that has not sent `Hello`. `random` is 64 random bits
+    /// for its reply inbox prefix.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>, principal: Arc<Principal>, random: u64, remote: Option<SocketAddr>) -> Self {
+        let identity = Identity::new(shared, principal, remote);
+        Self { inbox_prefix: identity.inbox_prefix(random), identity, client: None }
+    }
+}
+
+impl Machine for NativeSession {
+    type End = SessionEnd;
+
+    fn id(&self) -> u64 {
+        self.identity.id
+    }
+
+    fn principal(&self) -> &Arc<Principal> {
+        &self.identity.principal
+    }
+
+    fn port(&self) -> Option<&Arc<SessionHandle>> {
+        self.client.as_ref().map(Client::port)
+    }
+
+    /// Stops before a data frame or a ping while commands are waiting, so that earlier subscriptions take effect first.
+    fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, SessionEnd> {
+        effects.begin(buffer.len());
+        let used = self.take(buffer, now, effects);
+        if let Some(client) = &mut self.client {
+            client.finish_input(effects);
+        }
+        used
+    }
+
+    fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
+        self.client.as_mut()?.tend(now, effects)
+    }
+
+    fn forget(&mut self, work: &mut Work) -> bool {
+        self.client.as_mut().is_some_and(|client| client.forget(work))
+    }
+
+    fn probe(&self, number: u64, out: &mut BytesMut) {
+        append(out, &Ping { token: number }.into());
+    }
+
+    fn leaving(&self, grace_ms: u32, out: &mut BytesMut) {
+        goodbye(Deny::ShuttingDown.code(), Deny::ShuttingDown.template(), grace_ms, out);
+    }
+
+    fn reproach(&self, end: &SessionEnd, out: &mut BytesMut) {
+        let text = end.to_string();
+        append(out, &Error { code: end.code().to_owned(), text: clip(text.as_bytes(), TEXT_BYTES_MAX) }.into());
+    }
+
+    fn farewell(&self, reason: Farewell, out: &mut BytesMut) {
+        match reason {
+            Farewell::Deny(reason) => {
+                goodbye(reason.code(), &reason.text(self.identity.principal.tenant().as_str()), 0, out);
+            }
+            Farewell::Silent => goodbye("silent", "silent for too long", 0, out),
+            Farewell::Late => {
+                append(out, &Error { code: "no-hello".to_owned(), text: "no hello in time".to_owned() }.into());
+            }
+        }
+    }
+}
+
+fn goodbye(code: &str, text: &str, grace_ms: u32, out: &mut BytesMut) {
+    let text = clip(text.as_bytes(), TEXT_BYTES_MAX);
+    append(out, &Goodbye { code: code.to_owned(), text, grace_ms }.into());
+}
+
+impl NativeSession {
+    fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, SessionEnd> {
+        let mut used = 0;
+        loop {
+            let limits = match self.client {
+                Some(_) => FrameLimits::open(self.identity.shared.max_payload_bytes),
+                None => FrameLimits::BEFORE_HELLO,
+            };
+            while let Some(bytes) = self.take_plain(buffer.get(used..).unwrap_or_default(), &limits, now, effects) {
+                used += bytes;
+            }
+            let rest = buffer.get(used..).unwrap_or_default();
+            match next_frame(rest, &limits) {
+                Ok(Next::Need(bytes)) => {
+                    effects.needs = bytes;
+                    return Ok(used);
+                }
+                Ok(_) if effects.ends_turn() => {
+                    effects.more = true;
+                    return Ok(used);
+                }
+                Ok(Next::Control { kind, body, frame_bytes }) => {
+                    effects.batch.work.add(WORK_OPERATION);
+                    effects.batch.work.add_bytes(frame_bytes);
+                    let control = Control::decode(kind, body, limits.control_bytes_max)?;
+                    if control.as_ref().is_some_and(|control| !self.may_take(control, now, effects)) {
+                        return Ok(used);
+                    }
+                    match control {
+                        Some(control) => self.on_control(control, now, effects)?,
+                        None if self.client.is_none() => return Err(SessionEnd::Unexpected("frame before hello")),
+                        None => {}
+                    }
+                    used += frame_bytes;
+                }
+                Ok(Next::Data { frame, frame_bytes }) => {
+                    if !effects.commands.is_empty() {
+                        return Ok(used);
+                    }
+                    effects.batch.work.add(WORK_OPERATION);
+                    effects.batch.work.add_bytes(frame_bytes);
+                    if !self.on_data(&frame, now, effects)? {
+                        return Ok(used);
+                    }
+                    used += frame_bytes;
+                }
+                Err(error) => {
+                    self.refuse_oversize(&error, now, effects);
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+
+    /// Processes a publish at the front of `rest` if its copies are prepared. Returns its length in bytes.
+    #[inline]
+    fn take_plain(&mut self, rest: &[u8], limits: &FrameLimits, now: Time, effects: &mut Effects) -> Option<usize> {
+        let client = self.client.as_mut()?;
+        let PlainPublish { class, name, headers, payload, frame_bytes } = PlainPublish::split(rest, limits)?;
+        let body = Body { headers, payload, nats_tail: b"" };
+        client.offer_plain(&self.identity, (class, name), body, now, effects).then_some(frame_bytes)
+    }
+
+    fn refuse_oversize(&mut self, error: &FrameError, now: Time, effects: &mut Effects) {
+        let FrameError::PayloadTooLarge { seq, .. } = error else { return };
+        if let (Some(client), Some(tenant)) = (&self.client, self.identity.tenant()) {
+            tenant.counters().class(client.default_class()).dropped(DropReason::TooLarge, 1);
+        }
+        self.deny(Access::Write, b"", seq.unwrap_or(0), (Deny::PayloadTooLarge, None), now, effects);
+    }
+
+    /// Returns false if a frame must be repeated later. This applies to commands above the session's rate limit, and to
+    /// a ping while earlier commands are waiting.
+    fn may_take(&mut self, control: &Control, now: Time, effects: &mut Effects) -> bool {
+        let Some(client) = &mut self.client else { return true };
+        match control {
+            Control::Ping(_) if !effects.commands.is_empty() => false,
+            Control::Ping(_) | Control::Subscribe(_) | Control::Unsubscribe(_) => client.may_command(now, effects),
+            _ => true,
+        }
+    }
+
+    fn on_control(&mut self, control: Control, now: Time, effects: &mut Effects) -> Result<(), SessionEnd> {
+        match (control, &mut self.client) {
+            (Control::Hello(hello), None) => self.on_hello(&hello, now, effects)?,
+            (Control::Subscribe(subscribe), Some(_)) => {
+                effects.batch.work.add(WORK_SUBSCRIPTION);
+                self.on_subscribe(&subscribe, now, effects);
+            }
+            (Control::Unsubscribe(body), Some(client)) => {
+                client.unsubscribes();
+                effects.batch.work.add(WORK_SUBSCRIPTION);
+                effects.commands.push(Command::Unsubscribe { session: self.id(), sid: body.sid, max: body.max });
+            }
+            (Control::Ping(ping), Some(_)) => {
+                effects.batch.work.add(WORK_PING);
+                append(&mut effects.replies, &Pong { token: ping.token }.into());
+            }
+            (Control::Pong(_), Some(_)) => {}
+            (control, _) => return Err(SessionEnd::Unexpected(control.name())),
+        }
+        Ok(())
+    }
+
+    fn on_hello(&mut self, hello: &Hello, now: Time, effects: &mut Effects) -> Result<(), SessionEnd> {
+        if !hello.versions.contains(&PROTOCOL_VERSION) {
+            return Err(SessionEnd::Version);
+        }
+        let tenant = self.identity.tenant().ok_or(SessionEnd::UnknownTenant)?;
+        let class = Class::from_code(hello.default_class).unwrap_or(Class::Live);
+        self.client = Some(Client::open(&self.identity, tenant, Dialect::Native, class, hello.echo, now));
+        let (shared, principal) = (&self.identity.shared, &self.identity.principal);
+        let welcome = Welcome {
+            version: PROTOCOL_VERSION,
+            features: 0,
+            node: shared.node.to_string(),
+            session: self.identity.id,
+            tenant: principal.tenant().to_string(),
+            role: principal.role().to_string(),
+            region: principal.region().map(ToString::to_string),
+            agent: principal.agent().map(ToString::to_string),
+            uid: principal.uid(),
+            max_payload: shared.max_payload_bytes,
+            inbox: self.inbox_prefix.clone(),
+        };
+        append(&mut effects.replies, &welcome.into());
+        Ok(())
+    }
+
+    fn on_subscribe(&mut self, subscribe: &Subscribe, now: Time, effects: &mut Effects) {
+        let Some(client) = &self.client else { return };
+        let (text, queue) = (subscribe.filter.as_bytes(), subscribe.queue.as_deref());
+        let asked = client.subscribe(&self.identity, text, queue, subscribe.sid, &[], subscribe.local_only, effects);
+        if let Err(reason) = asked {
+            self.deny(Access::Read, text, u64::from(subscribe.sid), (reason, None), now, effects);
+        }
+    }
+
+    /// Returns false if the frame must be repeated later.
+    fn on_data(&mut self, frame: &DataFrame<'_>, now: Time, effects: &mut Effects) -> Result<bool, SessionEnd> {
+        if frame.kind != DataKind::Publish {
+            return Err(SessionEnd::Unexpected("data frame of a broker"));
+        }
+        let Some(client) = &mut self.client else { return Err(SessionEnd::Unexpected("data frame")) };
+        let outgoing = Outgoing {
+            name: frame.name,
+            reply: frame.reply,
+            headers: frame.headers,
+            payload: frame.payload,
+            class: frame.class,
+            ttl_ms: frame.ttl_ms,
+            number: frame.seq,
+        };
+        let id = frame.seq.unwrap_or(0);
+        match client.offer(&self.identity, &outgoing, now, effects) {
+            Ok(published) => answer(frame, published, effects),
+            Err(Unpublished::Wait(until)) => {
+                effects.wait(until);
+                return Ok(false);
+            }
+            Err(Unpublished::Later) => return Ok(false),
+            Err(Unpublished::Denied(subject, reason)) => {
+                let retry_after_ms = (reason == Deny::Congested).then_some(RETRY_AFTER_MS);
+                self.deny(Access::Write, subject, id, (reason, retry_after_ms), now, effects);
+            }
+            Err(Unpublished::Over { retry_after_ms, is_reported: true }) => {
+                self.deny(Access::Write, frame.name, id, (Deny::Rate, Some(retry_after_ms)), now, effects);
+            }
+            Err(Unpublished::Over { .. }) => {}
+        }
+        Ok(true)
+    }
+
+    fn deny(
+        &mut self,
+        access: Access,
+        subject: &[u8],
+        id: u64,
+        (reason, retry_after_ms): (Deny, Option<u32>),
+        now: Time,
+        effects: &mut Effects,
+    ) {
+        let text = self.identity.refuse(access, subject, reason, now, effects);
+        let denied = Denied {
+            access: access as u8,
+            id,
+            subject: clip(subject, QUALIFIED_BYTES_MAX),
+            code: reason.code().to_owned(),
+            text: clip(text.as_bytes(), TEXT_BYTES_MAX),
+            retry_after_ms,
+        };
+        append(&mut effects.replies, &denied.into());
+    }
+}
+
+fn answer(frame: &DataFrame<'_>, published: Published, effects: &mut Effects) {
+    if let Some(seq) = frame.seq.filter(|_| published.class.is_reliable() && !published.pending) {
+        append(&mut effects.replies, &Ack { seq, targets: published.targets }.into());
+    }
+    if published.no_responders {
+        let body = NoResponders {
+            seq: frame.seq.unwrap_or(0),
+            subject: clip(frame.name, QUALIFIED_BYTES_MAX),
+            reply: clip(frame.reply, QUALIFIED_BYTES_MAX),
+        };
+        append(&mut effects.replies, &body.into());
+    }
+}
+
+/// Maximum memory for replies that a session keeps between its turns, in bytes.
+const KEPT_REPLIES_BYTES: usize = 1024;
+
+/// Takes the replies, which are queued ahead of the session's lanes. Copies them, because they may wait there for long
+/// and must not hold a larger buffer.
+#[must_use]
+pub fn take_replies(effects: &mut Effects) -> Option<Bytes> {
+    let replies =
+        Some(&effects.replies).filter(|replies| !replies.is_empty()).map(|replies| Bytes::copy_from_slice(replies));
+    if effects.replies.capacity() > KEPT_REPLIES_BYTES {
+        effects.replies = BytesMut::new();
+    }
+    effects.replies.clear();
+    replies
+}
+
+const _: () = assert!(CONTROL_BYTES_MAX >= QUALIFIED_BYTES_MAX * 2 + TEXT_BYTES_MAX);
+
+#[cfg(test)]
+mod tests;

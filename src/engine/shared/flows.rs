@@ -1,0 +1,447 @@
+//! State of acknowledged delivery: messages that wait for acknowledgements or for their turn.
+//!
+//! [`crate::deliver::reliable`] connects this state to the lanes and to other brokers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use glocal_core::delivery::reliable::Budget;
+use glocal_core::delivery::reliable::incoming::{Deliverer, Incoming};
+use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Snapshot};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{RELIABLE_NODE_BYTES_MAX, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Class, Destination, RawName};
+use glocal_core::queue::claims::Claims;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::memory::{Account, MemoryBounds, Pool, Reserved};
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::data::TailLengths;
+use hashbrown::HashMap;
+use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
+
+use crate::message::Message;
+use crate::message::encoder::Scratch;
+use crate::message::matches::MatchCache;
+use crate::message::sender::Sender;
+use crate::shared::home_queues::Queues;
+use crate::shared::pullers::Pullers;
+
+/// Stored message. One from a session here is kept until its targets have it, and one from another broker until its
+/// turn.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredMessage {
+    pub(crate) sender: Arc<Sender>,
+    pub(crate) incarnation: u64,
+    /// Name, reply subject, headers and payload.
+    pub(crate) tail: Bytes,
+    pub(crate) lengths: TailLengths,
+    pub(crate) ttl_ms: Option<u32>,
+    pub(crate) reply_token: Option<u64>,
+    pub(crate) hops: u8,
+    pub(crate) redelivered: bool,
+    pub(crate) groups_only: bool,
+    pub(crate) shown: Option<Box<str>>,
+    /// Queue groups that this broker serves, for a message of another broker.
+    pub(crate) groups: Groups,
+    /// Brokers that were chosen for a group and had no member.
+    pub(crate) tried: SmallVec<[BrokerIndex; 2]>,
+    /// Session here that waits for a reply.
+    pub(crate) requester: Option<Requester>,
+}
+
+/// Progress of the delivery of one message to subscribers here. [`crate::deliver::local`] advances it.
+#[derive(Debug, Default)]
+pub(crate) struct LocalDelivery {
+    /// Number of delivered pieces in the current list.
+    pub(crate) pieces: usize,
+    /// True if the session of the last piece is counted.
+    pub(crate) is_counted: bool,
+    /// Number of sessions that were given a copy. Observers do not count, because the observed tenant must not learn of them.
+    pub(crate) sessions: usize,
+}
+
+/// Session that has sent a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester {
+    pub(crate) port: Arc<SessionHandle>,
+    /// Client's own number for the request.
+    pub(crate) number: u64,
+    /// Number of possible answers: one for the plain subscribers of each broker, one for each group, and one until all
+    /// copies have been sent.
+    pub(crate) left: Arc<AtomicUsize>,
+}
+
+impl Requester {
+    pub(crate) fn new(port: &Arc<SessionHandle>, number: Option<u64>) -> Self {
+        Self { port: Arc::clone(port), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
+    }
+
+    /// Notes that `lost` possible answers will not come. Returns true if none is left.
+    pub(crate) fn lose(&self, lost: usize) -> bool {
+        let less = |left: usize| (left > 0).then(|| left.saturating_sub(lost));
+        lost > 0 && self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok_and(|left| left <= lost)
+    }
+}
+
+impl StoredMessage {
+    pub(crate) fn of(message: &Message<'_>, scratch: &mut Scratch) -> Self {
+        let (tail, lengths) = scratch.tail(message);
+        Self {
+            sender: Arc::clone(message.sender),
+            incarnation: message.incarnation,
+            tail,
+            lengths,
+            ttl_ms: message.ttl_ms,
+            reply_token: message.reply_token,
+            hops: message.hops,
+            redelivered: message.redelivered,
+            groups_only: message.groups_only,
+            shown: message.shown.map(Box::from),
+            groups: Groups::new(),
+            tried: SmallVec::new(),
+            requester: None,
+        }
+    }
+
+    /// Returns the same message for another target than `tried`.
+    pub(crate) fn redirected(&self, tried: BrokerIndex) -> Self {
+        let mut redirected = Self { redelivered: true, groups_only: true, groups: Groups::new(), ..self.clone() };
+        redirected.tried.push(tried);
+        redirected
+    }
+
+    /// Returns the same message for another incarnation of this broker. Its target may have got it from the earlier one.
+    pub(crate) fn in_incarnation(&self, incarnation: u64) -> Self {
+        Self { incarnation, redelivered: true, groups_only: true, ..self.clone() }
+    }
+
+    /// Returns the message with a sequence number. Never returns `None`, since the name was parsed before.
+    pub(crate) fn message<'p>(&'p self, tenant: &'p Arc<Tenant>, class: Class, seq: u64) -> Option<Message<'p>> {
+        let (name, rest) = self.tail.split_at_checked(self.lengths.name)?;
+        let (reply, rest) = rest.split_at_checked(self.lengths.reply)?;
+        let (headers, payload) = rest.split_at_checked(self.lengths.headers)?;
+        Some(Message {
+            tenant,
+            destination: Destination::of(tenant.id(), class, RawName::parse(name).ok()?),
+            reply,
+            headers,
+            payload,
+            ttl_ms: self.ttl_ms,
+            sender: &self.sender,
+            incarnation: self.incarnation,
+            seq,
+            reply_token: self.reply_token,
+            hops: self.hops,
+            redelivered: self.redelivered,
+            groups_only: self.groups_only,
+            shown: self.shown.as_deref(),
+        })
+    }
+}
+
+/// A native session that waits for the acknowledgement of its publish.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) port: Arc<SessionHandle>,
+    /// Client's own number for the publish.
+    pub(crate) number: u64,
+    /// Number of targets in the acknowledgement, if the session must not learn the real one.
+    pub(crate) reported_targets: Option<u32>,
+}
+
+/// Delivery of the stored messages of one origin to sessions here, one after another. A message with many subscribers
+/// takes several turns.
+#[derive(Debug)]
+pub(crate) struct StoredDelivery {
+    pub(crate) matches: MatchCache<Match>,
+    /// Sequence number of the current message.
+    pub(crate) seq: u64,
+    /// Progress of the current message.
+    pub(crate) local: LocalDelivery,
+}
+
+impl StoredDelivery {
+    pub(crate) fn new(tenant: &Tenant, lists: &Arc<Claims>) -> Self {
+        let matches = MatchCache::new(Some(Arc::clone(tenant.memory())), (Arc::clone(lists), None));
+        Self { matches, seq: 0, local: LocalDelivery::default() }
+    }
+}
+
+/// One tenant's messages of one reliable class.
+#[derive(Debug)]
+pub(crate) struct Flow {
+    pub(crate) class: Class,
+    /// Memory for stored messages.
+    pub(crate) budget: Budget,
+    pub(crate) outgoing: Mutex<Outgoing<Arc<StoredMessage>, Waiting>>,
+    pub(crate) incoming: Mutex<Incoming<Arc<StoredMessage>>>,
+    /// Deliveries of messages in `incoming`, by origin and its incarnation. It is locked after `incoming`.
+    pub(crate) deliveries: Mutex<HashMap<(BrokerIndex, u64), StoredDelivery>>,
+    /// Queue of these deliveries for lists of subscribers that cannot be charged.
+    pub(crate) lists: Arc<Claims>,
+    /// Sessions that wait for room.
+    pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
+    /// Copies for targets that have restarted. The next tick finds other targets for them.
+    pub(crate) orphans: Mutex<Vec<(BrokerIndex, Orphan<Arc<StoredMessage>>)>>,
+}
+
+impl Flow {
+    pub(crate) fn new(class: Class, accounts: &[Arc<Account>]) -> Arc<Self> {
+        Arc::new(Self {
+            class,
+            budget: Budget::new(accounts.iter().cloned()),
+            outgoing: Mutex::default(),
+            incoming: Mutex::default(),
+            deliveries: Mutex::default(),
+            lists: Arc::default(),
+            waiters: Mutex::default(),
+            orphans: Mutex::default(),
+        })
+    }
+
+    /// Returns true if no message is stored.
+    fn is_empty(&self) -> bool {
+        self.outgoing.lock().is_idle() && self.incoming.lock().is_idle() && self.orphans.lock().is_empty()
+    }
+
+    /// Wakes all sessions that wait for room.
+    pub(crate) fn wake(&self) {
+        for port in std::mem::take(&mut *self.waiters.lock()) {
+            port.retry();
+        }
+    }
+}
+
+/// One tenant's flows, and its requests.
+#[derive(Debug)]
+pub(crate) struct Flows {
+    pub(crate) ctrl: Arc<Flow>,
+    pub(crate) bulk: Arc<Flow>,
+    /// The latest requests in the classes without acknowledgements.
+    pub(crate) requests: Mutex<Requests>,
+}
+
+impl Flows {
+    pub(crate) fn new(accounts: &[Arc<Account>]) -> Arc<Self> {
+        Arc::new(Self {
+            ctrl: Flow::new(Class::Ctrl, accounts),
+            bulk: Flow::new(Class::Bulk, accounts),
+            requests: Mutex::default(),
+        })
+    }
+
+    /// Returns the flow of a reliable class.
+    pub(crate) const fn of(&self, class: Class) -> &Arc<Flow> {
+        match class {
+            Class::Bulk => &self.bulk,
+            _ => &self.ctrl,
+        }
+    }
+
+    /// Returns true if there is no periodic work.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_idle =
+            |flow: &Arc<Flow>| flow.is_empty() && flow.deliveries.lock().is_empty() && flow.waiters.lock().is_empty();
+        self.both().into_iter().all(is_idle) && self.requests.lock().order.is_empty()
+    }
+
+    pub(crate) const fn both(&self) -> [&Arc<Flow>; 2] {
+        [&self.ctrl, &self.bulk]
+    }
+}
+
+/// The flows of all tenants of one node.
+#[derive(Debug)]
+pub struct Reliable {
+    pub(crate) tenants: RwLock<HashMap<TenantKey, Arc<Flows>>>,
+    /// Flows that may have periodic work. It is locked after `tenants`.
+    pub(crate) active: RwLock<BTreeMap<TenantKey, Arc<Flows>>>,
+    /// Messages for the home on this broker.
+    pub home: Queues,
+    /// Sessions that wait for news of their tenant's home.
+    pub(crate) pullers: Pullers,
+    /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
+    pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
+    /// The node's memory, in which each tenant has its account.
+    pub(crate) memory: Arc<Pool>,
+    /// Memory of all stored messages. The tenant that stores most gives way first.
+    pub(crate) kept: Arc<Pool>,
+    /// Next result of [`Self::new_deliverer`].
+    pub(crate) next_deliverer: AtomicU64,
+}
+
+/// Reader number of the tick, which delivers messages that have waited for room in a lane.
+pub(crate) const TICK: Deliverer = Deliverer(0);
+
+impl Reliable {
+    /// Returns an empty set of flows. Their memory is charged to the tenants' accounts in `memory`.
+    #[must_use]
+    pub fn new(memory: Arc<Pool>) -> Self {
+        let (node_bytes, tenant_bytes) = (RELIABLE_NODE_BYTES_MAX, RELIABLE_NODE_BYTES_MAX);
+        Self {
+            tenants: RwLock::default(),
+            active: RwLock::default(),
+            home: Queues::default(),
+            pullers: Pullers::default(),
+            incarnations: RwLock::default(),
+            memory,
+            kept: Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes })),
+            next_deliverer: AtomicU64::new(TICK.0 + 1),
+        }
+    }
+
+    /// Returns a new number for a reader.
+    #[must_use]
+    pub fn new_deliverer(&self) -> Deliverer {
+        Deliverer(self.next_deliverer.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Returns true if no message is stored.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.tenants.read().values().flat_map(|flows| flows.both()).all(|flow| flow.is_empty())
+    }
+
+    /// Returns the size in bytes of all stored messages.
+    #[must_use]
+    pub fn kept_bytes(&self) -> usize {
+        self.tenants.read().values().flat_map(|flows| flows.both()).map(|flow| flow.budget.used()).sum()
+    }
+
+    /// Returns the windows towards brokers that have not acknowledged all messages of a tenant.
+    #[must_use]
+    pub fn windows(&self, tenant: TenantKey, now: Time) -> Vec<(Class, Snapshot)> {
+        let Some(flows) = self.known(tenant) else { return Vec::new() };
+        let of = |flow: &Arc<Flow>| {
+            flow.outgoing.lock().snapshots(now).map(|snapshot| (flow.class, snapshot)).collect::<Vec<_>>()
+        };
+        flows.both().into_iter().flat_map(of).collect()
+    }
+
+    /// Returns the incarnation of another broker, or zero if it is unknown.
+    pub(crate) fn incarnation(&self, broker: BrokerIndex) -> u64 {
+        self.incarnations.read().get(&broker).copied().unwrap_or(0)
+    }
+
+    /// Returns the flows for one key of a tenant, to add work. The first call makes them. Both keys use the same memory accounts.
+    pub(crate) fn flows(&self, tenant: TenantKey) -> Arc<Flows> {
+        if let Some(flows) = self.active.read().get(&tenant) {
+            return Arc::clone(flows);
+        }
+        let accounts = || -> Vec<_> {
+            let kept = self.kept.account(tenant).unwrap_or_else(|| self.kept.open(tenant));
+            self.memory.account(tenant).into_iter().chain([kept]).collect()
+        };
+        let flows = Arc::clone(self.tenants.write().entry(tenant).or_insert_with(|| Flows::new(&accounts())));
+        self.active.write().insert(tenant, Arc::clone(&flows));
+        flows
+    }
+
+    /// Ends the periodic visits of a tenant's flows if they have no work. [`Self::flows`] begins them again.
+    pub(crate) fn rest(&self, tenant: TenantKey) {
+        let (_tenants, mut active) = (self.tenants.write(), self.active.write());
+        // A task that holds a reference, besides those of the two maps, may be about to add work.
+        let is_unused = |flows: &Arc<Flows>| {
+            Arc::strong_count(flows) == 2 && flows.both().iter().all(|flow| Arc::strong_count(flow) == 1)
+        };
+        if active.get(&tenant).is_some_and(|flows| is_unused(flows) && flows.is_idle()) {
+            active.remove(&tenant);
+        }
+    }
+
+    /// Returns a tenant's flows, if there are any.
+    pub(crate) fn known(&self, tenant: TenantKey) -> Option<Arc<Flows>> {
+        self.tenants.read().get(&tenant).cloned()
+    }
+}
+
+impl fmt::Display for Reliable {
+    /// Writes the numbers of stored messages, for diagnosis.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tenants = self.tenants.read();
+        let mut keys: Vec<_> = tenants.keys().copied().collect();
+        keys.sort_unstable();
+        for (key, flows) in keys.iter().filter_map(|key| Some((key, tenants.get(key)?))) {
+            for flow in flows.both() {
+                let (outgoing, incoming) = (flow.outgoing.lock(), flow.incoming.lock());
+                if !outgoing.is_idle() || !incoming.is_idle() {
+                    write!(f, "[tenant {} {}: {outgoing} {incoming}]", key.0, flow.class.as_str())?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Acknowledgement that one origin gets once the messages of a batch are in the lanes.
+#[derive(Debug)]
+pub(crate) struct OwedAck {
+    pub(crate) flow: Arc<Flow>,
+    pub(crate) tenant: Arc<Tenant>,
+    pub(crate) origin: BrokerIndex,
+    pub(crate) deliverer: Deliverer,
+    /// True if messages have arrived or were delivered since the last acknowledgement.
+    pub(crate) is_due: bool,
+    /// Incarnation of the origin, if it does not know this broker's incarnation yet.
+    pub(crate) unaware_origin: Option<u64>,
+}
+
+/// Key of a request: class, session of the requester, and sequence number among that session's messages.
+pub(crate) type Key = (u8, u64, u64);
+
+/// A target of a request: the broker, true if it has plain subscribers, and the groups that it serves.
+pub(crate) type RequestTarget = (BrokerIndex, bool, Groups);
+
+/// A request with its targets.
+#[derive(Debug)]
+pub(crate) struct Kept {
+    pub(crate) stored: Arc<StoredMessage>,
+    pub(crate) targets: SmallVec<[RequestTarget; 2]>,
+    pub(crate) bytes: usize,
+}
+
+/// The latest requests of one tenant.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    pub(crate) kept: HashMap<Key, Kept>,
+    pub(crate) order: VecDeque<(Time, Key)>,
+    pub(crate) bytes: usize,
+    /// The reservation for them in the tenant's account.
+    memory: Option<Reserved>,
+}
+
+impl Requests {
+    /// Reserves memory for the requests and `more` bytes. Returns false if there is no room.
+    pub(crate) fn reserve(&mut self, tenant: &Tenant, more: usize) -> bool {
+        let memory = self.memory.get_or_insert_with(|| Reserved::new(Arc::clone(tenant.memory())));
+        memory.cover(self.bytes + more)
+    }
+
+    /// Forgets requests that are too old.
+    pub(crate) fn sweep(&mut self, now: Time) {
+        self.shrink(REQUESTS_KEPT_MAX, REQUESTS_BYTES_MAX, now);
+        if self.order.is_empty() {
+            // This also frees the memory that a burst has taken.
+            *self = Self::default();
+        }
+    }
+
+    /// Forgets requests that are too old, and the oldest ones above `max` requests or `bytes_max` bytes.
+    pub(crate) fn shrink(&mut self, max: usize, bytes_max: usize, now: Time) {
+        while let Some((since, key)) = self.order.front().copied() {
+            let old = now >= since.plus_millis(REQUESTS_KEPT_MS);
+            if !old && self.order.len() <= max && self.bytes <= bytes_max {
+                return;
+            }
+            self.order.pop_front();
+            self.bytes -= self.kept.remove(&key).map_or(0, |kept| kept.bytes);
+        }
+    }
+}

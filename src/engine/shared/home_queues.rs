@@ -1,0 +1,256 @@
+//! Messages that wait for the home on this broker. A tenant has a queue only while it has such messages.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{
+    HOME_MESSAGE_OVERHEAD_BYTES, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
+};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::quota::memory::Charge;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::Undelivered;
+use hashbrown::HashMap;
+
+use super::caller::Caller;
+use crate::message::{Full, Message};
+
+/// Session that waits for answers of the home.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// Reply subject.
+    pub inbox: Arc<str>,
+    /// Broker of the session.
+    pub origin: BrokerIndex,
+    /// Token by which that broker finds the session.
+    pub token: u64,
+}
+
+/// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no session.
+pub(crate) const fn token(session: u64, incarnation: u64) -> u64 {
+    session ^ incarnation.rotate_left(32)
+}
+
+/// Input of the home.
+#[derive(Debug)]
+pub enum Arrival {
+    /// Message of a client.
+    Request(Request),
+    /// No session has received the answer with this reply subject, which may be empty.
+    Undelivered(Address, String),
+}
+
+/// Message to store, request or acknowledgement.
+#[derive(Debug)]
+pub struct Request {
+    /// Raw name.
+    pub subject: Arc<str>,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+    /// Requester, if the message has a reply subject.
+    pub reply: Option<Address>,
+    /// True sender.
+    pub caller: Caller,
+}
+
+/// Events since the home last looked.
+#[derive(Debug, Default)]
+pub struct News {
+    /// Tenants that have arrivals now and had none before. Call [`Queues::take`] for each until nothing is left.
+    pub tenants: Vec<TenantKey>,
+    /// True if routes have changed.
+    pub is_rerouted: bool,
+}
+
+/// Arrivals of one tenant.
+#[derive(Debug, Default)]
+pub struct Taken {
+    /// Arrivals in their order.
+    pub arrivals: Vec<Arrival>,
+    /// Time of the oldest request or acknowledgement among them.
+    pub since: Option<Time>,
+    /// Time of the oldest request or acknowledgement that is left.
+    pub left_since: Option<Time>,
+    /// True if any arrival is left.
+    pub is_left: bool,
+}
+
+/// Queues of all tenants. Sessions and bridges fill them, and the task of the home takes from them.
+#[derive(Debug)]
+pub struct Queues(Inbox<Tenants>);
+
+#[derive(Debug, Default)]
+struct Tenants {
+    queues: HashMap<TenantKey, Queue>,
+    news: News,
+}
+
+impl Lanes for Tenants {
+    fn is_empty(&self) -> bool {
+        self.news.tenants.is_empty() && !self.news.is_rerouted
+    }
+}
+
+#[derive(Debug)]
+struct Queue {
+    ctrl: Lane,
+    bulk: Lane,
+    /// Number of the last arrival.
+    newest: u64,
+    charge: Charge,
+    /// Time since which a lane is full and the home has taken nothing.
+    full_since: Option<Time>,
+    /// Sessions that wait for room.
+    waiters: Vec<Arc<SessionHandle>>,
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    arrivals: VecDeque<Queued>,
+    bytes: usize,
+}
+
+impl Lane {
+    fn since(&self) -> Option<Time> {
+        self.arrivals.front().map(|first| first.time)
+    }
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// Position among the arrivals of both lanes.
+    number: u64,
+    bytes: usize,
+    time: Time,
+    arrival: Arrival,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self(Inbox::new(Tenants::default()))
+    }
+}
+
+impl Queues {
+    /// Waits for events.
+    pub fn poll_news(&self, cx: &Context<'_>) -> Poll<News> {
+        self.0.poll_drain(cx, |tenants| Some(std::mem::take(&mut tenants.news))).map(Option::unwrap_or_default)
+    }
+
+    /// Tells the home that routes have changed.
+    pub(crate) fn note_rerouted(&self) {
+        self.0.push_batch(|tenants| tenants.news.is_rerouted = true);
+    }
+
+    /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.
+    pub fn take(&self, tenant: TenantKey) -> Taken {
+        let mut taken = Taken::default();
+        let mut arrivals = Vec::new();
+        let mut waiters = Vec::new();
+        self.0.with(|tenants| {
+            let Some(queue) = tenants.queues.get_mut(&tenant) else { return };
+            taken.since = queue.ctrl.since();
+            for lane in [&mut queue.ctrl, &mut queue.bulk] {
+                let rest = lane.bytes.saturating_sub(HOME_TAKEN_BYTES_MAX);
+                while lane.bytes > rest
+                    && let Some(queued) = lane.arrivals.pop_front()
+                {
+                    lane.bytes -= queued.bytes;
+                    arrivals.push(queued);
+                }
+            }
+            waiters = std::mem::take(&mut queue.waiters);
+            queue.full_since = None;
+            let left = queue.ctrl.bytes + queue.bulk.bytes;
+            queue.charge.set_held(left);
+            taken.left_since = queue.ctrl.since();
+            taken.is_left = left > 0;
+            if left == 0 {
+                tenants.queues.remove(&tenant);
+            }
+        });
+        for port in waiters {
+            port.retry();
+        }
+        arrivals.sort_by_key(|queued| queued.number);
+        Taken { arrivals: arrivals.into_iter().map(|queued| queued.arrival).collect(), ..taken }
+    }
+
+    /// Queues a message. Without room, `waiter` is woken when there may be some.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub(crate) fn push(
+        &self,
+        message: &Message<'_>,
+        waiter: Option<&Arc<SessionHandle>>,
+        now: Time,
+    ) -> Result<(), Full> {
+        let Message { tenant, destination, reply, headers, payload, sender, incarnation, .. } = *message;
+        let (subject, origin, token) =
+            (destination.raw().as_str(), sender.origin(), token(sender.info.session, incarnation));
+        let request = || {
+            let inbox = std::str::from_utf8(reply).ok().filter(|reply| !reply.is_empty());
+            Arrival::Request(Request {
+                subject: subject.into(),
+                headers: Bytes::copy_from_slice(headers),
+                payload: Bytes::copy_from_slice(payload),
+                reply: inbox.map(|inbox| Address { inbox: inbox.into(), origin, token }),
+                caller: Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) },
+            })
+        };
+        let bytes = subject.len() + reply.len() + headers.len() + payload.len();
+        self.add(tenant, (destination.class(), bytes), waiter, now, request)
+    }
+
+    /// Queues the report of another broker. Without room it is dropped, and the lease expires.
+    pub(crate) fn push_undelivered(&self, tenant: &Tenant, origin: BrokerIndex, body: Undelivered, now: Time) {
+        let Undelivered { token, inbox, reply } = body;
+        let bytes = inbox.len() + reply.len();
+        let report = || Arrival::Undelivered(Address { inbox: inbox.into(), origin, token }, reply);
+        let _ = self.add(tenant, (Class::Ctrl, bytes), None, now, report);
+    }
+
+    fn add(
+        &self,
+        tenant: &Tenant,
+        (class, bytes): (Class, usize),
+        waiter: Option<&Arc<SessionHandle>>,
+        now: Time,
+        make: impl FnOnce() -> Arrival,
+    ) -> Result<(), Full> {
+        let (key, bytes) = (tenant.key().own(), bytes + HOME_MESSAGE_OVERHEAD_BYTES);
+        let added = self.0.push_batch(|Tenants { queues, news }| {
+            let queue = queues.entry(key).or_insert_with(|| {
+                news.tenants.push(key);
+                let (ctrl, bulk, charge) = (Lane::default(), Lane::default(), Charge::new(Arc::clone(tenant.memory())));
+                Queue { ctrl, bulk, newest: 0, charge, full_since: None, waiters: Vec::new() }
+            });
+            let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
+            if lane.bytes == 0 || lane.bytes + bytes <= HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
+                queue.newest += 1;
+                lane.bytes += bytes;
+                lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });
+                queue.charge.set_held(queue.ctrl.bytes + queue.bulk.bytes);
+            } else if now < queue.full_since.get_or_insert(now).plus_millis(SLOW_CONSUMER_MS_MAX) {
+                queue.waiters.extend(waiter.filter(|port| port.wait()).cloned());
+                return Err(Full);
+            } else {
+                // A home that takes nothing must not stop the other subscribers.
+                tenant.counters().class(class).dropped(DropReason::Congested, 1);
+            }
+            Ok(())
+        });
+        added.unwrap_or(Ok(()))
+    }
+}

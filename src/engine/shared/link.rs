@@ -1,0 +1,330 @@
+//! Links: an edge with its queues.
+//!
+//! Frames in a lane refer to brokers and senders by handle. A link announces each handle in the lane before the first
+//! frame that uses it. The announcement is queued under the same lock and is never dropped, so the receiver can resolve
+//! every handle. A lane that was reset starts without handles.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use glocal_core::count::Drop as DropReason;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{BROKER_HANDLE_BYTES, EDGE_HANDLES_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::routes::{BrokerIndex, Brokers};
+use glocal_core::name::Class;
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Pushed, QueuedFrame};
+use glocal_core::tenant::Tenants;
+use glocal_core::time::Time;
+use glocal_wire::control::{AnnounceBroker, ForgetHandles};
+use hashbrown::{HashMap, HashSet};
+
+use crate::message::Message;
+use crate::message::encoder::append;
+use crate::message::sender::Sender;
+use crate::shared::link_state::Outbox;
+
+/// One edge with its outgoing queues.
+#[derive(Debug)]
+pub struct Link {
+    edge: Arc<Edge>,
+    inbox: Inbox<EdgeLanes>,
+    outbox: Inbox<Outbox>,
+}
+
+impl Link {
+    /// Creates a link with empty queues.
+    #[must_use]
+    pub fn new(edge: Arc<Edge>, config: HdwrrConfig) -> Self {
+        Self { edge, inbox: Inbox::new(EdgeLanes::new(config)), outbox: Inbox::new(Outbox::default()) }
+    }
+
+    /// Returns the edge.
+    #[must_use]
+    pub const fn edge(&self) -> &Arc<Edge> {
+        &self.edge
+    }
+
+    /// Returns the queue of the data lanes.
+    #[must_use]
+    pub const fn inbox(&self) -> &Inbox<EdgeLanes> {
+        &self.inbox
+    }
+
+    /// Returns the queue of the control stream.
+    #[must_use]
+    pub const fn outbox(&self) -> &Inbox<Outbox> {
+        &self.outbox
+    }
+}
+
+/// Handles that a frame uses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Handles {
+    /// Brokers with their incarnations. Zero if the incarnation does not matter.
+    pub(crate) brokers: smallvec::SmallVec<[(BrokerIndex, u64); 3]>,
+    /// The sender, if the frame names one.
+    pub(crate) sender: Option<Arc<Sender>>,
+}
+
+impl Handles {
+    /// Returns the handles of a message to these brokers.
+    pub(crate) fn of(message: &Message<'_>, targets: impl Iterator<Item = BrokerIndex>) -> Self {
+        let origin = (message.sender.origin(), message.incarnation);
+        let brokers = std::iter::once(origin).chain(targets.map(|target| (target, 0))).collect();
+        Self { brokers, sender: Some(Arc::clone(message.sender)) }
+    }
+
+    /// Returns true if both have the same sender and the same brokers in the same order.
+    pub(crate) fn are_same(&self, other: &Self) -> bool {
+        let is_same_sender = match (&self.sender, &other.sender) {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (one, other) => one.is_none() && other.is_none(),
+        };
+        is_same_sender && self.brokers == other.brokers
+    }
+}
+
+#[derive(Debug, Default)]
+struct Announced {
+    brokers: HashMap<u32, u64>,
+    senders: HashSet<u32>,
+}
+
+impl Announced {
+    /// Returns the memory in bytes that these handles take at the receiver.
+    fn held_bytes(&self) -> usize {
+        self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES
+    }
+
+    fn knows_broker(&self, handle: u32, incarnation: u64) -> bool {
+        self.brokers.get(&handle).is_some_and(|known| incarnation == 0 || *known == incarnation)
+    }
+}
+
+/// Lanes of one edge, with the handles announced in each.
+#[derive(Debug)]
+pub struct EdgeLanes {
+    sched: Hdwrr,
+    announced: HashMap<(TenantKey, Class), Announced>,
+    /// Memory in bytes that all announced handles take at the receiver.
+    announced_bytes: usize,
+    drops: Drops,
+    /// Frames that were dropped to make room for announcements.
+    displaced: Vec<DropRecord>,
+    /// Number of frames lost at this edge since the start, by tenant, class and reason.
+    lost: Lost,
+    /// Purged tenants with lanes that are not yet reset on the wire; see [`Self::purge`].
+    purged: BTreeSet<TenantKey>,
+    /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
+    tenant_bytes_per_s: Option<u64>,
+}
+
+impl Lanes for EdgeLanes {
+    fn is_empty(&self) -> bool {
+        self.sched.is_empty()
+    }
+}
+
+impl EdgeLanes {
+    /// Creates empty lanes.
+    #[must_use]
+    pub fn new(config: HdwrrConfig) -> Self {
+        Self {
+            sched: Hdwrr::new(config),
+            announced: HashMap::new(),
+            announced_bytes: 0,
+            drops: Drops::new(),
+            displaced: Vec::new(),
+            lost: HashMap::new(),
+            purged: BTreeSet::new(),
+            tenant_bytes_per_s: None,
+        }
+    }
+
+    /// Returns the scheduler.
+    #[must_use]
+    pub const fn sched(&self) -> &Hdwrr {
+        &self.sched
+    }
+
+    /// Returns the scheduler, to change weights and shaping or to take slices.
+    pub const fn sched_mut(&mut self) -> &mut Hdwrr {
+        &mut self.sched
+    }
+
+    /// Queues a frame, after the announcement of its new handles. If the announcement finds no room, neither is queued.
+    pub(crate) fn push(
+        &mut self,
+        tenant: TenantKey,
+        class: Class,
+        frame: QueuedFrame,
+        handles: &Handles,
+        brokers: &Brokers,
+        now: Time,
+    ) -> Pushed {
+        let announced = self.announce(tenant, class, handles, brokers, now);
+        if announced == Pushed::DroppedNewest {
+            return announced;
+        }
+        if let Pushed::DroppedOldest { frames, bytes } = announced {
+            // The caller sees only the result of its own frame.
+            self.displaced.push(DropRecord {
+                tenant: Some(tenant),
+                class,
+                reason: self.sched.lost_by(),
+                frames,
+                bytes,
+            });
+        }
+        self.sched.push(tenant, class, frame, now, &mut self.drops)
+    }
+
+    fn announce(&mut self, tenant: TenantKey, class: Class, handles: &Handles, brokers: &Brokers, now: Time) -> Pushed {
+        let lane = self.announced.entry((tenant, class)).or_default();
+        if handles.brokers.iter().all(|(b, incarnation)| lane.knows_broker(b.0, *incarnation))
+            && handles.sender.as_ref().is_none_or(|s| lane.senders.contains(&s.handle()))
+        {
+            return Pushed::Queued;
+        }
+        let mut frames = BytesMut::new();
+        let fresh = Announced::default();
+        // If the lane's handles take more memory than the edge has left, they are all forgotten first. This makes room
+        // for new ones.
+        let (before, free) = (lane.held_bytes(), EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes));
+        let full =
+            lane.senders.len() + lane.brokers.len() + handles.brokers.len() + 1 > LANE_HANDLES_MAX || before > free;
+        if full {
+            let count = u32::try_from(lane.senders.len() + lane.brokers.len()).unwrap_or(u32::MAX);
+            append(&mut frames, &ForgetHandles { count }.into());
+        }
+        let known = if full { &fresh } else { &*lane };
+        for (broker, incarnation) in &handles.brokers {
+            if let Some(name) = brokers.name(*broker).filter(|_| !known.knows_broker(broker.0, *incarnation)) {
+                let body = AnnounceBroker { handle: broker.0, node: name.to_string(), incarnation: *incarnation };
+                append(&mut frames, &body.into());
+            }
+        }
+        if let Some(sender) = handles.sender.as_ref().filter(|s| !known.senders.contains(&s.handle())) {
+            append(&mut frames, &sender.info.clone().into());
+        }
+        let pushed = self.sched.push(tenant, class, QueuedFrame::new(frames.freeze()).pinned(), now, &mut self.drops);
+        if pushed != Pushed::DroppedNewest {
+            if full {
+                *lane = fresh;
+            }
+            for (broker, incarnation) in &handles.brokers {
+                let known = lane.brokers.entry(broker.0).or_insert(*incarnation);
+                if *incarnation != 0 {
+                    *known = *incarnation;
+                }
+            }
+            lane.senders.extend(handles.sender.iter().map(|s| s.handle()));
+            self.announced_bytes = self.announced_bytes + lane.held_bytes() - before;
+        }
+        pushed
+    }
+
+    /// Forgets the handles announced in a lane that is being reset. Only an empty lane may be reset.
+    pub(crate) fn forget_lane(&mut self, tenant: TenantKey, class: Class) {
+        let lane = self.announced.remove(&(tenant, class));
+        self.announced_bytes -= lane.map_or(0, |lane| lane.held_bytes());
+    }
+
+    /// Empties all lanes after the loss of the bridge. Drops are counted as [`DropReason::Gone`].
+    pub fn clear(&mut self, tenants: &Tenants) {
+        let keys: HashSet<TenantKey> = self.announced.keys().map(|(tenant, _)| *tenant).collect();
+        for tenant in keys {
+            self.sched.purge(tenant, &mut self.drops);
+        }
+        self.announced.clear();
+        self.announced_bytes = 0;
+        self.purged.clear();
+        self.count_drops(tenants);
+    }
+
+    /// Empties the lanes of a tenant that the edge no longer allows. Drops are counted as [`DropReason::EdgeTenant`].
+    /// The writer must reset these lanes on the wire before it sends new data of the tenant.
+    pub fn purge(&mut self, tenant: TenantKey, tenants: &Tenants) {
+        self.count_drops(tenants);
+        self.sched.purge(tenant, &mut self.drops);
+        for record in self.drops.drain() {
+            count(tenants, &mut self.lost, &record, DropReason::EdgeTenant);
+        }
+        for (key, class) in tenant.lanes() {
+            self.forget_lane(key, class);
+        }
+        self.purged.insert(tenant.own());
+    }
+
+    /// Returns the purged tenants. Their lanes must be reset on the wire.
+    pub(crate) fn take_purged(&mut self) -> BTreeSet<TenantKey> {
+        std::mem::take(&mut self.purged)
+    }
+
+    /// Sets the maximum rate of each tenant at this edge. It takes effect at the next [`Self::agree`].
+    pub const fn set_tenant_cap(&mut self, bytes_per_s: Option<u64>) {
+        self.tenant_bytes_per_s = bytes_per_s;
+    }
+
+    /// Sets the weight and terms of every tenant from its section of the bundle. They take effect at the tenant's next
+    /// turn.
+    pub fn agree(&mut self, tenants: &Tenants, now: Time) {
+        for tenant in tenants.iter() {
+            let section = tenant.section();
+            self.sched.set_weight(tenant.key(), section.weight);
+            self.sched.set_terms(tenant.key(), section.terms.narrowed(self.tenant_bytes_per_s), now);
+        }
+    }
+
+    /// Drops and counts frames of tenants that exceed their memory limit; see [`Hdwrr::shed`].
+    pub fn shed(&mut self, tenants: &Tenants) {
+        self.sched.shed(&mut self.drops);
+        self.count_drops(tenants);
+    }
+
+    /// Takes the next slice; see [`Hdwrr::next_slice`].
+    pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
+        self.sched.next_slice(now, out, &mut self.drops)
+    }
+
+    /// Counts the drops since the last call.
+    pub fn count_drops(&mut self, tenants: &Tenants) {
+        for record in self.drops.drain().chain(self.displaced.drain(..)) {
+            count(tenants, &mut self.lost, &record, record.reason);
+        }
+    }
+
+    /// Counts lost frames for the edge. The caller counts them for the tenant.
+    pub(crate) fn note_lost(&mut self, tenant: TenantKey, class: Class, reason: DropReason, frames: u64) {
+        note(&mut self.lost, tenant, class, reason, frames);
+    }
+
+    /// Returns the number of frames lost at this edge since the start, by tenant, class and reason, in no order.
+    pub fn lost(&self) -> impl Iterator<Item = (TenantKey, Class, &'static str, u64)> + '_ {
+        self.lost.iter().map(|((tenant, class, reason), frames)| (*tenant, *class, *reason, *frames))
+    }
+}
+
+type Lost = HashMap<(TenantKey, Class, &'static str), u64>;
+
+/// Counts lost frames for the edge.
+fn note(lost: &mut Lost, tenant: TenantKey, class: Class, reason: DropReason, frames: u64) {
+    if frames > 0 {
+        *lost.entry((tenant.own(), class, reason.code())).or_default() += frames;
+    }
+}
+
+/// Counts lost frames for the tenant and the edge.
+fn count(tenants: &Tenants, lost: &mut Lost, record: &DropRecord, reason: DropReason) {
+    let Some(key) = record.tenant else { return };
+    if let Some(tenant) = tenants.by_key(key) {
+        tenant.counters().class(record.class).dropped(reason, record.frames);
+    }
+    note(lost, key, record.class, reason, record.frames);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,180 @@
+//! Link state on the control stream of a bridge: conversion between topology messages and frames.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::limits::LINK_RECORDS_AT_ONCE;
+use glocal_core::mesh::topology::{
+    Consent, Digest, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer,
+};
+use glocal_core::name::{Label, NodeId};
+use glocal_core::queue::inbox::Lanes;
+use glocal_wire::control as wire;
+use glocal_wire::control::Control;
+
+use crate::message::encoder::append;
+
+/// Queue of frames for the control stream of a bridge. It is short: further messages wait in the topology, where newer
+/// states replace older ones.
+#[derive(Debug, Default)]
+pub struct Outbox(VecDeque<Bytes>);
+
+impl Lanes for Outbox {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Outbox {
+    /// Returns the number of frames that still fit into the queue.
+    #[must_use]
+    pub fn room(&self) -> usize {
+        LINK_RECORDS_AT_ONCE.saturating_sub(self.0.len())
+    }
+
+    /// Appends one message.
+    pub fn push(&mut self, message: LinkMessage) {
+        let mut frame = BytesMut::new();
+        append(&mut frame, &to_wire(message));
+        self.0.push_back(frame.freeze());
+    }
+
+    /// Takes all frames.
+    pub fn take(&mut self) -> Vec<Bytes> {
+        self.0.drain(..).collect()
+    }
+
+    /// Drops all frames after the loss of the bridge.
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// Converts a message to a frame.
+#[must_use]
+pub fn to_wire(message: LinkMessage) -> Control {
+    match message {
+        LinkMessage::Neighbour(NeighbourMessage::Propose { epoch, metric }) => {
+            wire::LinkPropose { epoch, metric }.into()
+        }
+        LinkMessage::Neighbour(NeighbourMessage::Agree { epoch, end }) => {
+            wire::LinkAgree { epoch, incarnation: end.incarnation, signature: end.signature }.into()
+        }
+        LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer }) => {
+            wire::LinkDigest { root: digest.root, buckets: digest.buckets, answer }.into()
+        }
+        LinkMessage::Neighbour(NeighbourMessage::Presence { root }) => wire::PresenceRoot { root }.into(),
+        LinkMessage::Record(LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })) => {
+            wire::LinkKey { node: node.to_string(), incarnation, key, chain, signature }.into()
+        }
+        LinkMessage::Record(LinkRecord::State { edge, state }) => state_to_wire(edge.to_string(), state),
+        LinkMessage::Record(LinkRecord::Observer(Observer { node, seq, present, end })) => {
+            let Consent { incarnation, signature } = end;
+            wire::LinkObserver { node: node.to_string(), incarnation, seq, present, signature }.into()
+        }
+    }
+}
+
+fn state_to_wire(edge: String, state: LinkState) -> Control {
+    match state {
+        LinkState::Up { epoch, revision, cost, ends: [a, b] } => wire::LinkUp {
+            edge,
+            epoch,
+            revision,
+            cost,
+            incarnations: [a.incarnation, b.incarnation],
+            signatures: [a.signature, b.signature],
+        }
+        .into(),
+        LinkState::Down { epoch, by, end } => {
+            let by = u8::try_from(by).unwrap_or(u8::MAX);
+            wire::LinkDown { edge, epoch, by, incarnation: end.incarnation, signature: end.signature }.into()
+        }
+    }
+}
+
+/// Converts a frame to a message. Returns the frame if it does not belong to link state.
+///
+/// # Errors
+/// Name of the field that cannot be parsed.
+pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, Box<Control>> {
+    let neighbour = |message| Ok(Ok(LinkMessage::Neighbour(message)));
+    match control {
+        Control::LinkPropose(wire::LinkPropose { epoch, metric }) => {
+            neighbour(NeighbourMessage::Propose { epoch, metric })
+        }
+        Control::LinkAgree(wire::LinkAgree { epoch, incarnation, signature }) => {
+            neighbour(NeighbourMessage::Agree { epoch, end: Consent { incarnation, signature } })
+        }
+        Control::LinkDigest(wire::LinkDigest { root, buckets, answer }) => {
+            neighbour(NeighbourMessage::Digest { digest: Digest { root, buckets }, answer })
+        }
+        Control::PresenceRoot(wire::PresenceRoot { root }) => neighbour(NeighbourMessage::Presence { root }),
+        Control::LinkKey(wire::LinkKey { node, incarnation, key, chain, signature }) => {
+            Ok(of_node(&node, |node| LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })))
+        }
+        Control::LinkObserver(wire::LinkObserver { node, incarnation, seq, present, signature }) => {
+            let end = Consent { incarnation, signature };
+            Ok(of_node(&node, |node| LinkRecord::Observer(Observer { node, seq, present, end })))
+        }
+        Control::LinkUp(wire::LinkUp { edge, epoch, revision, cost, incarnations: [a, b], signatures: [c, d] }) => {
+            let ends = [Consent { incarnation: a, signature: c }, Consent { incarnation: b, signature: d }];
+            Ok(of_edge(&edge, LinkState::Up { epoch, revision, cost, ends }))
+        }
+        Control::LinkDown(wire::LinkDown { edge, epoch, by, incarnation, signature }) => {
+            let end = Consent { incarnation, signature };
+            Ok(of_edge(&edge, LinkState::Down { epoch, by: usize::from(by), end }))
+        }
+        other => Err(Box::new(other)),
+    }
+}
+
+fn of_node(node: &str, record: impl FnOnce(NodeId) -> LinkRecord) -> Result<LinkMessage, &'static str> {
+    NodeId::parse(node).map(|node| LinkMessage::Record(record(node))).map_err(|_| "node")
+}
+
+fn of_edge(edge: &str, state: LinkState) -> Result<LinkMessage, &'static str> {
+    let edge = Label::parse(edge).map_err(|_| "edge")?;
+    Ok(LinkMessage::Record(LinkRecord::State { edge, state }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{label, node};
+
+    #[test]
+    fn messages_come_back_as_they_were() {
+        let consent = |n: u8| Consent { incarnation: u64::from(n), signature: [n; 64] };
+        let key = LinkKey {
+            node: node("r/n"),
+            incarnation: 4,
+            key: [1; 32],
+            chain: vec![vec![1], vec![2]],
+            signature: vec![3],
+        };
+        let edge = label("e");
+        let up = LinkState::Up { epoch: 1, revision: 2, cost: 3, ends: [consent(1), consent(2)] };
+        let observer = Observer { node: node("r/n"), seq: 2, present: true, end: consent(5) };
+        let messages = [
+            LinkMessage::Record(LinkRecord::Observer(observer)),
+            LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: 1, metric: 2 }),
+            LinkMessage::Neighbour(NeighbourMessage::Agree { epoch: 1, end: consent(7) }),
+            LinkMessage::Neighbour(NeighbourMessage::Presence { root: 9 }),
+            LinkMessage::Neighbour(NeighbourMessage::Digest {
+                digest: Digest { root: 1, buckets: vec![2; 64] },
+                answer: true,
+            }),
+            LinkMessage::Record(LinkRecord::Key(key)),
+            LinkMessage::Record(LinkRecord::State { edge: edge.clone(), state: up }),
+            LinkMessage::Record(LinkRecord::State {
+                edge,
+                state: LinkState::Down { epoch: 1, by: 1, end: consent(3) },
+            }),
+        ];
+        for message in messages {
+            assert_eq!(from_wire(to_wire(message.clone())), Ok(Ok(message)));
+        }
+        assert!(from_wire(wire::Ping { token: 1 }.into()).is_err());
+    }
+}

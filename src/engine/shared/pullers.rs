@@ -1,0 +1,32 @@
+//! Sessions that must learn when the route to their home changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::queue::port::SessionHandle;
+use parking_lot::Mutex;
+
+/// Sessions of this broker that have pulled, by tenant and number.
+#[derive(Debug, Default)]
+pub(crate) struct Pullers(Mutex<BTreeMap<(TenantKey, u64), Arc<SessionHandle>>>);
+
+impl Pullers {
+    pub(crate) fn add(&self, tenant: TenantKey, session: &Arc<SessionHandle>) {
+        self.0.lock().insert((tenant, session.id()), Arc::clone(session));
+    }
+
+    pub(crate) fn remove(&self, tenant: TenantKey, session: &SessionHandle) {
+        self.0.lock().remove(&(tenant, session.id()));
+    }
+
+    /// Wakes the sessions of tenants whose routes have changed, so that they look for their home.
+    pub(crate) fn wake(&self, tenants: &[TenantKey]) {
+        let sessions = self.0.lock();
+        for tenant in tenants {
+            for (_, port) in sessions.range((*tenant, 0)..=(*tenant, u64::MAX)) {
+                port.retry();
+            }
+        }
+    }
+}
