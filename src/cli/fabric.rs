@@ -105,7 +105,7 @@ running broker, which forwards it to all other brokers.")]
     #[command(after_help = "\
 Examples:
   glocal fabric diff old.glocal certs/demo
-  glocal fabric diff node/bundle.glocal node/state/bundle.glocal --json
+  glocal fabric diff node/bundle.glocal node/os/state/bundle.glocal --json
 
 Version and dates are not compared. Signatures are not verified: use 'show' for that.")]
     Diff {

@@ -6,9 +6,11 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_node::Node;
 use glocal_node::config::{self, Config};
-use glocal_node::service::ServiceManager;
-use glocal_node::{Node, descriptors, telemetry};
+use glocal_node::ops::service::ServiceManager;
+use glocal_node::ops::telemetry;
+use glocal_node::os::descriptors;
 
 use super::check::key_value;
 use super::failure;

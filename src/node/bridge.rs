@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::edge_status::{EdgeStatus, Failure, Holder, State};
+use crate::context::edge_status::{EdgeStatus, Failure, Holder, State};
 use crate::trust::{PeerChain, Usage};
 
 mod accept;
@@ -34,6 +34,7 @@ mod dial;
 mod follow;
 mod path;
 mod reader;
+pub mod runtime;
 mod version;
 mod writer;
 

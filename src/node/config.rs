@@ -14,6 +14,7 @@ mod glob;
 mod keys;
 mod kind;
 mod kubernetes;
+pub(crate) mod memory;
 mod value;
 mod walk;
 
@@ -350,7 +351,7 @@ pub fn environment() -> Vec<(String, String)> {
 
 /// Reads a file of at most [`CONFIG_BYTES_MAX`] bytes.
 fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
-    let bytes = crate::state::read_bounded(file, CONFIG_BYTES_MAX)?;
+    let bytes = crate::os::state::read_bounded(file, CONFIG_BYTES_MAX)?;
     if bytes.len() > CONFIG_BYTES_MAX {
         return Err(std::io::Error::new(
             std::io::ErrorKind::FileTooLarge,

@@ -1,5 +1,11 @@
 //! State that all tasks of one node share.
 
+pub mod control_queue;
+pub mod edge_status;
+pub(crate) mod effects;
+pub(crate) mod polling;
+pub(crate) mod turns;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,19 +18,19 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::polling::BusyPolls;
 use crate::bridge::AttachRefusal;
-use crate::clock::Clock;
 use crate::config::Config;
-use crate::control_queue::ControlHandle;
-use crate::descriptors::OwnDescriptors;
-use crate::edge_status::EdgeStatuses;
-use crate::incarnation::LaterIncarnation;
-use crate::live::Live;
+use crate::context::control_queue::ControlHandle;
+use crate::context::edge_status::EdgeStatuses;
+use crate::context::turns::Turns;
+use crate::home::Streams;
+use crate::os::clock::Clock;
+use crate::os::descriptors::OwnDescriptors;
+use crate::os::live::Live;
 use crate::reload::Reloader;
-use crate::session::BusyPolls;
-use crate::streams::Streams;
+use crate::tasks::incarnation::LaterIncarnation;
 use crate::trust::{ServerCertificates, Trust};
-use crate::turns::Turns;
 
 /// Handles of one running node. Cheap to clone.
 #[derive(Clone, Debug)]

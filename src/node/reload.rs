@@ -50,7 +50,7 @@ pub(crate) use watch::watch;
 pub struct Reloader {
     held: Mutex<Held>,
     /// Copy of the current bundle for readers.
-    holding: crate::live::Live<Holding>,
+    holding: crate::os::live::Live<Holding>,
     overrides: Vec<(String, String)>,
     resigner: Option<Resigner>,
     /// Counters of refused updates.
@@ -86,7 +86,7 @@ impl Reloader {
         signer: Option<BundleSigner>,
     ) -> Self {
         let links = shared.links().iter().cloned().collect();
-        let live = crate::live::Live::new(Arc::new(holding.clone()));
+        let live = crate::os::live::Live::new(Arc::new(holding.clone()));
         let newest_seen = shared.bundle();
         let (epoch, grant_end) = (shared.policy().epoch(), shared.tenants().next_grant_end());
         let held = Mutex::new(Held { raw, holding, links, epoch, grant_end, newest_seen });
@@ -260,7 +260,7 @@ impl Held {
         let brokers = Arc::new(brokers.ok_or_else(|| too_many("brokers were added since the start"))?);
         let tenants = context.shared.tenants().renew(start::sections(&config, &bundle, unix_now()));
         let tenants = tenants.map_err(|error| Refused::new(BundleRefusal::TooMany, error))?;
-        let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::memory::bounds(&config)));
+        let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(&config)));
         // No step below can fail. A revocation must take effect even if the bundle cannot be stored.
         if !next.is_same(&self.holding) {
             store(context, &raw, &next);

@@ -27,19 +27,17 @@ use glocal_engine::session::machine::{Farewell, Machine};
 use glocal_engine::session::written::Account;
 use tokio::sync::watch;
 
-use crate::context::Context;
-use crate::effects::{self, Source};
-use crate::handshakes::Place;
-use crate::read_ahead::Transport;
+use crate::context::effects::{self, Source};
+use crate::context::{Context, turns};
+use crate::net::handshakes::Place;
+use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
-use crate::turns;
 
-mod polling;
+pub(crate) mod listener;
 mod presence;
 mod pump;
 mod read_buffer;
 
-pub(crate) use polling::BusyPolls;
 use presence::Presence;
 use pump::{Doing, Event, Pump};
 use read_buffer::ReadBuffer;

@@ -21,12 +21,12 @@ use glocal_engine::driver::Driver;
 use glocal_engine::shared::Shared;
 use glocal_engine::shared::link::Link;
 
-use crate::clock::Clock;
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Problem};
-use crate::live::Live;
+use crate::os::clock::Clock;
+use crate::os::live::Live;
+use crate::os::state::{self, StateError, StateLock};
 use crate::reload::stored::{newest_with_findings, store};
 use crate::reload::{Files, Reloader};
-use crate::state::{self, StateError, StateLock};
 use crate::trust::{
     self, BundleSigner, CredentialError, Flaw, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions, unix_now,
 };
@@ -363,7 +363,7 @@ fn assemble(
     let trust = live.now();
     let bundle = trust.bundle();
     let tenants = Tenants::new(sections(config, bundle, unix_now()));
-    let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::memory::bounds(config)));
+    let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(config)));
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
     let links: Vec<_> = config.edges.iter().zip(0..).map(|(e, key)| link(e, EdgeKey(key), &tenants, clock)).collect();
     let edges = links.iter().map(|link| Arc::clone(link.edge())).collect();

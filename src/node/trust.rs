@@ -345,7 +345,7 @@ impl Trust {
 /// Returns the system time.
 #[must_use]
 pub fn unix_now() -> UnixTime {
-    UnixTime::of_millis(crate::state::unix_ms())
+    UnixTime::of_millis(crate::os::state::unix_ms())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use glocal_client::Publish;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::edge_status::{Failure, State};
+use glocal_node::context::edge_status::{Failure, State};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A};

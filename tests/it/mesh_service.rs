@@ -5,7 +5,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Stdio;
 use std::time::Duration;
 
-use glocal_node::service::ServiceManager;
+use glocal_node::ops::service::ServiceManager;
 use tokio::process::Command;
 
 use crate::support::fabric::Fabric;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use glocal_core::name::TenantId;
 use glocal_core::text::shell_word;
-use glocal_node::admin::streams::Action;
+use glocal_node::ops::admin::streams::Action;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
 use glocal_core::name::TenantId;
-use glocal_node::admin::streams::{Action, Keys, Request};
+use glocal_node::ops::admin::streams::{Action, Keys, Request};
 use serde_json::Value;
 
 use super::home::number;

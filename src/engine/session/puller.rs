@@ -29,9 +29,8 @@ use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
 use crate::deliver::home::pull::{Pull, repetition, timeout, with_window};
 use crate::deliver::reliable::{self, Awaited, Chosen, Publisher, Targets};
-use crate::message::Full;
 use crate::message::sender::Sender;
-use crate::message::{Message, TargetGroups};
+use crate::message::{Full, Message, TargetGroups};
 use crate::shared::Shared;
 use crate::shared::home_queues::token;
 

@@ -25,7 +25,7 @@ use super::follow::Follower;
 use super::path::Path;
 use super::{Ended, version};
 use crate::context::Context;
-use crate::edge_status::{EdgeStatus, Failure};
+use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage, deny_of_quic, unix_now};
 
 /// Priority of the control stream over the data streams.

@@ -23,8 +23,8 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::context::Context;
-use crate::edge_status::EdgeStatus;
-use crate::reasons::reasons;
+use crate::context::edge_status::EdgeStatus;
+use crate::os::reasons::reasons;
 use serve::Place;
 
 mod attach;

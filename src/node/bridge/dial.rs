@@ -15,9 +15,9 @@ use glocal_engine::bridge::redial::Redial;
 
 use super::{Candidate, Ended, note, run};
 use crate::context::Context;
-use crate::edge_status::{EdgeStatus, Failure};
-use crate::random::rand_u64;
-use crate::sockets::misfit;
+use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::net::sockets::misfit;
+use crate::os::random::rand_u64;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Side, Usage, deny_of_quic, unix_now};
 

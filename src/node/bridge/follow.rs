@@ -19,7 +19,7 @@ use super::dedicated::TenantConnections;
 use super::{Ended, own_macs};
 use crate::config::{Config, TenantSet};
 use crate::context::Context;
-use crate::edge_status::Failure;
+use crate::context::edge_status::Failure;
 use crate::reload::{BundleRefusal, Refused};
 use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_head};
 

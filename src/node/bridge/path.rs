@@ -22,8 +22,8 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::Ended;
-use crate::clock::Clock;
-use crate::edge_status::Failure;
+use crate::context::edge_status::Failure;
+use crate::os::clock::Clock;
 
 /// Probes of one bridge, in both directions.
 pub(super) struct Path {

@@ -11,10 +11,10 @@ use glocal_engine::shared::link::{EdgeLanes, Link};
 
 use super::Ended;
 use super::path::Path;
-use crate::congestion::Window;
 use crate::context::Context;
-use crate::edge_status::Failure;
-use crate::fine_timer::FineTimer;
+use crate::context::edge_status::Failure;
+use crate::net::congestion::Window;
+use crate::os::fine_timer::FineTimer;
 
 /// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short.
 pub(super) const FILL_BYTES: usize = 64 * 1024;

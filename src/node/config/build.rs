@@ -16,7 +16,7 @@ use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, EdgeConfig, EdgeMode, Loaded, LogFormat, NodeRole, Note, Place,
     Problem, TenantCertificate,
 };
-use crate::admin::SOCKET;
+use crate::ops::admin::SOCKET;
 
 /// Cresco's default for `global_controller_port`.
 const CRESCO_DISCOVERY_PORT: u16 = 32_005;

@@ -9,7 +9,7 @@ use glocal_core::time::Time;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::reasons::reasons;
+use crate::os::reasons::reasons;
 use crate::trust::{BundleFileError, HeadError, TrustError};
 
 reasons! {

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use super::administration::Administration;
 use super::{Held, Reloader};
 use crate::context::Context;
-use crate::reasons::reasons;
-use crate::state;
+use crate::os::reasons::reasons;
+use crate::os::state;
 use crate::trust::{BundleSigner, Roots, Unsigned, unix_now, verify_head};
 
 reasons! {

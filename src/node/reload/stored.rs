@@ -9,7 +9,7 @@ use glocal_wire::bundle::{EarlierSections, Envelope};
 use super::bundle_file::{read_superseded, refusal_of_older, unreadable};
 use super::{BundleRefusal, Refused};
 use crate::config::Config;
-use crate::state::write_atomically;
+use crate::os::state::write_atomically;
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
 
 /// Name of the newest bundle in `state_dir`.

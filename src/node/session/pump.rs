@@ -16,10 +16,10 @@ use glocal_core::quota::memory::{Account as Memory, Reserved};
 use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::polling::{BusyPolls, Polling};
 use super::read_buffer::{LARGE_READ_BYTES, ReadBuffer};
-use crate::clock::Clock;
-use crate::read_ahead::Transport;
+use crate::context::polling::{BusyPolls, Polling};
+use crate::net::read_ahead::Transport;
+use crate::os::clock::Clock;
 
 /// Maximum number of bytes in one write to a client that reads much.
 const LARGE_WRITE_BYTES: usize = 64 * 1024;

@@ -11,9 +11,10 @@ use super::{
     with_known_edges,
 };
 use crate::config::{Config, Note, Place, Problem};
+use crate::home as streams;
+use crate::os::state;
 use crate::reload::stored::newest;
 use crate::trust::unix_now;
-use crate::{state, streams};
 
 /// Problems in the files of a configuration.
 #[derive(Debug, Default)]

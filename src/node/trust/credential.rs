@@ -17,7 +17,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::state::read_bounded;
+use crate::os::state::read_bounded;
 
 /// Error of a certificate or key file.
 #[derive(Debug)]

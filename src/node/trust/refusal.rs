@@ -9,7 +9,7 @@ use glocal_core::limits::REFUSAL_LOGS_PER_SECOND;
 use glocal_core::quota::rate::LineLimit;
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-use crate::clock::Clock;
+use crate::os::clock::Clock;
 
 /// Prefix of the code of a deny reason in texts that pass through rustls and quinn.
 const MARK: &str = "deny:";

@@ -16,7 +16,7 @@ use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots, sha256};
 use glocal_wire::bundle::{BundleCodecError, EarlierSections, Envelope, decode_section};
 
-use crate::state::read_bounded;
+use crate::os::state::read_bounded;
 
 /// Reason why a bundle file is refused.
 #[derive(Debug, thiserror::Error)]

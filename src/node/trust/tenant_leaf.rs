@@ -20,7 +20,7 @@ use rustls_pki_types::CertificateDer;
 use super::credential::Flaw;
 use super::{CredentialError, NodeIdentity, Trust, Usage, unix_now};
 use crate::config::TenantCertificate;
-use crate::live::Live;
+use crate::os::live::Live;
 
 /// Reads a configured certificate. It must belong to this node and to the configured tenant. The bundle is checked when
 /// the certificate is used.

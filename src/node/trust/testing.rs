@@ -21,7 +21,7 @@ use super::credential::roots_from_pem;
 use super::refusal::refuse;
 use super::signed::read_bundle;
 use super::{BundleFile, BundleFileError, NodeIdentity, Roots, Trust, TrustOptions, unix_now};
-use crate::live::Live;
+use crate::os::live::Live;
 
 fn date(at: UnixTime) -> std::time::SystemTime {
     std::time::UNIX_EPOCH + Duration::from_secs(at.0.try_into().unwrap())

@@ -27,8 +27,8 @@ use rustls::version::TLS13;
 
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
-use crate::congestion::Controllers;
-use crate::live::Live;
+use crate::net::congestion::Controllers;
+use crate::os::live::Live;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
 pub const ALPN_NATIVE: &[u8] = b"glocal/1";

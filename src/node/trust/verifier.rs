@@ -15,7 +15,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::refusal::refuse;
 use super::{Trust, Usage, tls};
-use crate::live::Live;
+use crate::os::live::Live;
 
 /// Verifier for the peers of one kind of connection. It uses the current trust epoch.
 #[derive(Debug)]

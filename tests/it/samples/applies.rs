@@ -1,6 +1,6 @@
 //! `glocal fabric apply` continues the directories of all releases.
 
-use glocal_core::bundle::Bundle;
+use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
 
 use super::{FIRST, Sample};

@@ -1,10 +1,10 @@
 //! Bundles of both layouts have the contents of their plans.
 
-use glocal_core::bundle::{
+use glocal_core::access::bundle::{
     AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, IssuerEntry, Revocation, Section, StreamTerms,
 };
-use glocal_core::identity::KeyId;
-use glocal_core::rate::RateLimits;
+use glocal_core::access::identity::KeyId;
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};

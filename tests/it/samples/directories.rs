@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use glocal_node::config::Config;
-use glocal_node::state;
+use glocal_node::os::state;
 use serde_json::{Value, json};
 
 use super::Sample;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use glocal_core::name::NodeId;
 use glocal_node::config::Config;
 use glocal_node::context::Inspection;
-use glocal_node::edge_status::EdgeStatus;
+use glocal_node::context::edge_status::EdgeStatus;
 use glocal_node::{Listening, Node};
 use serde_json::Value;
 

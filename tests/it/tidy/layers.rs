@@ -323,7 +323,7 @@ fn brokers_run_and_load_nothing_by_name() {
     for source in scan::sources().iter().filter(|source| !tools.iter().any(|tool| source.file.starts_with(tool))) {
         for word in ["Command::new", "process::Command", "libloading", "dlopen", "reqwest", "typetag", "dyn Any"] {
             // quinn returns a connection's congestion controller only in this form.
-            let is_known = word == "dyn Any" && source.file == "src/node/congestion.rs";
+            let is_known = word == "dyn Any" && source.file == "src/node/net/congestion.rs";
             let is_there = source.production.contains(word) && !is_known;
             breaches.extend(is_there.then(|| format!("{}: {word}", source.file)));
         }

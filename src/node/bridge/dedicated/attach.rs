@@ -10,7 +10,7 @@ use super::super::{Ended, close};
 use super::serve::{Attached, Place, check_certificate, serve};
 use super::{AttachRefusal, Go, codes};
 use crate::context::Context;
-use crate::edge_status::Failure;
+use crate::context::edge_status::Failure;
 use crate::trust::PeerChain;
 
 /// Attaches a connection of the broker `peer` to the bridge that its first frame names, and runs it until it ends.
@@ -45,7 +45,7 @@ pub(in super::super) async fn accept(
 
 /// Finds the bridge that the frame names. It must be up, dedicated, and dialled by the peer.
 fn place_of(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Place, AttachRefusal> {
-    let is_meant = |status: &&Arc<crate::edge_status::EdgeStatus>| {
+    let is_meant = |status: &&Arc<crate::context::edge_status::EdgeStatus>| {
         status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
     };
     let status = context.edges.list().iter().find(is_meant).cloned().ok_or(AttachRefusal::NoBridge)?;

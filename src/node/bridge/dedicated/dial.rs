@@ -16,9 +16,9 @@ use super::super::dial::connect;
 use super::super::{Ended, close};
 use super::serve::{Attached, Place, check_certificate, note, serve};
 use super::{AttachRefusal, codes};
-use crate::edge_status::Failure;
+use crate::context::edge_status::Failure;
 use crate::node::endpoint;
-use crate::random::rand_u64;
+use crate::os::random::rand_u64;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
 use crate::trust::{PeerChain, unix_now};
 

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::writer::{self, SWEEP};
 use crate::context::Context;
-use crate::fine_timer::FineTimer;
+use crate::os::fine_timer::FineTimer;
 
 /// Writes that one connection receives together.
 pub(super) type Batch = Vec<StreamWrite>;

@@ -17,9 +17,9 @@ use super::super::writer::UNREAD;
 use super::super::{Ended, close, closed, reader};
 use super::pump::{Batch, Ways};
 use super::{AttachPoint, AttachRefusal, Event, Go};
-use crate::congestion::Window;
 use crate::context::Context;
-use crate::edge_status::{EdgeStatus, Failure, State};
+use crate::context::edge_status::{EdgeStatus, Failure, State};
+use crate::net::congestion::Window;
 use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Connection that was attached, from either side.

@@ -29,10 +29,9 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use super::{Waiting, serves};
-use crate::context::Context;
-use crate::effects::{Source, carry_out};
+use crate::context::effects::{Source, carry_out};
+use crate::context::{Context, turns};
 use crate::trust::unix_now;
-use crate::turns;
 
 struct Desk {
     context: Context,

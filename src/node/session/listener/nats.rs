@@ -17,8 +17,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
-use crate::handshakes::{Handshakes, Place};
-use crate::random::rand_u64;
+use crate::net::handshakes::{Handshakes, Place};
+use crate::os::random::rand_u64;
 use crate::session;
 
 /// First byte of a TLS connection: a handshake record (RFC 8446 section 5.1).

@@ -16,8 +16,8 @@ use tokio_rustls::TlsAcceptor;
 use super::nats::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
-use crate::handshakes::Place;
-use crate::random::rand_u64;
+use crate::net::handshakes::Place;
+use crate::os::random::rand_u64;
 use crate::session;
 
 mod frames;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use glocal_core::limits::{LOG_SUMMARY_MS, WAITING_LINES_MS};
 
 use crate::context::Context;
-use crate::telemetry;
+use crate::ops::telemetry;
 
 /// Logs a summary at each interval, and a last one when the node ends.
 pub(crate) async fn run(context: Context) {

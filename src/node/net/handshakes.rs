@@ -19,7 +19,7 @@ use glocal_core::time::Time;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::clock::Clock;
+use crate::os::clock::Clock;
 
 /// Reason why a step of a handshake was not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

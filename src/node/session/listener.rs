@@ -18,9 +18,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::handshakes::{Handshakes, Place, Unfinished};
-use crate::random::rand_u64;
-use crate::read_ahead::ReadAhead;
+use crate::net::handshakes::{Handshakes, Place, Unfinished};
+use crate::net::read_ahead::ReadAhead;
+use crate::os::random::rand_u64;
 use crate::session;
 use crate::trust::tls::{ALPN_NATIVE, require_alpn};
 use crate::trust::{PeerChain, unix_now};

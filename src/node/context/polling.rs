@@ -9,7 +9,7 @@ use glocal_core::count::Counter;
 use glocal_core::limits::BUSY_POLL_SESSIONS_MAX;
 use glocal_core::quota::busy_poll::{BusyPoll, Outcome};
 
-use crate::clock::Clock;
+use crate::os::clock::Clock;
 
 /// State of busy polling that all sessions of a node share.
 #[derive(Debug, Default)]
@@ -34,31 +34,31 @@ impl BusyPolls {
 
 /// Busy polling of one session.
 #[derive(Debug)]
-pub(super) struct Polling {
+pub(crate) struct Polling {
     dialogue: BusyPoll,
     window_micros: u64,
     all: Arc<BusyPolls>,
 }
 
 impl Polling {
-    pub(super) fn new(all: Arc<BusyPolls>) -> Self {
+    pub(crate) fn new(all: Arc<BusyPolls>) -> Self {
         Self { dialogue: BusyPoll::default(), window_micros: 0, all }
     }
 
     /// Sets the maximum time to poll in microseconds; 0 disables polling.
-    pub(super) const fn set_window(&mut self, micros: u64) {
+    pub(crate) const fn set_window(&mut self, micros: u64) {
         self.window_micros = micros;
     }
 
     /// Notes that data was written to the client.
-    pub(super) fn on_written(&mut self, clock: Clock) {
+    pub(crate) fn on_written(&mut self, clock: Clock) {
         if self.window_micros > 0 && self.dialogue.on_written(self.window_micros, clock.now()) && self.all.enter() {
             self.dialogue.begin();
         }
     }
 
     /// Notes that data was read.
-    pub(super) fn on_read(&mut self, clock: Clock) {
+    pub(crate) fn on_read(&mut self, clock: Clock) {
         if (self.window_micros > 0 || self.dialogue.polls())
             && let Some(outcome) = self.dialogue.on_read(clock.now())
         {
@@ -68,7 +68,7 @@ impl Polling {
 
     /// Requests another poll of the task when there is nothing to read, as long as busy polling is worthwhile. The worker
     /// first runs its other tasks and checks its sockets.
-    pub(super) fn on_nothing(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
+    pub(crate) fn on_nothing(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
         if !self.dialogue.polls() {
             return;
         }

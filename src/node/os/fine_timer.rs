@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use glocal_core::time::Time;
 
-use crate::clock::Clock;
+use crate::os::clock::Clock;
 
 /// Timer for one task.
 #[derive(Debug)]
@@ -58,13 +58,13 @@ mod linux {
 
     /// Opens a timer that becomes readable when it has expired. A pipe's end is the only safe way to wait for a
     /// descriptor that is not a socket. The runtime only polls and reads it.
-    pub(super) fn open() -> io::Result<Receiver> {
+    pub(crate) fn open() -> io::Result<Receiver> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         Receiver::from_file_unchecked(rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags)?.into())
     }
 
     /// Waits for `rest`. Setting the timer clears the result of an earlier wait that was cancelled.
-    pub(super) async fn rest(timer: &mut Receiver, rest: Duration) -> io::Result<()> {
+    pub(crate) async fn rest(timer: &mut Receiver, rest: Duration) -> io::Result<()> {
         // A time of zero would disarm the timer.
         let it_value = Timespec::try_from(rest.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };

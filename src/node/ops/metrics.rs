@@ -19,10 +19,10 @@ use prometheus_client::registry::Registry;
 
 use crate::bridge::AttachRefusal;
 use crate::context::Context;
-use crate::edge_status::{EdgeStatus, Failure};
+use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::home::Figures;
+use crate::ops::telemetry;
 use crate::reload::{BundleRefusal, awaited};
-use crate::streams::Figures;
-use crate::telemetry;
 
 /// Renders all metrics of the node.
 ///

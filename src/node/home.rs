@@ -27,7 +27,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::config::Config;
 use crate::context::Context;
-use crate::state::unix_ns;
+use crate::os::state::unix_ns;
 
 mod jobs;
 mod ledger;

@@ -17,7 +17,7 @@ use glocal_core::tenant::Tenant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::clock::Stopwatch;
+use crate::os::clock::Stopwatch;
 
 /// The connection has no work.
 const IDLE: u8 = 0;

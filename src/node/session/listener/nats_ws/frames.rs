@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, answer_close};
-use crate::read_ahead::Transport;
+use crate::net::read_ahead::Transport;
 
 /// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (RFC 6455 section 5.5.3).
 const ANSWERS_BYTES: usize = 1024;

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 
 use crate::bridge::AttachPoint;
-use crate::reasons::reasons;
+use crate::os::reasons::reasons;
 
 reasons! {
     /// Reason why an edge has no bridge.

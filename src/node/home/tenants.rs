@@ -13,7 +13,7 @@ use glocal_stream::keeper::{Answer, Quota};
 use glocal_stream::store::OwnError;
 
 use super::{Done, Task};
-use crate::random::rand_u64;
+use crate::os::random::rand_u64;
 
 /// Tenant that the home has opened.
 pub(super) struct Served {

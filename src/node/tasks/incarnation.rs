@@ -13,7 +13,7 @@ use glocal_engine::driver::{Change, Command, NewIncarnation};
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::state;
+use crate::os::state;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
 /// Receiver of reports that require a new incarnation.

@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::state::STORE_FILE;
+use crate::os::state::STORE_FILE;
 
 /// Request of an operator.
 #[derive(Serialize, Deserialize)]

@@ -17,8 +17,8 @@ use glocal_engine::shared::link::Link;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::context::edge_status::{EdgeStatus, State};
 use crate::context::{Context, KnownEdge};
-use crate::edge_status::{EdgeStatus, State};
 use crate::reload::{RefusedBundle, awaited};
 use crate::trust::unix_now;
 

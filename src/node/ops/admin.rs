@@ -19,7 +19,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
-use crate::reports;
+use crate::ops::reports;
 
 /// Name of the socket in `state_dir`.
 pub const SOCKET: &str = "glocal.sock";

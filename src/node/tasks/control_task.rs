@@ -12,9 +12,9 @@ use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::Clock;
+use crate::context::control_queue::{ControlQueue, Job, Request};
 use crate::context::{Inspection, KnownEdge};
-use crate::control_queue::{ControlQueue, Job, Request};
+use crate::os::clock::Clock;
 
 /// Interval at which records that found no room are sent again, in milliseconds.
 const PUMP_MS: u64 = 20;
@@ -47,7 +47,7 @@ pub(crate) async fn run(driver: Driver, mut queue: ControlQueue, clock: Clock, s
                 settled = true;
                 control.driver.apply(Command::EndStartup);
             }
-            _ = sweep.tick() => control.driver.tick(clock.now(), crate::state::unix_ms()),
+            _ = sweep.tick() => control.driver.tick(clock.now(), crate::os::state::unix_ms()),
             _ = follow.tick() => control.driver.follow(clock.now()),
             is_open = queue.wait(&mut next) => if !is_open {
                 return;

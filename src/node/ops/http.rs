@@ -1,0 +1,89 @@
+//! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. Loopback by default, read-only, without credentials.
+//!
+//! Each connection serves one request within [`OPS_REQUEST_MS_MAX`]. There are at most [`OPS_CONNECTIONS_MAX`]
+//! connections. A further one replaces a silent one, as in [`crate::net::handshakes`].
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use glocal_core::limits::{OPS_CONNECTIONS_MAX, OPS_REQUEST_MS_MAX};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+use crate::context::Context;
+use crate::net::handshakes::Handshakes;
+use crate::ops::metrics;
+use crate::reload::awaited;
+use crate::session::listener::accepted;
+use crate::trust::unix_now;
+
+/// Content type of the OpenMetrics text format.
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Answers requests until the node ends.
+pub(crate) async fn serve(context: Context, listener: TcpListener) {
+    let router = Router::new()
+        .route("/metrics", get(metrics_page))
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .with_state(context.clone());
+    let service = TowerToHyperService::new(router);
+    let connections = Handshakes::new(context.clock);
+    while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
+        let Some(place) = connections.enter(remote, OPS_CONNECTIONS_MAX).await else {
+            context.counters.connections_refused.add(1);
+            continue;
+        };
+        let service = service.clone();
+        context.tasks.spawn(async move {
+            let request = async {
+                stream.peek(&mut [0]).await?;
+                place.on_data();
+                let http = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+                http.await.map_err(std::io::Error::other)
+            };
+            // A client that has disconnected or was too slow needs no answer.
+            let _ = place.step(Duration::from_millis(OPS_REQUEST_MS_MAX), request).await;
+        });
+    }
+}
+
+/// Renders one page at a time, outside the threads of sessions: the work grows with the number of tenants.
+async fn metrics_page(State(context): State<Context>) -> Response {
+    static RENDERING: Semaphore = Semaphore::const_new(1);
+    let permit = RENDERING.acquire().await;
+    let figures = context.streams.figures().await;
+    // The job holds the permit, because it continues if the client disconnects.
+    match tokio::task::spawn_blocking(move || (metrics::render(&context, figures), permit)).await {
+        Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+        _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+/// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
+/// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
+/// A home that refuses the streams of a tenant is not ready, nor is a node whose certificate has expired.
+async fn ready(State(context): State<Context>) -> Response {
+    if context.lame_duck.is_cancelled() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
+    }
+    let trust = context.trust();
+    if unix_now() > trust.identity_ends() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("certificate expired at {}\n", trust.identity_ends()))
+            .into_response();
+    }
+    let refusals = context.streams.refusals().await;
+    if !refusals.is_empty() {
+        return (StatusCode::SERVICE_UNAVAILABLE, refusals.join("\n") + "\n").into_response();
+    }
+    let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
+    let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();
+    (StatusCode::OK, format!("ready, edges down: {down}\n{awaited}")).into_response()
+}

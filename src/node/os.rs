@@ -1,0 +1,9 @@
+//! The machine: clocks, random numbers, file descriptors, and the files in `state_dir`.
+
+pub mod clock;
+pub mod descriptors;
+pub(crate) mod fine_timer;
+pub mod live;
+pub(crate) mod random;
+pub(crate) mod reasons;
+pub mod state;

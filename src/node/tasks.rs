@@ -1,0 +1,6 @@
+//! Tasks of which a broker has one each.
+
+pub(crate) mod control_task;
+pub(crate) mod incarnation;
+pub(crate) mod log_summary;
+pub(crate) mod reliable_task;
