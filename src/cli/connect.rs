@@ -248,7 +248,8 @@ mod tests {
     use super::*;
 
     fn saved(key: Option<PathBuf>) -> Saved {
-        let (root, cert) = ("/saved/root".into(), Some("/saved/cert".into()));
+        let root = "/saved/root".into();
+        let cert = Some("/saved/cert".into());
         Saved { server: vec!["tls://saved:1".into()], root, cert, key, node: None }
     }
 

@@ -212,7 +212,8 @@ impl Counted {
     fn line(&self) -> anyhow::Result<String> {
         let Self { published, delivered, relayed_in, relayed_out, dropped, .. } = self;
         anyhow::ensure!(dropped.is_empty(), "DROPPED {}", dropped.join(", "));
-        let (operations, handshakes) = (self.operations_refused, self.handshakes_refused);
+        let operations = self.operations_refused;
+        let handshakes = self.handshakes_refused;
         Ok(format!(
             "published {published}, delivered {delivered}, relayed {relayed_in} in, {relayed_out} out; \
              refused {operations} operations, {handshakes} handshakes; dropped 0"
@@ -243,7 +244,8 @@ async fn books(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<Ve
         true => Ok(format!("{what}: {gave} = {got}")),
         false => Err(anyhow::anyhow!("{what}: {gave} IS NOT {got}")),
     };
-    let (relayed, delivered) = (sum(|c| c.relayed_out), sum(|c| c.delivered));
+    let relayed = sum(|c| c.relayed_out);
+    let delivered = sum(|c| c.delivered);
     story.step("copies sent and received over bridges", &equal("copies", relayed, sum(|c| c.relayed_in)))?;
     story.step("copies delivered by brokers and received by agents", &equal("copies", delivered, received))?;
     Ok(vec![

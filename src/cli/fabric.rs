@@ -364,10 +364,12 @@ fn diff(before: &Path, after: &Path, json: bool) -> anyhow::Result<ExitCode> {
         let file = bundle_file(path);
         bundle::unverified(&bundle::read(&file)?).with_context(|| file.display().to_string())
     };
-    let (old, new) = (read(before)?, read(after)?);
+    let old = read(before)?;
+    let new = read(after)?;
     let lines = glocal_fabric::diff::diff(&old, &new);
     let version = |bundle: &Bundle| format!("{}.{}", bundle.head().epoch, bundle.head().version);
-    let (before, after) = (version(&old), version(&new));
+    let before = version(&old);
+    let after = version(&new);
     output::print(json, &json!({"before": before, "after": after, "differences": lines}), |out| {
         out.line(&format!("bundle {before} -> {after}"))?;
         if lines.is_empty() { out.line("no difference") } else { out.lines(&lines) }

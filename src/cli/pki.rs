@@ -182,7 +182,8 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
         output::complain("note", "no root and bundle are near the CA; check the certificate with 'glocal pki verify'");
     }
     let shown = inspect(&issued.der)?;
-    let (certificate, key) = (issued.certificate.display().to_string(), issued.key.display().to_string());
+    let certificate = issued.certificate.display().to_string();
+    let key = issued.key.display().to_string();
     let value = json!({
         "certificate": certificate,
         "key": key,
@@ -396,7 +397,8 @@ mod tests {
                     [[tenant]]\nid = \"acme\"\nregions = [\"r\"]\n\
                     [[node]]\nname = \"r/b\"\nrole = \"region\"\nhosts = [\"localhost\"]\n";
         apply(&Plan::parse(text, "p").unwrap(), &out, &mut |_| ()).unwrap();
-        let (ca, agents) = (out.join("regions/r"), out.join("agents/acme"));
+        let ca = out.join("regions/r");
+        let agents = out.join("agents/acme");
         // Certificates of agents, and of a broker for its connections of one tenant.
         for (tenant, code) in [("acme", ExitCode::SUCCESS), ("other", ExitCode::FAILURE)] {
             let agent = format!("of-{tenant}");

@@ -49,7 +49,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let lines = |key: &str| -> Vec<String> {
         list(&report, key).iter().filter_map(Value::as_str).map(|line| escape(line.as_bytes())).collect()
     };
-    let (changed, refused, restart) = (lines("changed"), lines("refused"), lines("restart"));
+    let changed = lines("changed");
+    let refused = lines("refused");
+    let restart = lines("restart");
     output::print(args.json, &report, |out| match changed.as_slice() {
         [] => out.line("nothing changed"),
         changed => out.lines(changed),

@@ -123,7 +123,8 @@ async fn run_command(command: &str, request: &Message, max: usize) -> anyhow::Re
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot run '{command}'"))?;
-    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
     let feed = async {
         if let Some(mut stdin) = stdin {
             // The command may ignore its input.

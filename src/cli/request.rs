@@ -115,7 +115,10 @@ async fn measure(client: &Client, args: &Args, count: u64) -> anyhow::Result<Exi
         let index = (last as f64 * share).round() as usize;
         times.get(index.min(last)).map_or(0, Duration::as_micros)
     };
-    let (min, p50, p99, max) = (at(0.0), at(0.5), at(0.99), at(1.0));
+    let min = at(0.0);
+    let p50 = at(0.5);
+    let p99 = at(0.99);
+    let max = at(1.0);
     let json = serde_json::json!({"requests": count, "min_us": min, "p50_us": p50, "p99_us": p99, "max_us": max});
     output::print(args.json, &json, |out| {
         out.line(&format!("{count} requests: min {min} µs, p50 {p50} µs, p99 {p99} µs, max {max} µs"))

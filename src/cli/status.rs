@@ -251,7 +251,8 @@ fn edge_row(edge: &Value) -> Vec<String> {
     let shown = if tenants.len() > 8 { format!("{} tenants", tenants.len()) } else { tenants.join(",") };
     let detail = text(edge, "detail");
     let state = if detail.is_empty() { text(edge, "state") } else { format!("{}: {detail}", text(edge, "state")) };
-    let (names, times) = (cells(edge, &["name", "peer"]), cells(edge, &["since_s", "rtt_us"]));
+    let names = cells(edge, &["name", "peer"]);
+    let times = cells(edge, &["since_s", "rtt_us"]);
     [names, vec![state], times, vec![shown], cells(edge, &["queued_bytes", "refused"])].concat()
 }
 

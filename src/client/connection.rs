@@ -270,7 +270,8 @@ async fn probe(inner: &Inner, activity: &AtomicU64) -> String {
         tokio::time::sleep(inner.options.timeouts.silence).await;
         let now = activity.load(Ordering::Relaxed);
         if now != seen {
-            (seen, probed) = (now, false);
+            seen = now;
+            probed = false;
         } else if probed {
             return "the broker does not answer".to_owned();
         } else {

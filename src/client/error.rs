@@ -204,7 +204,8 @@ pub struct Denied {
 
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (access, subject) = (self.access.as_str(), Escaped(self.subject.as_bytes()));
+        let access = self.access.as_str();
+        let subject = Escaped(self.subject.as_bytes());
         write!(f, "DENY {access} '{subject}' : {} ({})", self.text, self.code)?;
         match self.retry_after {
             Some(pause) => write!(f, "; try again in {} ms", pause.as_millis()),

@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest_and_are_jittered_by_half() {
-        let (min, max) = (Duration::from_millis(100), Duration::from_secs(5));
+        let min = Duration::from_millis(100);
+        let max = Duration::from_secs(5);
         assert_eq!(pause(0, min, max, 0), min);
         assert_eq!(pause(3, min, max, 0), min * 8);
         for failures in [6, 31, u32::MAX] {
@@ -174,7 +175,8 @@ mod tests {
     #[test]
     fn clients_that_lost_one_broker_come_back_spread_over_half_a_pause() {
         // Case RB-74: for 10,000 clients, each twentieth of the time span gets about a twentieth of them.
-        let (min, max) = (Duration::from_millis(100), Duration::from_secs(5));
+        let min = Duration::from_millis(100);
+        let max = Duration::from_secs(5);
         for failures in [0, 2, 6, 40] {
             let full = pause(failures, min, max, 0);
             let mut histogram = [0u32; 20];

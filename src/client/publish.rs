@@ -62,7 +62,8 @@ impl Client {
         let number = inner.number();
         let is_reliable = outgoing.is_reliable(inner);
         let (waiter, mut answer) = oneshot::channel();
-        (outgoing.number, outgoing.waiter) = (Some(number), Some(waiter));
+        outgoing.number = Some(number);
+        outgoing.waiter = Some(waiter);
         // Runs also if this future is dropped.
         let _forget = Forget { inner, number, is_reliable };
         send(inner, outgoing).await?;
@@ -121,7 +122,9 @@ impl<'a> Outgoing<'a> {
             ttl_ms: self.ttl.map(|ttl| u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX)),
             ..DataHead::new(DataKind::Publish, self.class)
         };
-        let (name, reply, headers) = (self.subject.as_bytes(), self.reply.as_bytes(), self.headers.as_bytes());
+        let name = self.subject.as_bytes();
+        let reply = self.reply.as_bytes();
+        let headers = self.headers.as_bytes();
         head.encode_into(buffer, &[], name, reply, headers, self.payload)
     }
 }

@@ -17,7 +17,8 @@ where
     if targets.is_empty() {
         return None;
     }
-    let (turns, dial) = (Semaphore::new(1), &dial);
+    let turns = Semaphore::new(1);
+    let dial = &dial;
     let attempts = targets.iter().zip(0..).map(|(target, earlier)| {
         let turns = &turns;
         Box::pin(async move {
@@ -46,7 +47,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_swallows_packets_costs_a_head_start() {
-        let (targets, began) = (targets(3), Instant::now());
+        let targets = targets(3);
+        let began = Instant::now();
         let answers =
             async |target: SocketAddr| if target == targets[2] { Ok::<_, ()>(target) } else { pending().await };
         assert_eq!(race(&targets, answers).await, Some(Ok(targets[2])));
@@ -55,7 +57,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_gives_the_next_address_its_turn_at_once() {
-        let (targets, began) = (targets(3), Instant::now());
+        let targets = targets(3);
+        let began = Instant::now();
         let answers = async |target: SocketAddr| if target == targets[2] { Ok(target) } else { Err(target) };
         assert_eq!(race(&targets, answers).await, Some(Ok(targets[2])));
         assert_eq!(race(&targets[..2], answers).await, Some(Err(targets[1])));

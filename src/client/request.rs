@@ -84,7 +84,8 @@ impl Client {
         }
         let replies =
             Replies { queue, number, subject: publish.subject, deadline, remaining: replies_max, client: self.clone() };
-        let (headers, reply) = (publish.headers.encode(), format!("{prefix}{number}"));
+        let headers = publish.headers.encode();
+        let reply = format!("{prefix}{number}");
         let outgoing = Outgoing {
             reply: &reply,
             headers: &headers,

@@ -149,7 +149,8 @@ pub(crate) struct Entry {
 impl Entry {
     /// Returns the `Subscribe` frame.
     pub(crate) fn frame(&self) -> Control {
-        let (filter, queue) = (self.filter.clone(), self.group.clone());
+        let filter = self.filter.clone();
+        let queue = self.group.clone();
         control::Subscribe { sid: self.sid, filter, queue, local_only: self.is_for_replies }.into()
     }
 

@@ -276,7 +276,8 @@ async fn a_goodbye_is_reported_and_the_session_continues_until_it_ends() {
     let mut events = client.events();
     client.publish("cmd.goodbye", "").await.unwrap();
     let goodbye = event(&mut events, |e| matches!(e, Event::Goodbye { .. })).await;
-    let (code, text) = ("shutting-down".to_owned(), "bye".to_owned());
+    let code = "shutting-down".to_owned();
+    let text = "bye".to_owned();
     assert_eq!(goodbye, Event::Goodbye { code, text, grace: Duration::from_millis(50) });
     client.flush().await.unwrap();
 }
@@ -384,7 +385,8 @@ async fn a_slow_subscription_drops_by_its_rule_and_is_reported() {
 #[tokio::test]
 async fn unsendable_messages_are_refused_locally() {
     let (_pki, _broker, client) = world().await;
-    let (bytes, max) = (MAX_PAYLOAD as usize + 1, MAX_PAYLOAD as usize);
+    let bytes = MAX_PAYLOAD as usize + 1;
+    let max = MAX_PAYLOAD as usize;
     assert_eq!(client.publish("a", vec![0; bytes]).await, Err(PublishError::TooLarge { bytes, max }));
     let long = "x".repeat(10_000);
     assert!(matches!(client.publish(&long, "").await, Err(PublishError::Malformed(_))));

@@ -50,7 +50,8 @@ fn sign(key: &PublicKey, bytes: &[u8]) -> Signature {
 impl LinkCrypto for FakeLinkCrypto {
     fn own_key(&self) -> LinkKey {
         let key = key(&self.node, self.incarnation);
-        let (node, incarnation) = (self.node.clone(), self.incarnation);
+        let node = self.node.clone();
+        let incarnation = self.incarnation;
         LinkKey { node, incarnation, key, chain: vec![vec![self.serial]], signature: key.to_vec() }
     }
 

@@ -244,7 +244,8 @@ impl Policy {
     /// tenant. The result does not depend on whether the tenant exists.
     fn of_other_tenant(&self, principal: &Principal, class: Option<Class>, text: &[u8]) -> Option<String> {
         let name = std::str::from_utf8(text).ok().filter(|_| self.naming.knows_flat_names())?;
-        let (tenant, own) = (name.split('.').next()?, principal.tenant());
+        let tenant = name.split('.').next()?;
+        let own = principal.tenant();
         let may_cross = principal.role() == Role::Superuser
             || self.givers.get(own).is_some_and(|givers| givers.contains(tenant))
             || self.sinks.iter().any(|sink| sink.allows(own.as_str(), class.is_some()));
@@ -254,7 +255,8 @@ impl Policy {
 
     /// Returns true if a client may publish to a name or, without a class, subscribe to a filter.
     fn permits(&self, principal: &Arc<Principal>, class: Option<Class>, name: &str) -> bool {
-        let (own, text) = (principal.tenant(), name.as_bytes());
+        let own = principal.tenant();
+        let text = name.as_bytes();
         match class {
             Some(class) => {
                 Destination::qualify(own, class, text).is_ok_and(|d| self.authorize(principal, Write(d)).is_ok())
@@ -298,7 +300,8 @@ impl Policy {
             // All tenants share the name.
             return Ok(());
         }
-        let (reply, section) = (RawName::parse(&translated.text)?, tenant.section());
+        let reply = RawName::parse(&translated.text)?;
+        let section = tenant.section();
         match rule {
             // As for the name itself, the rules of a tenant and of flat names hold for role `Tenant` only.
             Rule::Own if principal.role() != Role::Tenant => Ok(()),
@@ -369,7 +372,8 @@ impl Policy {
     /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of the tenant `id`.
     /// Without a right, the time that this takes does not depend on whether the tenant exists.
     fn granted(&self, principal: &Principal, id: &str, names: Names<'_>) -> Option<Box<str>> {
-        let (caller, write) = (principal.tenant(), names.is_write());
+        let caller = principal.tenant();
+        let write = names.is_write();
         let giver = self.givers.get(caller).filter(|givers| givers.contains(id)).and_then(|_| self.tenants.by_id(id));
         if let Some(giver) = giver
             && let Some(grant) = giver.section().grant(caller, write, |filter| names.are_in(filter))
@@ -448,7 +452,8 @@ impl Operation for Write<'_> {
     const ACCESS: Access = Access::Write;
 
     fn decide(&self, policy: &Policy, principal: &Principal) -> Result<(Scope, Rule), Deny> {
-        let (destination, class) = (&self.0, self.0.class());
+        let destination = &self.0;
+        let class = self.0.class();
         let own = principal.tenant().as_str() == destination.tenant();
         if destination.raw().is_advisory(class) && principal.role() != Role::Internal {
             return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });

@@ -104,7 +104,8 @@ impl Table {
     }
 
     pub(crate) fn set_sync(&mut self, unsynced: Vec<BrokerIndex>, in_sync: bool) {
-        (self.unsynced, self.in_sync) = (unsynced.into(), in_sync);
+        self.unsynced = unsynced.into();
+        self.in_sync = in_sync;
     }
 
     pub(crate) fn add_local(&mut self, filter: &RawFilter, sub: Arc<Subscription>) {

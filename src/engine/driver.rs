@@ -311,7 +311,9 @@ impl Driver {
 
     /// Handles a routed control message. An invalid one is the fault of its origin, not of the peer, so it is only counted.
     fn on_routed_control(&mut self, routed: &RoutedControl) {
-        let (tenant, origin, incarnation) = (routed.tenant.key(), routed.origin, routed.incarnation);
+        let tenant = routed.tenant.key();
+        let origin = routed.origin;
+        let incarnation = routed.incarnation;
         match &routed.control {
             wire::Control::InterestPull(body) => {
                 let _counted_there = self.control.pull(tenant, origin, incarnation, interest::pull(body));

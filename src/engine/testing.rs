@@ -137,10 +137,12 @@ impl Node {
 
     /// Begins a new policy with this naming.
     pub(crate) fn name_as(&self, mode: NamingMode) {
-        let (tenants, policy) = (self.shared.tenants(), self.shared.policy());
+        let tenants = self.shared.tenants();
+        let policy = self.shared.policy();
         let regions = NODES.iter().map(|name| node(name).region().clone());
         let next = Policy::new(policy.epoch() + 1, tenants).naming(Naming::new(mode, [], regions));
-        let (brokers, links) = (self.shared.brokers(), self.shared.links());
+        let brokers = self.shared.brokers();
+        let links = self.shared.links();
         self.shared.renew(self.shared.bundle(), Arc::new(next), Arc::clone(&brokers), links.to_vec());
     }
 
@@ -236,7 +238,9 @@ impl Node {
         for (sid, filter) in (0..).zip(filters) {
             let filter = Filter::qualify(port.principal().tenant(), filter.as_bytes()).unwrap();
             let permit = self.shared.policy().authorize(port.principal(), Read(filter)).unwrap();
-            let (port, tag, queue) = (Arc::clone(port), Box::default(), None);
+            let port = Arc::clone(port);
+            let tag = Box::default();
+            let queue = None;
             self.driver.apply(Command::Subscribe { port, sid, tag, permit, queue, local_only: false });
         }
         self.driver.commit(NOW);
@@ -485,7 +489,9 @@ impl Relayed<'_> {
         }
         let head =
             DataHead { hops: self.hops, seq: Some(self.seq), ..DataHead::new(DataKind::Relay, Some(self.class)) };
-        let (mut out, name, reply) = (BytesMut::new(), self.name.as_bytes(), self.reply.as_bytes());
+        let mut out = BytesMut::new();
+        let name = self.name.as_bytes();
+        let reply = self.reply.as_bytes();
         head.encode_into(&mut out, ext.bytes().unwrap(), name, reply, &[], self.payload).unwrap();
         out
     }

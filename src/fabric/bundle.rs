@@ -90,7 +90,8 @@ impl Contents {
             .edges
             .iter()
             .map(|edge| {
-                let (a, b) = (edge.dial.clone().min(edge.accept.clone()), edge.dial.clone().max(edge.accept.clone()));
+                let a = edge.dial.clone().min(edge.accept.clone());
+                let b = edge.dial.clone().max(edge.accept.clone());
                 EdgeEntry { name: edge.name.clone(), a, b }
             })
             .collect();
@@ -138,7 +139,9 @@ impl Contents {
     /// Returns true if the heads are equal except for dates and version.
     pub(crate) fn equals(&self, other: &Head) -> bool {
         let mut mine = self.head.clone();
-        (mine.version, mine.issued, mine.expires) = (other.version, other.issued, other.expires);
+        mine.version = other.version;
+        mine.issued = other.issued;
+        mine.expires = other.expires;
         mine == *other
     }
 

@@ -13,7 +13,8 @@ use crate::inspect::{date, hex};
 #[must_use]
 pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     let mut lines = Vec::new();
-    let (old, new) = (before.head(), after.head());
+    let old = before.head();
+    let new = after.head();
     changed(&mut lines, "fabric", &old.fabric, &new.fabric);
     changed(&mut lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
     let resigner = |head: &glocal_core::access::bundle::Head| {
@@ -41,7 +42,8 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     let of = |bundle: &Bundle| -> BTreeMap<String, Arc<Section>> {
         bundle.sections().map(|section| (section.tenant.to_string(), Arc::clone(section))).collect()
     };
-    let (held, next) = (of(before), of(after));
+    let held = of(before);
+    let next = of(after);
     for tenant in held.keys().filter(|tenant| !next.contains_key(*tenant)) {
         lines.push(format!("- tenant {tenant}"));
     }

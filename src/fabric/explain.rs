@@ -144,7 +144,8 @@ fn named(name: &LeafName) -> String {
 fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, now: UnixTime) -> Explanation {
     let VerifiedChain { leaf: name, issuer, fingerprint, .. } = verified;
     let head = bundle.head();
-    let (fabric, expires) = (&head.fabric, date(head.expires));
+    let fabric = &head.fabric;
+    let expires = date(head.expires);
     let bundle_text = format!("fabric '{fabric}', epoch {}, version {}, expires {expires}", head.epoch, head.version);
     // A broker's leaf with a tenant as its O is only for connections of that tenant.
     let own = name.node.is_some().then(|| bundle.admit_node(&name, issuer, Connection::New, now));
@@ -160,7 +161,8 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
     let dates = format!("valid from {} to {}", date(name.not_before), date(name.not_after));
     let kind = if name.node.is_some() { "node" } else { "agent" };
     let region = name.region.as_ref().map_or("-", |r| r.as_str());
-    let (tenant, issued) = (&name.tenant, date(name.not_before));
+    let tenant = &name.tenant;
+    let issued = date(name.not_before);
     // Each step has a text for a success and details for a failure.
     let steps = [
         ("bundle", bundle_text.clone(), bundle_text),

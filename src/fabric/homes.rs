@@ -53,7 +53,8 @@ impl Homes {
                         "tenant '{id}': its home moves; run 'glocal stream export --close' on {last} before it gets \
                          this bundle, then 'glocal stream import' on {home}"
                     ));
-                    (*generation, *last) = (generation.saturating_add(1), home.clone());
+                    *generation = generation.saturating_add(1);
+                    *last = home.clone();
                 }
             } else if let Some(old) = held.and_then(|held| held.section(id.as_str())?.streams.as_ref()) {
                 let home = &old.home;

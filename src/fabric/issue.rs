@@ -146,7 +146,8 @@ pub fn issue(
         }
     }
     let stem = format!("{}@{}", request.agent, request.region);
-    let (pem_path, key_path) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
+    let pem_path = out.join(format!("{stem}.pem"));
+    let key_path = out.join(format!("{stem}.key"));
     if let Some(path) = [&pem_path, &key_path].into_iter().find(|path| path.exists()) {
         return Err(FileError::at(path)(
             "exists and is not overwritten; move certificate and key away, or choose another --out",

@@ -156,7 +156,8 @@ impl Forge {
         bend(&mut params, &request, oddity)?;
         let key = pki::new_key()?;
         let leaf: CertificateDer<'static> = params.signed_by(&key, self.ca.issuer())?.into();
-        let (chain, der) = (vec![leaf, self.ca.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()));
+        let chain = vec![leaf, self.ca.der().clone()];
+        let der = PrivatePkcs8KeyDer::from(key.serialize_der());
         Ok(Forged { chain, key: PrivateKeyDer::Pkcs8(der), key_pem: key.serialize_pem() })
     }
 

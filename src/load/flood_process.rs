@@ -36,7 +36,8 @@ impl FloodProcess {
             .stdout(Stdio::piped())
             .spawn()
             .context("the flood's process")?;
-        let (requests, answers) = (child.stdin.take(), child.stdout.take().context("its output")?);
+        let requests = child.stdin.take();
+        let answers = child.stdout.take().context("its output")?;
         let mut process = Self { child, requests, answers: BufReader::new(answers) };
         let answer = process.line()?;
         ensure!(answer == "ready", "the flood says '{answer}'");

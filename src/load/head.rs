@@ -75,7 +75,8 @@ impl FlowCount {
         if number >= BENCH_FLOW_MESSAGES_MAX {
             return false;
         }
-        let (word, bit) = ((number / u64::BITS) as usize, 1u64 << (number % u64::BITS));
+        let word = (number / u64::BITS) as usize;
+        let bit = 1u64 << (number % u64::BITS);
         if self.seen.len() <= word {
             self.seen.resize(word + 1, 0);
         }

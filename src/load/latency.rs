@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn merging_is_recording_both() {
-        let (mut one, two) = (of([5, 10]), of([1_000]));
+        let mut one = of([5, 10]);
+        let two = of([1_000]);
         one.merge(&two);
         one.merge(&Latency::default());
         let mut none = Latency::default();

@@ -117,7 +117,8 @@ impl<'a> Victim<'a> {
         count: u64,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Latency> {
-        let (mut late, mut reported_at) = (Latency::default(), Instant::now());
+        let mut late = Latency::default();
+        let mut reported_at = Instant::now();
         let mut payload = vec![0x2e; self.trickle.size];
         for number in 0..count {
             let due = schedule.due(number);

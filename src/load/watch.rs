@@ -24,9 +24,11 @@ pub struct Watch {
 impl Watch {
     /// Starts watching.
     pub fn start() -> Self {
-        let (late, going) = (Arc::<Mutex<Latency>>::default(), Arc::new(AtomicBool::new(true)));
+        let late = Arc::<Mutex<Latency>>::default();
+        let going = Arc::new(AtomicBool::new(true));
         let thread = {
-            let (late, going) = (Arc::clone(&late), Arc::clone(&going));
+            let late = Arc::clone(&late);
+            let going = Arc::clone(&going);
             std::thread::spawn(move || {
                 while going.load(Ordering::Relaxed) {
                     let wanted = Instant::now() + PERIOD;

@@ -228,7 +228,8 @@ fn take_edge(
     if let Some(held) = holder.as_ref() {
         if held.key != key {
             context.counters.duplicate_nodes.add(1);
-            let (edge, peer) = (status.edge().name(), status.edge().peer());
+            let edge = status.edge().name();
+            let peer = status.edge().peer();
             tracing::error!(%edge, %peer, remote = %candidate.connection.remote_address(),
                 "duplicate-node: two brokers with different keys use the name {peer}; the first one stays connected");
             return Err(Ended::new(
@@ -363,7 +364,8 @@ async fn exchange_allowed(
 fn own_macs(context: &Context, link: &Link, connection: &quinn::Connection) -> Result<Vec<(TenantKey, Mac)>, Ended> {
     let key = exported_key(connection, EXPORTER_LABEL, link)?;
     let name = link.edge().name();
-    let (config, trust) = (context.config(), context.trust());
+    let config = context.config();
+    let trust = context.trust();
     let configured = config.edges.iter().find(|e| e.name == *name);
     let tenants = context.shared.tenants();
     let allowed = tenants.iter().filter(|tenant| {

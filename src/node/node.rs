@@ -89,7 +89,8 @@ impl Node {
             source,
         })?;
         let mut traces = Traces { socket: socket_path.clone(), ready_file: None };
-        let ((control, queue), (streams, requests)) = (control_queue(), Streams::new(&config));
+        let (control, queue) = control_queue();
+        let (streams, requests) = Streams::new(&config);
         let context = Context {
             edges: Arc::new(EdgeStatuses::new(shared.links().iter().map(|l| Arc::clone(l.edge())))),
             config: Live::new(config),
@@ -233,7 +234,8 @@ fn serve_nats(
     };
     for (listener, carrier) in [(tcp, Carrier::Tcp), (websocket, Carrier::WebSocket)] {
         let Some(listener) = listener else { continue };
-        let (listening, tls) = (listening(&listener), Arc::clone(&tls));
+        let listening = listening(&listener);
+        let tls = Arc::clone(&tls);
         context.tasks.spawn(listener::nats::serve(
             context.clone(),
             listener,

@@ -88,7 +88,8 @@ impl Reloader {
         let links = shared.links().iter().cloned().collect();
         let live = crate::os::live::Live::new(Arc::new(holding.clone()));
         let newest_seen = shared.bundle();
-        let (epoch, grant_end) = (shared.policy().epoch(), shared.tenants().next_grant_end());
+        let epoch = shared.policy().epoch();
+        let grant_end = shared.tenants().next_grant_end();
         let held = Mutex::new(Held { raw, holding, links, epoch, grant_end, newest_seen });
         Self {
             held,
@@ -223,7 +224,8 @@ impl Held {
         // no sections.
         let lags = standing == Standing::Older && (complete || !pieces.is_empty());
         if let Some(reason) = BundleRefusal::of_standing(standing).filter(|_| !lags) {
-            let (epoch, version) = (signed.head.epoch, signed.head.version);
+            let epoch = signed.head.epoch;
+            let version = signed.head.version;
             let held = &self.holding.signed().head;
             let text = format!("bundle {epoch}.{version}, while {}.{} is in force", held.epoch, held.version);
             return Err(Refused::new(reason, text));
@@ -277,7 +279,8 @@ impl Held {
         }
         self.raw = raw;
         self.holding = next;
-        let (epoch, version) = (bundle.head().epoch, bundle.head().version);
+        let epoch = bundle.head().epoch;
+        let version = bundle.head().version;
         tracing::info!(epoch, version, tenants = bundle.sections().len(), "bundle {epoch}.{version} is in force");
         Ok(())
     }
@@ -287,7 +290,8 @@ impl Held {
         self.epoch += 1;
         self.grant_end = tenants.next_grant_end();
         let policy = Arc::new(start::policy(self.epoch, tenants, &context.config(), bundle));
-        let (links, now) = (self.links.clone(), context.clock.now());
+        let links = self.links.clone();
+        let now = context.clock.now();
         let renewal = Renewal { bundle: Arc::clone(bundle), policy, brokers, links, now };
         context.control.apply(vec![Command::Change(Change::Renewal(Box::new(renewal)))]).await;
     }
@@ -299,7 +303,8 @@ impl Held {
         if self.grant_end.is_none_or(|end| now < end) {
             return;
         }
-        let (shared, bundle) = (&context.shared, Arc::clone(self.holding.bundle()));
+        let shared = &context.shared;
+        let bundle = Arc::clone(self.holding.bundle());
         // All tenants have their numbers, so this cannot fail.
         let Ok(tenants) = shared.tenants().renew(start::sections(&context.config(), &bundle, now)) else { return };
         let brokers = Arc::clone(&shared.brokers());
@@ -373,7 +378,8 @@ fn put_in_force(context: &Context, trust: Trust) {
 /// Stores a bundle. A failed attempt is repeated later.
 fn store(context: &Context, config: &Config, holding: &Holding) {
     let failed = stored::store(config, holding).err().map(|error| {
-        let (directory, head) = (config.state_dir.display(), &holding.signed().head);
+        let directory = config.state_dir.display();
+        let head = &holding.signed().head;
         format!("state_dir: {directory}: {error}: bundle {}.{} will be lost at a restart", head.epoch, head.version)
     });
     if context.reloader.pending.set_unstored(failed.clone())

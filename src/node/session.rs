@@ -111,7 +111,8 @@ where
     M: Machine,
 {
     let principal = Arc::clone(session.machine.principal());
-    let (id, remote) = (session.machine.id(), session.remote);
+    let id = session.machine.id();
+    let remote = session.remote;
     session.context.counters.sessions_opened.add(1);
     let presence = Presence::new(&session.context, id, &principal, bytes);
     if session.context.logs_connection(&principal) {
@@ -147,7 +148,8 @@ where
     drop(presence);
     if session.context.logs_connection(&principal) {
         let why = end.to_string();
-        let (why, agent) = (Escaped(why.as_bytes()), principal.agent().map(tracing::field::display));
+        let why = Escaped(why.as_bytes());
+        let agent = principal.agent().map(tracing::field::display);
         tracing::info!(session = id, %remote, tenant = %principal.tenant(), agent, "session ended: {why}");
     }
 }
@@ -246,7 +248,8 @@ where
     async fn on_event(&mut self, event: Event, began: Time, now: Time) -> Result<(), End<M::End>> {
         match event {
             Event::Read { full } => {
-                (self.last_input, self.pings) = (now, 0);
+                self.last_input = now;
+                self.pings = 0;
                 self.take_turn(full, now).await
             }
             Event::More => self.take_turn(false, now).await,
@@ -340,7 +343,8 @@ where
             self.waits = self.effects.waits.then_some(until);
             if self.waits.is_some() {
                 // The client may be silent because the broker does not read.
-                (self.last_input, self.pings) = (now, 0);
+                self.last_input = now;
+                self.pings = 0;
                 break;
             }
             if self.effects.more {
@@ -368,7 +372,8 @@ where
             Room::Later => {
                 self.waits = Some(now.plus_millis(RELIABLE_TICK_MS));
                 // The client may be silent because the broker does not read.
-                (self.last_input, self.pings) = (now, 0);
+                self.last_input = now;
+                self.pings = 0;
             }
             Room::Never => {
                 let tenant = self.context.shared.tenant(self.machine.principal().tenant().as_str());

@@ -157,8 +157,10 @@ impl Trust {
         identity: NodeIdentity,
         now: UnixTime,
     ) -> Result<Self, TrustError> {
-        let (old, new) = (self.bundle.head(), bundle.head());
-        let (epoch, version) = (new.epoch, new.version);
+        let old = self.bundle.head();
+        let new = bundle.head();
+        let epoch = new.epoch;
+        let version = new.version;
         if new.fabric != old.fabric {
             return Err(TrustError::OtherFabric);
         }
@@ -220,7 +222,8 @@ impl Trust {
 
     /// Returns advice about this node's certificate in the last third of its validity.
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
-        let (ends, identity) = (self.identity_ends, &self.identity);
+        let ends = self.identity_ends;
+        let identity = &self.identity;
         let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / 3);
         is_ageing.then(|| {
             if now > ends {
@@ -296,7 +299,8 @@ impl Trust {
         admission: fn(&Bundle, &LeafName, KeyId, Connection, UnixTime) -> Result<NodeId, Deny>,
     ) -> Result<Principal, Deny> {
         let verified = self.verify(chain, usage, now)?;
-        let (own, peer) = (self.node(), admission(&self.bundle, &verified.leaf, verified.issuer, connection, now)?);
+        let own = self.node();
+        let peer = admission(&self.bundle, &verified.leaf, verified.issuer, connection, now)?;
         let is_neighbour = peer != *own && self.bundle.edges_of(own).any(|edge| edge.a == peer || edge.b == peer);
         if !is_neighbour {
             return Err(Deny::UnknownNode);

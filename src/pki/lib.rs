@@ -166,7 +166,8 @@ impl<'c> Path<'c> {
         let (mut not_before, mut not_after) = roots.dates_of(root).ok_or(Deny::CertUntrusted)?;
         for intermediate in path.intermediate_certificates() {
             let facts = certificate_facts(&intermediate.der())?;
-            (not_before, not_after) = (not_before.max(facts.not_before), not_after.min(facts.not_after));
+            not_before = not_before.max(facts.not_before);
+            not_after = not_after.min(facts.not_after);
         }
         if now < not_before {
             return Err(Deny::CertNotYetValid);

@@ -144,7 +144,8 @@ impl World {
         }
         let filter = tokens.join(".");
         let Some(view) = self.oracle.clients.get(&number) else { return };
-        let (own, superuser) = (view.tenant, view.superuser);
+        let own = view.tenant;
+        let superuser = view.superuser;
         let mut sub = subscription(filter.clone(), Some(own));
         sub.queue = self.random.chance(30).then(|| (*self.random.pick(&GROUPS).unwrap_or(&"g")).to_owned());
         let mut text = filter.clone();
@@ -217,10 +218,12 @@ impl World {
         let mut raw = self.name();
         let class = self.class();
         let Some(view) = self.oracle.clients.get(&number) else { return };
-        let (own, superuser) = (view.tenant, view.superuser);
+        let own = view.tenant;
+        let superuser = view.superuser;
         let mut tenant = if superuser { self.random.below(self.plan.tenants.len()) } else { own };
         if !superuser && !request && self.random.chance(20) {
-            (tenant, raw) = (self.plan.grantor(own), format!("c.{raw}"));
+            tenant = self.plan.grantor(own);
+            raw = format!("c.{raw}");
         }
         let qualified = tenant != own || self.random.chance(20);
         let name = match self.plan.tenants.get(tenant) {

@@ -62,7 +62,8 @@ impl Broker {
     }
 
     fn build(plan: &Plan, node: usize, incarnation: u64) -> Option<Self> {
-        let (name, head) = (plan.nodes.get(node)?, plan.head()?);
+        let name = plan.nodes.get(node)?;
+        let head = plan.head()?;
         let tenants = Arc::new(Tenants::new(plan.sections()));
         let (edges, own) = fabric::edges_of(&head, name);
         for (number, edge) in edges.iter().zip(&own) {
@@ -70,7 +71,9 @@ impl Broker {
             edge.set_metric(*planned.metrics.get(planned.ends.iter().position(|end| *end == node)?)?);
         }
         let (shared, driver) = fabric::start(&head, name, incarnation, &tenants, own, &plan.lanes())?;
-        let (todo, held, follow) = (VecDeque::new(), Vec::new(), Time::default());
+        let todo = VecDeque::new();
+        let held = Vec::new();
+        let follow = Time::default();
         Some(Self { shared, driver, tenants, todo, held, follow, edges })
     }
 
@@ -120,7 +123,8 @@ fn principal(tenant: &TenantId, node: &NodeId, agent: Label, role: Role, number:
 
 /// Returns what the readers of a bridge need to know at one end.
 pub(crate) fn incoming(shared: &Arc<Shared>, link: &Link) -> Option<Arc<Incoming>> {
-    let (edge, peer) = (Arc::clone(link.edge()), link.edge().peer());
+    let edge = Arc::clone(link.edge());
+    let peer = link.edge().peer();
     let peer = principal(&TenantId::parse("ops").ok()?, peer, peer.agent().clone(), Role::Node, 0);
     Some(Arc::new(Incoming::new(Arc::clone(shared), edge, peer, Carries::All)))
 }

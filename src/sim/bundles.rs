@@ -256,7 +256,8 @@ impl World {
         let Some(edge) = self.edges.get(number) else { return };
         let own = [0, 1].map(|side| self.own(edge, side));
         let revisions = edge.ends.map(|node| self.revisions.get(node).copied().unwrap_or(0));
-        let (name, now) = (edge.name.clone(), self.now);
+        let name = edge.name.clone();
+        let now = self.now;
         let Some(edge) = self.edges.get_mut(number) else { return };
         let [first, second] = own;
         let macs = |set: &[(TenantKey, Mac)]| {
@@ -266,7 +267,8 @@ impl World {
             let _ = peer.add(frame);
             peer
         };
-        let (of_first, of_second) = (macs(&first), macs(&second));
+        let of_first = macs(&first);
+        let of_second = macs(&second);
         let [a, b] = &mut edge.bridge;
         *a = End::new(name.clone(), now);
         *b = End::new(name, now);
@@ -290,7 +292,9 @@ impl World {
             return;
         };
         let bundle = (holding.signed().head.epoch, holding.signed().head.version);
-        let (tenants, now, random) = (&self.tenants, self.now, &mut self.random);
+        let tenants = &self.tenants;
+        let now = self.now;
+        let random = &mut self.random;
         let Some(edge) = self.edges.get_mut(number) else { return };
         let configured = edge.configured.get(side).cloned().unwrap_or_default();
         let (end, other) = pair(&mut edge.bridge, side);
@@ -333,8 +337,10 @@ impl World {
 
     /// Sends a token of a random tenant that one end may send.
     fn send(&mut self) {
-        let (number, side) = (self.random.below(self.edges.len()), self.random.below(2));
-        let (now, delay) = (self.now, self.random.between(1, LONGEST_WAY_MS));
+        let number = self.random.below(self.edges.len());
+        let side = self.random.below(2);
+        let now = self.now;
+        let delay = self.random.between(1, LONGEST_WAY_MS);
         let Some(edge) = self.edges.get_mut(number) else { return };
         let (end, other) = pair(&mut edge.bridge, side);
         let may: Vec<_> = end.sends.iter().collect();
@@ -346,7 +352,8 @@ impl World {
     /// Sends a false frame from a malicious peer.
     fn lie(&mut self) -> Result<(), Violation> {
         self.tale.lies += 1;
-        let (number, side) = (self.random.below(self.edges.len()), self.random.below(2));
+        let number = self.random.below(self.edges.len());
+        let side = self.random.below(2);
         let all: Vec<_> = self.pieces.values().cloned().collect();
         let Some(piece) = self.random.pick(&all).cloned() else { return Ok(()) };
         let digests = vec![piece.digest, [self.random.byte(); 32]];
@@ -433,7 +440,8 @@ impl World {
 
     /// Processes a frame at one end, as a node does.
     fn take(&mut self, number: usize, side: usize, control: Control) -> Result<(), Violation> {
-        let (now, node) = (self.now, self.edges.get(number).map_or(0, |edge| edge.node(side)));
+        let now = self.now;
+        let node = self.edges.get(number).map_or(0, |edge| edge.node(side));
         let Some(holding) = self.holdings.get(node).cloned() else { return Ok(()) };
         let Some(edge) = self.edges.get_mut(number) else { return Ok(()) };
         let (end, other) = pair(&mut edge.bridge, side);
@@ -483,7 +491,8 @@ impl World {
                 .filter(|envelope| digest(&envelope.head) == asked && signature(&envelope.head) == envelope.signature);
             let signed = verified.and_then(|envelope| {
                 let head = decode_head(&envelope.head).ok()?;
-                let (bytes, signature) = (Bytes::from(envelope.head), Bytes::from(envelope.signature));
+                let bytes = Bytes::from(envelope.head);
+                let signature = Bytes::from(envelope.signature);
                 let certificate = Bytes::from(envelope.bundle_key_cert);
                 Some(SignedHead { head, digest: asked, bytes, signature, certificate })
             });
@@ -555,7 +564,8 @@ impl End {
         for tenant in self.accepts.minus(&accepts).iter() {
             self.narrowed.insert(tenant, now);
         }
-        (self.sends, self.accepts) = (self.allowance.sends(), accepts);
+        self.sends = self.allowance.sends();
+        self.accepts = accepts;
     }
 
     /// Queues frames for this end, in order.

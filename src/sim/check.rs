@@ -209,7 +209,8 @@ impl World {
         ensure!(table.in_sync() == follows, "{place}: in sync {}, followed {follows}", table.in_sync());
         let hops = self.plan.distances(node, tenant);
         let mut filters: BTreeSet<&str> = self.subs(node, tenant).iter().map(|(_, s)| s.filter.as_str()).collect();
-        let (mut remote, mut present) = (0, Vec::new());
+        let mut remote = 0;
+        let mut present = Vec::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
             let announced: Vec<_> = self.subs(far, tenant).into_iter().filter(|(_, s)| !s.local_only).collect();
             // Observers of all tenants are announced once, not per tenant.
@@ -243,7 +244,8 @@ impl World {
         let Ok(raw) = RawName::parse(name.as_bytes()) else { return Ok(()) };
         let found = held.table().find(class, raw, &held.section());
         let hops = self.plan.distances(node, tenant);
-        let (mut plain, mut members) = (BTreeSet::new(), BTreeSet::new());
+        let mut plain = BTreeSet::new();
+        let mut members = BTreeSet::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
             for (_, sub) in self.subs(far, tenant) {
                 if !sub.local_only && sub.wants(tenant, class, name) {
@@ -310,7 +312,8 @@ impl World {
     fn check_account(&self) -> Result<(), Violation> {
         for (tenant, id) in self.plan.tenants.iter().enumerate() {
             for class in Class::ALL {
-                let (mut made, mut met) = (0, 0);
+                let mut made = 0;
+                let mut met = 0;
                 for counters in self.counters.iter().filter_map(|tenants| tenants.by_id(id.as_str())) {
                     let counters = counters.counters().class(class);
                     made += counters.delivered.value() + counters.relayed_out.value();

@@ -161,7 +161,8 @@ impl Client {
         self.next_seq += 1;
         let numbered = publish.numbered || refused || !publish.reply.is_empty();
         let head = DataHead { seq: numbered.then_some(seq), ..DataHead::new(DataKind::Publish, Some(publish.class)) };
-        let (name, reply) = (publish.name.as_bytes(), publish.reply.as_bytes());
+        let name = publish.name.as_bytes();
+        let reply = publish.reply.as_bytes();
         let before = self.written.len();
         let encoded = head.encode_into(&mut self.written, &[], name, reply, b"", &payload);
         self.total += (self.written.len() - before) as u64;
@@ -195,7 +196,8 @@ impl Client {
     /// Reads up to `max_bytes` from the session's egress. Returns the frames, and the messages that were dropped for
     /// their age. Fails if the broker sends an invalid frame.
     pub(crate) fn read(&mut self, max_bytes: usize, now: Time) -> Result<(Vec<Got>, Drops), Violation> {
-        let (mut parts, mut drops) = (Vec::new(), Drops::new());
+        let mut parts = Vec::new();
+        let mut drops = Drops::new();
         if let Some(port) = self.session.port() {
             port.inbox().with(|lanes| lanes.fill(max_bytes, now, &mut parts, &mut drops));
         }
@@ -225,7 +227,8 @@ impl Client {
 }
 
 const fn fill(id: MessageId) -> u8 {
-    let ([a, ..], [b, ..]) = (id.0.to_le_bytes(), id.2.to_le_bytes());
+    let [a, ..] = id.0.to_le_bytes();
+    let [b, ..] = id.2.to_le_bytes();
     a.wrapping_mul(31) ^ b ^ id.1
 }
 

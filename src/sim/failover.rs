@@ -77,7 +77,8 @@ impl World {
     fn draw_case(&mut self) -> Option<Case> {
         let nodes = self.brokers.len();
         let tenant = self.random.below(self.plan.root());
-        let (from, to) = (self.random.below(nodes), self.random.below(nodes));
+        let from = self.random.below(nodes);
+        let to = self.random.below(nodes);
         let way = self.way(tenant, from, to)?;
         let (edge, near) = *self.random.pick(&way)?;
         // The far end must be silent.
@@ -106,7 +107,8 @@ impl World {
 
     /// Returns the path of messages: edges with their near ends.
     fn way(&self, tenant: usize, from: usize, to: usize) -> Option<Vec<(usize, usize)>> {
-        let (mut way, mut node) = (Vec::new(), from);
+        let mut way = Vec::new();
+        let mut node = from;
         while node != to && way.len() < self.brokers.len() {
             let broker = self.brokers.get(node)?.as_ref()?;
             let table = broker.tenants.by_id(self.plan.tenants.get(tenant)?.as_str())?.table();

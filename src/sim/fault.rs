@@ -140,7 +140,8 @@ impl World {
 
     /// Closes the bridge if the peer was silent for too long. Sends a keep-alive, which is an empty frame, if one is due.
     pub(crate) fn watch(&mut self, edge: usize, side: usize) {
-        let (now, delay) = (self.now, self.delay(edge));
+        let now = self.now;
+        let delay = self.delay(edge);
         let rtt_micros = self.plan.edges.get(edge).map_or(0, |planned| 2 * planned.delay_micros);
         let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return };
         let broken = bridge.broken;

@@ -28,7 +28,8 @@ const GROUPS: u64 = 4;
 /// Returns filter `number`, and its queue group if it has one. Different numbers have different filters of two to five tokens. Of
 /// ten filters, six are literal, two have a `*`, and two end in `>`. One of ten is in a queue group.
 pub(crate) fn filter(number: u64) -> (String, Option<String>) {
-    let (unit, kind) = (number / KINDS, number % KINDS);
+    let unit = number / KINDS;
+    let kind = number % KINDS;
     let site = unit % SITES;
     let text = match kind {
         0 => format!("plant.site{site}.unit{unit}.temperature"),

@@ -44,7 +44,8 @@ impl World {
 
     /// Sends one false link-state message from a peer with an active bridge. Fails if the victim accepts it.
     pub(crate) fn forge(&mut self) -> Result<(), Violation> {
-        let (edge, side) = (self.random.below(self.bridges.len()), self.random.below(2));
+        let edge = self.random.below(self.bridges.len());
+        let side = self.random.below(2);
         let Some([a, b]) = self.plan.edges.get(edge).map(|planned| planned.ends) else { return Ok(()) };
         let [victim, node] = if side == 0 { [a, b] } else { [b, a] };
         let up = self.bridges.get_mut(edge).and_then(Option::as_mut).map(|b| b.pair(side).0.stage) == Some(Stage::Up);
@@ -134,7 +135,8 @@ impl World {
     /// peer itself), or of the victim.
     fn foreign_key(&mut self, liar: Liar) -> Option<LinkKey> {
         let other = self.random.below(self.plan.nodes.len());
-        let (node, victim) = (self.plan.nodes.get(other)?.clone(), self.plan.nodes.get(liar.victim)?.clone());
+        let node = self.plan.nodes.get(other)?.clone();
+        let victim = self.plan.nodes.get(liar.victim)?.clone();
         let incarnation = self.incarnations.get(other)? + 1;
         let key = |node: &NodeId, incarnation| FakeLinkCrypto::boxed(node, incarnation).own_key();
         if other == liar.node {

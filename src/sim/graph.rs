@@ -55,7 +55,8 @@ fn full(nodes: usize) -> Vec<Ends> {
 /// Adds random edges, some of them parallel to existing ones.
 fn more(random: &mut Random, mut edges: Vec<Ends>, nodes: usize) -> Vec<Ends> {
     for _ in 0..random.between(1, nodes) {
-        let (a, b) = (random.below(nodes), random.below(nodes));
+        let a = random.below(nodes);
+        let b = random.below(nodes);
         if a != b {
             edges.push([a.min(b), a.max(b)]);
         }

@@ -120,7 +120,9 @@ impl World {
     /// Makes the subscriptions that match no message.
     fn subscribe_others(&mut self) -> Result<(), Violation> {
         const OF_EACH: u64 = SESSION_SUBSCRIPTIONS_MAX as u64;
-        let (tenant, target, now) = (self.tenant(), self.target(), self.net.now);
+        let tenant = self.tenant();
+        let target = self.target();
+        let now = self.net.now;
         let Some(site) = self.net.sites.get_mut(target) else { return Ok(()) };
         let mut port = None;
         for number in 0..self.shape.subscriptions {
@@ -234,7 +236,8 @@ impl World {
     /// # Errors
     /// Fails if the subscription is refused.
     pub fn change(&mut self) -> Result<(), Violation> {
-        let (target, now) = (self.target(), self.net.now);
+        let target = self.target();
+        let now = self.net.now;
         let (Some(site), Some(port)) = (self.net.sites.get_mut(target), &self.passing) else { return Ok(()) };
         let number = self.shape.subscriptions + self.passed;
         self.passed += 1;

@@ -164,7 +164,8 @@ fn scale(
     if !options.json {
         println!("{name}: {nodes} brokers, {count} edges, {} tenants", options.tenants);
     }
-    let (edge, node) = (random.below(mesh.edges()), random.below(nodes));
+    let edge = random.below(mesh.edges());
+    let node = random.below(nodes);
     let degree = mesh.degree(node) as u64;
     let events = [("all edges up", 2 * count * count), ("an edge fails", 2 * count), ("it comes back", 2 * count)];
     for (at, (event, bound)) in events.into_iter().chain([("a broker dies", degree * 2 * count)]).enumerate() {
@@ -176,7 +177,8 @@ fn scale(
             _ => mesh.kill(node)?,
         };
         let converge::Cost { millis, records, commits } = cost;
-        let (cpu, whole) = (begun.elapsed().as_secs_f64(), records <= bound);
+        let cpu = begun.elapsed().as_secs_f64();
+        let whole = records <= bound;
         if options.json {
             println!(
                 "{{\"graph\":\"{name}\",\"brokers\":{nodes},\"edges\":{count},\"tenants\":{},\"event\":\"{event}\",\
@@ -201,7 +203,8 @@ fn tour(options: &Options) -> ExitCode {
     let terminal = std::io::stderr().is_terminal();
     let mut total = Stats::default();
     let mut failovers = Vec::new();
-    let (mut done, mut broken) = (0u64, 0u64);
+    let mut done = 0u64;
+    let mut broken = 0u64;
     let mut last = 0;
     for seed in (options.seed..=u64::MAX).take(usize::try_from(options.seeds).unwrap_or(usize::MAX)) {
         done += 1;
@@ -248,7 +251,8 @@ fn failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
 
 fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u64), trace: u64, took: Duration) {
     let (done, broken) = counts;
-    let (tries, [p99, most]) = (failovers.len(), slowest(failovers));
+    let tries = failovers.len();
+    let [p99, most] = slowest(failovers);
     let rate = done as f64 / took.as_secs_f64().max(0.001);
     let Stats { published, received, wire_bytes, cuts, crashes, silences, lies, kept } = *total;
     if options.json {

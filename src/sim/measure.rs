@@ -121,7 +121,8 @@ fn on_one(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), V
 }
 
 fn beside(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
-    let (others, filters) = (options.tenants - 1, options.filters);
+    let others = options.tenants - 1;
+    let filters = options.filters;
     let beside = node::beside(gauge, others, OWN_FILTERS, filters)?;
     let [alone, many, large] = beside.matches;
     let [bytes_alone, bytes_many, bytes_large] = beside.bytes_each;

@@ -189,7 +189,8 @@ impl Oracle {
         let Some(view) = self.clients.get_mut(&client) else {
             return Err(Violation(format!("no client {client}")));
         };
-        let (own, of) = (view.tenant, message.tenant);
+        let own = view.tenant;
+        let of = message.tenant;
         ensure!(own == of || view.superuser, "isolation: client {client} of tenant {own} got {id:?} of tenant {of}");
         ensure!(!message.foreign, "client {client} got {id:?}, which policy must have refused");
         ensure!(*class == message.class && *payload_bytes == message.payload_bytes, "message {id:?} was changed");

@@ -116,7 +116,9 @@ impl Plan {
     #[cfg(test)]
     pub(crate) fn pair() -> Self {
         let [bundle, a, b] = [(); 3].map(|()| Tenants::from([0, 1]));
-        let (name, ends, configured) = ("e1".to_owned(), [0, 1], [a, b]);
+        let name = "e1".to_owned();
+        let ends = [0, 1];
+        let configured = [a, b];
         let edge = PlannedEdge { name, ends, bundle, configured, metrics: [0; 2], delay_micros: 0 };
         let mut plan = Self {
             nodes: ["r0/n0", "r1/n1"].iter().filter_map(|name| NodeId::parse(name).ok()).collect(),
@@ -196,6 +198,7 @@ impl Plan {
 
 /// Returns a grant for `tenant` to publish to `c.>`.
 fn grant(tenant: &TenantId) -> Option<Grant> {
-    let (name, filter) = (Label::parse("intake").ok()?, RawFilter::parse(b"c.>").ok()?);
+    let name = Label::parse("intake").ok()?;
+    let filter = RawFilter::parse(b"c.>").ok()?;
     Some(Grant { name, tenant: tenant.clone(), read: false, write: true, filter, expires: None })
 }

@@ -21,7 +21,8 @@ fn run_short(seed: u64) -> Report {
 #[test]
 fn one_seed_is_one_world() {
     for seed in [3, 1_000_003] {
-        let (first, second) = (run_short(seed), run_short(seed));
+        let first = run_short(seed);
+        let second = run_short(seed);
         assert_eq!(first.trace, second.trace);
         assert!(first.stats.received > 0 && first.stats.wire_bytes > 0);
     }

@@ -167,7 +167,8 @@ impl World {
         let most = if hurry { usize::MAX } else { self.random.between(1, 20_000) };
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         let (got, drops) = client.read(most, self.now)?;
-        let (node, tenant) = (client.node, self.oracle.clients.get(&number).map_or(0, |view| view.tenant));
+        let node = client.node;
+        let tenant = self.oracle.clients.get(&number).map_or(0, |view| view.tenant);
         self.lose(node, tenant, &drops);
         got.into_iter().try_for_each(|got| self.receive(number, got))
     }
@@ -251,7 +252,8 @@ impl World {
         let superuser = self.oracle.clients.get(&number).is_none_or(|v| v.superuser);
         if !got.reply.is_empty() && !superuser {
             let requester = self.oracle.clients.get(&id.0).map(|v| v.node);
-            let (name, class) = (got.reply.as_str(), Class::Live);
+            let name = got.reply.as_str();
+            let class = Class::Live;
             let reply = Publish { name, class, reply: "", payload_bytes: 20, numbered: false };
             self.publish(number, &reply, tenant, name, false, requester);
         }
@@ -428,7 +430,8 @@ impl World {
         let [node, peer] = if side == 0 { [a, b] } else { [b, a] };
         let incarnation = self.incarnations.get(peer).copied().unwrap_or(0);
         let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return Ok(()) };
-        let (number, end) = (bridge.number, bridge.pair(side).0);
+        let number = bridge.number;
+        let end = bridge.pair(side).0;
         let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
         let Some(key) = broker.key(edge) else { return Ok(()) };
         match end.stage {
@@ -478,7 +481,8 @@ impl World {
         let Some(node) = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)).copied() else { return Ok(()) };
         let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return Ok(()) };
         let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
-        let (number, end) = (bridge.number, bridge.pair(side).0);
+        let number = bridge.number;
+        let end = bridge.pair(side).0;
         if end.stage != Stage::Up {
             return Ok(());
         }

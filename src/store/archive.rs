@@ -122,7 +122,8 @@ fn decode(mut plain: Bytes) -> Option<Edit> {
         edit.deleted.push(KeyRange::new(key(&mut plain)?, key(&mut plain)?));
     }
     while !plain.is_empty() {
-        let (key, length) = (key(&mut plain)?, plain.try_get_u32().ok()?);
+        let key = key(&mut plain)?;
+        let length = plain.try_get_u32().ok()?;
         edit.written.push(Row { key, value: take(&mut plain, length as usize)? });
     }
     Some(edit)

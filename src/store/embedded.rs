@@ -259,7 +259,8 @@ impl Embedded {
         }
         let mut rows = transaction.open_table(ROWS)?;
         let size = |value: &[u8]| (ADDRESS_BYTES + value.len()) as u64;
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
         for (space, edit) in edits {
             for range in edit.deleted.iter().filter(|range| range.start < range.end) {
                 let doomed = address(*space, range.start)..address(*space, range.end);
@@ -277,7 +278,8 @@ impl Embedded {
         }
         drop(rows);
         let Sizes { live, free } = *self.sizes.lock();
-        let (live, free) = ((live + added).saturating_sub(removed), (free + removed).saturating_sub(added));
+        let live = (live + added).saturating_sub(removed);
+        let free = (free + removed).saturating_sub(added);
         transaction.open_table(SIZES)?.insert((), (live, free))?;
         Ok((transaction, Sizes { live, free }))
     }

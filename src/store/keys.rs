@@ -163,7 +163,8 @@ impl Keys {
     pub(crate) fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         self.ciphers.iter().find_map(|(label, cipher)| {
             let (nonce, text) = sealed.strip_prefix(label)?.split_first_chunk()?;
-            let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), text.to_vec());
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut text = text.to_vec();
             if !guard::off(Guard::Encryption) {
                 let length = cipher.open_in_place(nonce, Aad::from(place), &mut text).ok()?.len();
                 text.truncate(length);

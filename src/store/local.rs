@@ -88,7 +88,8 @@ impl Local {
 
     fn queue(&self) -> Result<&SyncSender<Commit>, StoreError> {
         let thread = self.thread.get_or_init(|| {
-            let ((queue, commits), sealed) = (sync_channel(1), Arc::clone(&self.sealed));
+            let (queue, commits) = sync_channel(1);
+            let sealed = Arc::clone(&self.sealed);
             Ok((queue, std::thread::Builder::new().name("store".to_owned()).spawn(move || serve(&sealed, &commits))?))
         });
         thread.as_ref().map(|(queue, _)| queue).map_err(no_thread)
@@ -100,7 +101,8 @@ impl Store for Local {
         if let Some(result) = self.sealed.own_empty(tenant) {
             return Ok(result?);
         }
-        let (_place, tenant) = (self.owns.acquire().await, tenant.clone());
+        let _place = self.owns.acquire().await;
+        let tenant = tenant.clone();
         // An earlier call may have opened the database meanwhile.
         match self.sealed.own_empty(&tenant) {
             Some(result) => Ok(result?),
@@ -112,7 +114,9 @@ impl Store for Local {
         if self.sealed.is_empty(tenant) {
             return Ok(Rows::default());
         }
-        let (_place, tenant, ranges) = (self.reads.acquire().await, tenant.clone(), ranges.to_vec());
+        let _place = self.reads.acquire().await;
+        let tenant = tenant.clone();
+        let ranges = ranges.to_vec();
         Ok(self.run(move |sealed| sealed.read(&tenant, &ranges, bytes_max)).await?)
     }
 
@@ -142,7 +146,8 @@ fn serve(sealed: &Sealed, commits: &Receiver<Commit>) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        let (began, rest) = (Instant::now(), Duration::from_millis(STORE_RETRY_MS));
+        let began = Instant::now();
+        let rest = Duration::from_millis(STORE_RETRY_MS);
         if began >= tends_at {
             let pause = if sealed.tend() { rest.min(3 * began.elapsed()) } else { rest };
             tends_at = Instant::now() + pause;

@@ -68,7 +68,8 @@ impl Tenants {
 
     fn begin_term(&mut self, tenant: &TenantId) -> Tenant {
         let state = self.entry(tenant);
-        (state.term, state.is_owned) = (Term(state.term.0 + 1), true);
+        state.term = Term(state.term.0 + 1);
+        state.is_owned = true;
         *state
     }
 
@@ -111,7 +112,8 @@ impl Writer {
 
 impl Sealed {
     pub(crate) fn new(state_dir: &Path, key_file: PathBuf) -> Self {
-        let (tables, master) = (Embedded::new(state_dir), Master::new(key_file));
+        let tables = Embedded::new(state_dir);
+        let master = Master::new(key_file);
         Self { tables, master, tenants: Mutex::default(), writer: FairMutex::default() }
     }
 
@@ -184,7 +186,9 @@ impl Sealed {
 
     fn seal_and_write(&self, writer: &mut Writer, changes: &[TenantChanges]) -> Result<(), CommitError> {
         let snapshot = self.tables.snapshot()?;
-        let (mut heads, mut edits, mut deposed) = (HashMap::new(), Vec::new(), Vec::new());
+        let mut heads = HashMap::new();
+        let mut edits = Vec::new();
+        let mut deposed = Vec::new();
         let mut master: Option<Result<Arc<Keys>, StoreError>> = None;
         for TenantChanges { tenant, term, deleted, written } in changes {
             let state = *self.tenants.lock().begin_write(tenant);

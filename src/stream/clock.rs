@@ -92,7 +92,8 @@ pub(crate) fn duration_ns(text: &str) -> Option<u64> {
     while !text.is_empty() {
         let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
         let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
-        (seconds, text) = (seconds + number.parse::<f64>().ok()? * unit, rest);
+        seconds = seconds + number.parse::<f64>().ok()? * unit;
+        text = rest;
     }
     std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()
 }

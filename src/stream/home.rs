@@ -149,7 +149,8 @@ impl Home {
             .members
             .entry(tenant)
             .or_insert_with(|| Box::new(Member::new(Keeper::new(quota, secret), Reserved::new(Arc::clone(memory)))));
-        (member.keeper.quota, member.weight) = (quota, weight);
+        member.keeper.quota = quota;
+        member.weight = weight;
         self.woken.insert(tenant);
     }
 
@@ -376,9 +377,11 @@ impl Home {
     /// Lets a tenant make steps for one quantum. Returns its weight and the cost of the steps.
     fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<(u32, u64)> {
         let member = self.members.get_mut(&tenant)?;
-        (member.has_turn, member.keeper.is_full) = (false, self.is_full);
+        member.has_turn = false;
+        member.keeper.is_full = self.is_full;
         let Access::Owned(term) = member.access else { return None };
-        let (began, was_full) = (self.next.cost, self.next.is_full());
+        let began = self.next.cost;
+        let was_full = self.next.is_full();
         while self.next.cost - began < COMMIT_QUANTUM_BYTES && self.next.is_full() == was_full {
             let step = member.step(now);
             self.next.cost += member.keeper.take_cost();
@@ -399,7 +402,8 @@ impl Home {
 
     /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
     fn visit(&mut self, tenant: TenantKey, now: Time) {
-        let (is_running, is_slow) = (self.running.contains_key(&tenant), self.is_slow(now));
+        let is_running = self.running.contains_key(&tenant);
+        let is_slow = self.is_slow(now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         if member.refusal.is_some() {
             send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
@@ -463,7 +467,8 @@ impl Home {
     }
 
     fn begin_commit(&mut self, now: Time) {
-        let (mut commit, mut backlogs) = (Vec::new(), 0);
+        let mut commit = Vec::new();
+        let mut backlogs = 0;
         for tenant in std::mem::take(&mut self.next).tenants {
             let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
                 continue;

@@ -126,7 +126,9 @@ impl Key {
         let (a, rest) = rest.split_first_chunk::<8>()?;
         let b: [u8; 8] = rest.try_into().ok()?;
         let kind = *Kind::ALL.get(usize::from(kind))?;
-        let (stream, a, b) = (u32::from_be_bytes(*stream), u64::from_be_bytes(*a), u64::from_be_bytes(b));
+        let stream = u32::from_be_bytes(*stream);
+        let a = u64::from_be_bytes(*a);
+        let b = u64::from_be_bytes(b);
         Some(Self { kind, stream, a, b })
     }
 }

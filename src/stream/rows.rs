@@ -161,7 +161,8 @@ impl Phase {
 /// Encodes the open messages of one block. Sequences and delivery numbers are differences to the entry before.
 pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, clock: &Clock) -> Vec<u8> {
     let mut out = Vec::new();
-    let (mut last, mut number) = (0, 0_u64);
+    let mut last = 0;
+    let mut number = 0_u64;
     for (seq, open) in open {
         let phase = match open.phase {
             Phase::Held => 0,
@@ -176,18 +177,23 @@ pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, c
         if let Phase::Delayed(time) = open.phase {
             out.number(clock.ns_at(time));
         }
-        (last, number) = (*seq, open.delivery);
+        last = *seq;
+        number = open.delivery;
     }
     out
 }
 
 /// Decodes open messages. A lease begins again, with `lease` as its end for a number of deliveries.
 pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Time) -> Option<Vec<(u64, Open)>> {
-    let (mut read, mut open) = (Read(value), Vec::new());
-    let (mut seq, mut delivery) = (0_u64, 0_u64);
+    let mut read = Read(value);
+    let mut open = Vec::new();
+    let mut seq = 0_u64;
+    let mut delivery = 0_u64;
     while !read.is_over() {
         seq = seq.checked_add(read.number()?)?;
-        let (head, step, lane) = (read.number()?, read.number()?, read.small()?);
+        let head = read.number()?;
+        let step = read.number()?;
+        let lane = read.small()?;
         let deliveries = u32::try_from(head >> 3).ok()?;
         delivery = delivery.wrapping_add(step >> 1 ^ 0_u64.wrapping_sub(step & 1));
         let phase = match head & 7 {
@@ -231,11 +237,16 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_block(value: &[u8]) -> Option<Vec<Entry>> {
-    let (mut read, mut entries, none) = (Read(value), Vec::new(), Entry::default());
+    let mut read = Read(value);
+    let mut entries = Vec::new();
+    let none = Entry::default();
     while !read.is_over() {
         let last = entries.last().unwrap_or(&none);
-        let (seq, ns) = (last.seq.checked_add(read.number()?)?, last.ns.wrapping_add(read.number()?));
-        let (head, due_ns, text) = (read.number()?, read.number()?, read.text()?);
+        let seq = last.seq.checked_add(read.number()?)?;
+        let ns = last.ns.wrapping_add(read.number()?);
+        let head = read.number()?;
+        let due_ns = read.number()?;
+        let text = read.text()?;
         let subject = if text.is_empty() { Arc::clone(&last.subject) } else { Arc::from(text) };
         entries.push(Entry { seq, ns, bytes: head >> 1, subject, is_rollup: head & 1 == 1, due_ns });
     }
@@ -254,7 +265,8 @@ pub(crate) struct SubjectRow {
 
 impl SubjectRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut out, mut last) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut last = 0;
         out.number(self.messages).number(self.from);
         for seq in &self.newest {
             out.number(seq - last);
@@ -299,7 +311,9 @@ impl Stored {
 
     pub(crate) fn decode(value: &Bytes) -> Option<Self> {
         let mut read = Read(value);
-        let (ns, subject, headers) = (read.number()?, Arc::from(read.text()?), read.bytes()?);
+        let ns = read.number()?;
+        let subject = Arc::from(read.text()?);
+        let headers = read.bytes()?;
         Some(Self { subject, ns, headers: value.slice_ref(headers), payload: value.slice_ref(read.0) })
     }
 }
@@ -366,7 +380,8 @@ mod tests {
         assert_eq!(PositionRow::decode(&position.encode()), Some(position));
         let subject = SubjectRow { messages: 9, from: 2, newest: vec![4, 5, 1000] };
         assert_eq!(SubjectRow::decode(&subject.encode()), Some(subject));
-        let (headers, payload) = (Bytes::from_static(b"NATS/1.0\r\n\r\n"), Bytes::from_static(b"payload"));
+        let headers = Bytes::from_static(b"NATS/1.0\r\n\r\n");
+        let payload = Bytes::from_static(b"payload");
         let stored = Stored { subject: Arc::from("a"), ns: 8, headers, payload };
         assert_eq!(Stored::decode(&Bytes::from(stored.encode())), Some(stored.clone()));
         assert_eq!(stored.size(), 1 + 12 + 4 + 7 + 30);

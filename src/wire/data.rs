@@ -192,12 +192,14 @@ impl<'a> DataFrame<'a> {
         let mut seq = None;
         if prefix.flags & FLAG_SEQ != 0 {
             let (number, after) = rest.split_first_chunk::<8>().ok_or(FrameError::Truncated)?;
-            (seq, rest) = (Some(u64::from_le_bytes(*number)), after);
+            seq = Some(u64::from_le_bytes(*number));
+            rest = after;
         }
         let mut ttl_ms = None;
         if prefix.flags & FLAG_TTL != 0 {
             let (number, after) = rest.split_first_chunk::<4>().ok_or(FrameError::Truncated)?;
-            (ttl_ms, rest) = (Some(u32::from_le_bytes(*number)), after);
+            ttl_ms = Some(u32::from_le_bytes(*number));
+            rest = after;
         }
         let (ext, rest) = take(rest, prefix.ext_bytes)?;
         let tail_bytes = prefix.name_bytes + prefix.reply_bytes + prefix.headers_bytes + prefix.payload_bytes;
@@ -362,8 +364,10 @@ impl DataHead {
             .map_err(|_| EncodeError::PartTooLong { part: "payload", bytes: tail.payload })?;
 
         let [l0, l1, l2, l3] = len.to_le_bytes();
-        let ([n0, n1], [r0, r1]) = (name.to_le_bytes(), reply.to_le_bytes());
-        let ([h0, h1], [e0, e1]) = (headers.to_le_bytes(), ext_len.to_le_bytes());
+        let [n0, n1] = name.to_le_bytes();
+        let [r0, r1] = reply.to_le_bytes();
+        let [h0, h1] = headers.to_le_bytes();
+        let [e0, e1] = ext_len.to_le_bytes();
         let kind = self.kind.code();
         out.reserve(HEAD_BYTES_MAX + ext.len() + reserve);
         out.extend_from_slice(&[l0, l1, l2, l3, kind, self.flags(), class, self.hops, n0, n1, r0, r1, h0, h1, e0, e1]);

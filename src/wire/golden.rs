@@ -363,7 +363,8 @@ fn golden_data_frames_decode_and_encode() {
         encode(frame.head(), &mut again, frame.ext.bytes(), &frame);
         assert_eq!(again, bytes, "{name}");
         let mut split = BytesMut::new();
-        let (head, lengths) = (frame.head(), frame.tail_lengths());
+        let head = frame.head();
+        let lengths = frame.tail_lengths();
         head.encode_prefix_into(&mut split, frame.ext.bytes(), &lengths).expect("it was decoded");
         assert_eq!(head.frame_bytes(frame.ext.bytes().len(), &lengths), bytes.len());
         split.extend_from_slice(frame.tail());

@@ -102,7 +102,8 @@ impl SliceHeader {
         if !self.has_good_lane() || !self.has_good_length() {
             return Err(EncodeError::BadSlice);
         }
-        let ([a0, a1, a2, a3], [l0, l1, l2, l3]) = (self.lane.to_le_bytes(), self.len.to_le_bytes());
+        let [a0, a1, a2, a3] = self.lane.to_le_bytes();
+        let [l0, l1, l2, l3] = self.len.to_le_bytes();
         out.extend_from_slice(&[a0, a1, a2, a3, l0, l1, l2, l3, self.kind.flags(), 0, 0, 0]);
         Ok(())
     }

@@ -24,7 +24,10 @@ pub(crate) async fn run(options: &Options, idle: &IdleSessions) -> anyhow::Resul
     let got: Arc<Vec<AtomicU64>> = Arc::new((0..idle.sessions).map(|_| AtomicU64::new(0)).collect());
     let start = Instant::now();
     let joining = (0..idle.sessions).map(|number| {
-        let (gate, got, options, who) = (Arc::clone(&gate), Arc::clone(&got), options.clone(), idle.who.clone());
+        let gate = Arc::clone(&gate);
+        let got = Arc::clone(&got);
+        let options = options.clone();
+        let who = idle.who.clone();
         tokio::spawn(async move {
             let _turn = gate.acquire().await?;
             let client = who.connect(&options).await.with_context(|| format!("session {number}"))?;

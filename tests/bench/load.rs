@@ -17,9 +17,11 @@ const TICK: Duration = Duration::from_millis(5);
 pub(crate) async fn run(options: &Options, load: &Load) -> anyhow::Result<()> {
     let near = load.near.connect(options).await.context("the near end")?;
     let far = load.far.connect(options).await.context("the far end")?;
-    let (sent, arrived) = (AtomicU64::new(0), Arc::new(AtomicU64::new(0)));
+    let sent = AtomicU64::new(0);
+    let arrived = Arc::new(AtomicU64::new(0));
     for (client, subject) in [(&near, "bench.load.near"), (&far, "bench.load.far")] {
-        let (mut subscription, arrived) = (client.subscribe(subject, None).await?, Arc::clone(&arrived));
+        let mut subscription = client.subscribe(subject, None).await?;
+        let arrived = Arc::clone(&arrived);
         tokio::spawn(async move {
             while subscription.next().await.is_some() {
                 arrived.fetch_add(1, Ordering::Relaxed);
@@ -39,7 +41,9 @@ pub(crate) async fn run(options: &Options, load: &Load) -> anyhow::Result<()> {
 }
 
 async fn publish(client: Client, subject: &str, load: &Load, count: &AtomicU64) -> anyhow::Result<()> {
-    let (payload, began, mut sent) = (vec![7; load.size], Instant::now(), 0);
+    let payload = vec![7; load.size];
+    let began = Instant::now();
+    let mut sent = 0;
     let mut ticks = tokio::time::interval(TICK);
     loop {
         ticks.tick().await;

@@ -65,7 +65,8 @@ fn parse(text: &str) -> Result<Case, String> {
 fn run(case: &Case) -> Result<u64, Violation> {
     let mut world = World::new(case.shape)?;
     let batch = BATCH as u64;
-    let (mut carried, mut changes) = (0, 0);
+    let mut carried = 0;
+    let mut changes = 0;
     while carried < case.messages {
         counted(&mut world, World::carry)?;
         carried += batch;

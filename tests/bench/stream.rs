@@ -39,7 +39,8 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
         tokio::spawn(async move { publish(&link, number, each, period, size, start).await })
     });
     let publishing: Vec<_> = publishing.collect();
-    let (mut received, done) = (Received::default(), AtomicU64::new(0));
+    let mut received = Received::default();
+    let done = AtomicU64::new(0);
     let give_up = period * each + PATIENCE;
     let in_time = tokio::time::timeout(give_up, received.listen(&mut feed, Some(total), &done)).await;
     in_time.unwrap_or(Ok(()))?;
@@ -57,7 +58,8 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
     }
     let flows = &received.flows;
     let arrived = flows.sum(|count| count.arrived);
-    let (lost, doubled) = (total.saturating_sub(arrived), flows.sum(|count| count.doubled));
+    let lost = total.saturating_sub(arrived);
+    let doubled = flows.sum(|count| count.doubled);
     let misordered = flows.sum(|count| count.misordered);
     println!(
         "stream, {total} messages of {} B from {} publishers at {}/s: published in {published_in:.2} s, arrived in {took:.2} s",
@@ -90,7 +92,8 @@ async fn publish(
     start: Instant,
 ) -> anyhow::Result<Duration> {
     let subject = format!("bench.stream.{flow}");
-    let (clock, mut payload) = (Clock::start(), vec![0; size]);
+    let clock = Clock::start();
+    let mut payload = vec![0; size];
     let mut tick = tokio::time::interval(TICK);
     let mut number = 0;
     while number < count {

@@ -97,8 +97,11 @@ fn measure(input: &Input, runs: usize) -> Result<Vec<Turn>, Violation> {
 }
 
 fn search(time: Duration, seed: u64) -> Result<(), Violation> {
-    let (began, mut random, mut tried) = (Instant::now(), Random::new(seed), 0);
-    let (mut costly, mut uncounted) = (Kept::new(), Kept::new());
+    let began = Instant::now();
+    let mut random = Random::new(seed);
+    let mut tried = 0;
+    let mut costly = Kept::new();
+    let mut uncounted = Kept::new();
     while began.elapsed() < time {
         let kept = if random.chance(60) { &costly } else { &uncounted };
         let old = kept.values().nth(random.below(kept.len())).filter(|_| random.chance(70));
@@ -149,7 +152,9 @@ fn keep(kept: &mut Kept, input: &Input, turns: &[Turn], cost: impl Fn(&Turn) -> 
 
 fn replay(texts: &[&str]) -> Result<(), Violation> {
     for text in texts {
-        let (mut costly, mut uncounted, input) = (Kept::new(), Kept::new(), text.parse()?);
+        let mut costly = Kept::new();
+        let mut uncounted = Kept::new();
+        let input = text.parse()?;
         let turns = measure(&input, 3)?;
         keep(&mut costly, &input, &turns, |turn| turn.nanos);
         keep(&mut uncounted, &input, &turns, Turn::excess);

@@ -69,7 +69,9 @@ pub(crate) async fn run(options: &Options, witness: &Witness) -> anyhow::Result<
         .filter(|class| witness.classes.is_empty() || witness.classes.iter().any(|name| name == class.as_str()))
         .map(|class| {
             let period = Duration::from_secs(1) / witness.rate;
-            let (publisher, going, published) = (publisher.clone(), Arc::clone(&going), Arc::clone(&published));
+            let publisher = publisher.clone();
+            let going = Arc::clone(&going);
+            let published = Arc::clone(&published);
             tokio::spawn(async move { publish_all(&publisher, class, period, &going, &published).await })
         })
         .collect();
@@ -103,7 +105,8 @@ pub(crate) async fn run(options: &Options, witness: &Witness) -> anyhow::Result<
 /// Counts the publisher's messages that the broker refuses.
 fn count_refusals(publisher: &Client) -> Arc<AtomicU64> {
     let refused = Arc::new(AtomicU64::new(0));
-    let (mut events, count) = (publisher.events(), Arc::clone(&refused));
+    let mut events = publisher.events();
+    let count = Arc::clone(&refused);
     tokio::spawn(async move {
         while let Ok(event) = events.recv().await {
             count.fetch_add(u64::from(matches!(event, Event::Denied(_))), Ordering::Relaxed);

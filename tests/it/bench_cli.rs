@@ -187,8 +187,8 @@ async fn publishers_and_subscribers_count_the_same() {
     let (_node, desk) = process_and_desk(&fabric);
     for (number, protocol) in PROTOCOLS.into_iter().enumerate() {
         for (class, rate) in [("live", "--rate 2000/s"), ("bulk", "")] {
-            let (subject, ready) =
-                (format!("bench.x{number}.{class}"), desk.dir.path().join(format!("{number}-{class}")));
+            let subject = format!("bench.x{number}.{class}");
+            let ready = desk.dir.path().join(format!("{number}-{class}"));
             let line = format!("sub {subject} {protocol} --count 500 --duration 20 --ready-file {}", ready.display());
             let publishing = async {
                 eventually("the subscription", async || ready.exists().then_some(())).await;
@@ -304,7 +304,8 @@ async fn people_get_lines_and_a_plot_and_progress_where_they_ask() {
     let fabric = Fabric::new();
     let (_node, desk) = process_and_desk(&fabric);
     let output = desk.run("request --context native --rate 200/s -n 60 --progress").await;
-    let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let out = String::from_utf8(output.stdout).unwrap();
+    let err = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{err}");
     assert!(out.starts_with("60 requests of 256 B in "), "{out}");
     assert!(out.contains("p99.9") && out.contains('█'), "{out}");

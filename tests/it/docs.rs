@@ -116,7 +116,8 @@ fn run(steps: &[Step]) -> Result<(), String> {
         return Ok(());
     }
     let directory = tempfile::tempdir().unwrap();
-    let (place, results) = (directory.path().join("glocal"), directory.path().join("results"));
+    let place = directory.path().join("glocal");
+    let results = directory.path().join("results");
     for path in [&place, &results, &directory.path().join("home")] {
         std::fs::create_dir(path).unwrap();
     }

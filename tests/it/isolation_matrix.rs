@@ -24,7 +24,8 @@ const BATCH: usize = 2_000;
 
 /// Returns the outcome that the tables demand.
 fn expected(cell: &Cell, samples: &[String]) -> Outcome {
-    let (mode, role) = (cell.mode, cell.role);
+    let mode = cell.mode;
+    let role = cell.role;
     match cell.operation {
         Operation::Publish(class, text) => {
             Outcome { arrived: published(mode, role, class, text).into_iter().collect(), ..Outcome::default() }
@@ -61,7 +62,9 @@ fn difference(cell: &Cell, expected: &Outcome, found: &Outcome) -> Option<String
 /// Tries the cells. Prints each failure, and totals for each mode. Returns the number of failures.
 async fn try_cells(cells: Vec<Cell>, guards_off: &str) -> usize {
     let mut modes: BTreeMap<Mode, Vec<(Cell, Outcome)>> = BTreeMap::new();
-    let (samples, mut stage, mut failures) = (samples(), Stage::start(guards_off).await, 0);
+    let samples = samples();
+    let mut stage = Stage::start(guards_off).await;
+    let mut failures = 0;
     for cell in cells {
         let expected = expected(&cell, &samples);
         modes.entry(cell.mode).or_default().push((cell, expected));
@@ -92,7 +95,8 @@ fn setting(name: &str, default: usize) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_message_leaks_and_none_is_refused_without_reason() {
     let cells = cells::all();
-    let (count, seed) = (setting("MATRIX_CELLS", CELLS), setting("MATRIX_SEED", 1));
+    let count = setting("MATRIX_CELLS", CELLS);
+    let seed = setting("MATRIX_SEED", 1);
     let cells = match setting("MATRIX_CELL", 0) {
         0 => cells::choose(cells, count, seed as u64),
         number => vec![cells[number - 1].clone()],

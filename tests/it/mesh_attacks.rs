@@ -91,7 +91,8 @@ const CLASSLESS: &[(&str, [Option<&str>; 4])] = &[
 async fn no_name_reaches_another_tenant(mode: Mode) {
     let fabric = Fabric::new();
     let node = Local::start_in(mode, &fabric, REGION_A).await;
-    let (bob, admin) = (fabric.client(node.at(), "bob").await, fabric.client(node.at(), "chief").await);
+    let bob = fabric.client(node.at(), "bob").await;
+    let admin = fabric.client(node.at(), "chief").await;
     let mut of_bob = bob.subscribe("T.tenantB.>", None).await.unwrap();
     let mut of_all = admin.subscribe("T.*.*.>", None).await.unwrap();
     let mut alice = peer(&fabric, &node, "alice").await;
@@ -308,7 +309,8 @@ async fn attack_6_the_operator_of_a_tenant_sees_that_tenant() {
     let tenants: Vec<_> = of_a["tenants"].as_array().unwrap().iter().map(|t| t["tenant"].as_str().unwrap()).collect();
     assert_eq!(tenants, ["tenantA"]);
     assert!(!of_a.to_string().contains("tenantB"), "{of_a}");
-    let (missing, other) = (asked("status tenantX").await.unwrap(), asked("delete tenantA").await.unwrap());
+    let missing = asked("status tenantX").await.unwrap();
+    let other = asked("delete tenantA").await.unwrap();
     assert!(missing["error"].is_string() && other["error"].is_string(), "{missing} {other}");
 }
 
@@ -367,7 +369,8 @@ async fn attack_8_and_16_nothing_in_a_message_names_its_tenant() {
 async fn nothing_in_a_message_names_its_tenant(mode: Mode) {
     let fabric = Fabric::new();
     let mesh = Mesh::start_in(mode, &fabric).await;
-    let (anna, berta) = (fabric.client(mesh.b.at(), "anna").await, fabric.client(mesh.b.at(), "berta").await);
+    let anna = fabric.client(mesh.b.at(), "anna").await;
+    let berta = fabric.client(mesh.b.at(), "berta").await;
     let mut of_anna = anna.subscribe(&mode.own(">"), None).await.unwrap();
     let mut of_berta = berta.subscribe("T.tenantB.>", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 1).await;
@@ -393,7 +396,8 @@ async fn nothing_in_a_message_names_its_tenant(mode: Mode) {
     let mut service = anna.subscribe(&mode.own("service"), None).await.unwrap();
     mesh.a.knows_filters("tenantA", 2).await;
     let asking = tokio::spawn({
-        let (alice, service) = (alice.clone(), mode.own("service"));
+        let alice = alice.clone();
+        let service = mode.own("service");
         async move { alice.request(&service, "q", Duration::from_secs(15)).await }
     });
     let request = soon("the request", service.next()).await.unwrap();

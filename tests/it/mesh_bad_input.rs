@@ -70,7 +70,8 @@ fn files_that_cannot_be_read_are_named() {
         ("node.pem", "node_certificate"),
         ("bundle.glocal", "bundle"),
     ] {
-        let (path, aside) = (dir.join(file), dir.join("aside"));
+        let path = dir.join(file);
+        let aside = dir.join("aside");
         std::fs::rename(&path, &aside).unwrap();
         names(&fabric, &[], key, &path, missing);
         // A directory can be opened like a file, but not read.
@@ -92,7 +93,9 @@ fn files_that_cannot_be_read_are_named() {
 fn files_that_hold_something_else_are_named() {
     let fabric = Fabric::new();
     let dir = fabric.node_dir(REGION_A);
-    let (root, pem, key) = (dir.join("root.pem"), dir.join("node.pem"), dir.join("node.key"));
+    let root = dir.join("root.pem");
+    let pem = dir.join("node.pem");
+    let key = dir.join("node.key");
     let good: Vec<_> = [&root, &pem, &key].map(|file| std::fs::read(file).unwrap()).into();
     let no_certificate = "holds no certificate in PEM form";
     let broken = "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n";
@@ -119,7 +122,8 @@ fn files_that_hold_something_else_are_named() {
 fn certificates_and_keys_that_do_not_fit_are_named() {
     let fabric = Fabric::new();
     let dir = fabric.node_dir(REGION_A);
-    let (pem, key) = (dir.join("node.pem"), dir.join("node.key"));
+    let pem = dir.join("node.pem");
+    let key = dir.join("node.key");
     // Key of another broker.
     let own = fabric.node_credential(REGION_A);
     std::fs::write(&key, &fabric.node_credential(REGION_B).key_pem).unwrap();
@@ -218,7 +222,8 @@ fn ports_in_use_are_named_by_key_and_address() {
     let fabric = Fabric::new();
     let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (tcp, udp) = (tcp.local_addr().map(|a| (a, tcp)).unwrap(), udp.local_addr().map(|a| (a, udp)).unwrap());
+    let tcp = tcp.local_addr().map(|a| (a, tcp)).unwrap();
+    let udp = udp.local_addr().map(|a| (a, udp)).unwrap();
     for (key, address) in [("broker_port", tcp.0), ("quic_port", udp.0), ("bridge_port", udp.0), ("ops_listen", tcp.0)]
     {
         let value = if key == "ops_listen" { address.to_string() } else { address.port().to_string() };

@@ -28,7 +28,8 @@ async fn a_dialogue_is_polled_for_until_the_configuration_says_otherwise() {
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, format!("{KEY}1000\n{text}")).unwrap();
     let node = Local::start(&fabric, REGION_A).await;
-    let (alice, andy) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "andy").await);
+    let alice = fabric.client(node.at(), "alice").await;
+    let andy = fabric.client(node.at(), "andy").await;
     let mut service = andy.subscribe("service", None).await.unwrap();
     andy.flush().await.unwrap();
     let serve = tokio::spawn(async move {

@@ -42,7 +42,8 @@ address = \"127.0.0.1:1\"
 fn set(fabric: &Fabric, node: &str, edge: &str, key: &str, value: &str) {
     let file = fabric.config(node);
     let text = std::fs::read_to_string(&file).unwrap();
-    let (mut lines, mut inside) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut inside = false;
     for line in text.lines() {
         if let Some(name) = line.strip_prefix("name = ") {
             inside = name.trim_matches('"') == edge;
@@ -87,14 +88,17 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
     const EACH: usize = 200;
     let fabric = Fabric::shaped(&Shape { more: TRIANGLE, ..Shape::default() });
     let global = Local::start(&fabric, GLOBAL).await;
-    let (at_a, at_b) = (reserved_address(), reserved_address());
+    let at_a = reserved_address();
+    let at_b = reserved_address();
     point(&fabric, REGION_A, EDGE_A, global.at().bridge);
     point(&fabric, REGION_B, EDGE_B, global.at().bridge);
     point(&fabric, REGION_B, "a-b", at_a);
     point(&fabric, REGION_A, "a-b", at_b);
     point(&fabric, REGION_B, "a-b-too", at_a);
-    let (port_a, port_b) = (at_a.port().to_string(), at_b.port().to_string());
-    let (define_a, define_b) = ([("bridge_port", port_a.as_str())], [("bridge_port", port_b.as_str())]);
+    let port_a = at_a.port().to_string();
+    let port_b = at_b.port().to_string();
+    let define_a = [("bridge_port", port_a.as_str())];
+    let define_b = [("bridge_port", port_b.as_str())];
     let (a, b) =
         tokio::join!(Local::start_with(&fabric, REGION_A, &define_a), Local::start_with(&fabric, REGION_B, &define_b));
     for edge in ["a-b", "a-b-too"] {
@@ -170,8 +174,10 @@ async fn without_a_subscriber_beyond_no_payload_crosses_an_edge() {
     const BYTES: usize = 512;
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
-    let (up, down) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (count_up, count_down) = (Arc::clone(&up), Arc::clone(&down));
+    let up = Arc::new(AtomicU64::new(0));
+    let down = Arc::new(AtomicU64::new(0));
+    let count_up = Arc::clone(&up);
+    let count_down = Arc::clone(&down);
     let link = UdpProxy::with(global.at().bridge, move |datagram| {
         let count = if datagram.way == Way::Up { &count_up } else { &count_down };
         count.fetch_add(datagram.bytes.len() as u64, Ordering::Relaxed);
@@ -182,12 +188,14 @@ async fn without_a_subscriber_beyond_no_payload_crosses_an_edge() {
     let a = Local::start(&fabric, REGION_A).await;
     a.up(EDGE_A).await;
     global.up(EDGE_A).await;
-    let (alice, andy) = (fabric.client(a.at(), "alice").await, fabric.client(a.at(), "andy").await);
+    let alice = fabric.client(a.at(), "alice").await;
+    let andy = fabric.client(a.at(), "andy").await;
     let anna = fabric.client(global.at(), "anna").await;
     let flood = |from: &Client| {
         let from = from.clone();
         let before = (up.load(Ordering::Relaxed), down.load(Ordering::Relaxed));
-        let (up, down) = (Arc::clone(&up), Arc::clone(&down));
+        let up = Arc::clone(&up);
+        let down = Arc::clone(&down);
         async move {
             for number in 0..MESSAGES {
                 let class = Class::ALL[usize::try_from(number % 4).unwrap()];
@@ -238,10 +246,12 @@ async fn a_destination_is_the_same_on_every_hop_and_after_every_break() {
     let link = UdpProxy::start(global.at().bridge).await;
     fabric.point(REGION_A, link.at);
     fabric.point(REGION_B, global.at().bridge);
-    let (a, b) = (Local::start(&fabric, REGION_A).await, Local::start(&fabric, REGION_B).await);
+    let a = Local::start(&fabric, REGION_A).await;
+    let b = Local::start(&fabric, REGION_B).await;
     a.up(EDGE_A).await;
     b.up(EDGE_B).await;
-    let (anna, admin) = (fabric.client(b.at(), "anna").await, fabric.client(global.at(), "admin").await);
+    let anna = fabric.client(b.at(), "anna").await;
+    let admin = fabric.client(global.at(), "admin").await;
     let mut raw = anna.subscribe("jobs.>", None).await.unwrap();
     let mut qualified = anna.subscribe("T.tenantA.*.jobs.>", None).await.unwrap();
     let mut above = admin.subscribe("T.*.*.jobs.>", None).await.unwrap();
@@ -251,7 +261,8 @@ async fn a_destination_is_the_same_on_every_hop_and_after_every_break() {
     let class = |number: usize| if number.is_multiple_of(2) { Class::Ctrl } else { Class::Bulk };
     let lost = Arc::new(tokio::sync::Notify::new());
     let publisher = {
-        let (alice, lost) = (alice.clone(), Arc::clone(&lost));
+        let alice = alice.clone();
+        let lost = Arc::clone(&lost);
         tokio::spawn(async move {
             for number in 0..MESSAGES {
                 // Half of the messages are sent after the loss of the link.
@@ -280,7 +291,8 @@ async fn a_destination_is_the_same_on_every_hop_and_after_every_break() {
         if arrival == MESSAGES * 3 / 4 {
             late = Some(anna.subscribe("T.tenantA.bulk.jobs.>", None).await.unwrap());
         }
-        let (one, other) = (message(&mut raw).await, message(&mut qualified).await);
+        let one = message(&mut raw).await;
+        let other = message(&mut qualified).await;
         let number = check(one.subject(), one.payload(), false);
         check(other.subject(), other.payload(), true);
         // Each class arrives completely and in order.
@@ -316,7 +328,8 @@ async fn a_hangup_with_nothing_changed_costs_no_bridge_and_no_message() {
     for node in [REGION_A, REGION_B] {
         fabric.point(node, global.at.bridge);
     }
-    let (a, b) = (Local::start(&fabric, REGION_A).await, Local::start(&fabric, REGION_B).await);
+    let a = Local::start(&fabric, REGION_A).await;
+    let b = Local::start(&fabric, REGION_B).await;
     a.up(EDGE_A).await;
     b.up(EDGE_B).await;
     let anna = fabric.client(b.at(), "anna").await;
@@ -396,11 +409,13 @@ async fn after_stress_every_publisher_delivers_everything() {
     } else {
         bounds::or_generous(Duration::from_secs(10), 3 * PATIENCE)
     };
-    let (stress, until) = (Stress::start(), Instant::now() + Duration::from_secs(seconds));
+    let stress = Stress::start();
+    let until = Instant::now() + Duration::from_secs(seconds);
     let stressed: Vec<_> = publishers
         .iter()
         .map(|(class, client)| {
-            let (class, client) = (*class, client.clone());
+            let class = *class;
+            let client = client.clone();
             tokio::spawn(async move {
                 // Thirty messages per second, if the machine is fast enough. Messages refused for lack of room are lost here.
                 let mut beat = tokio::time::interval(Duration::from_millis(33));
@@ -424,7 +439,8 @@ async fn after_stress_every_publisher_delivers_everything() {
     let whole = loop {
         round += 1;
         let sending = publishers.iter().map(|(class, client)| {
-            let (class, client) = (*class, client.clone());
+            let class = *class;
+            let client = client.clone();
             tokio::spawn(async move {
                 for number in 0..ROUND {
                     // A flow-control window may still be closed. The next round tries again.
@@ -434,7 +450,8 @@ async fn after_stress_every_publisher_delivers_everything() {
             })
         });
         let sending: Vec<_> = sending.collect();
-        let (mut found, deadline) = (BTreeMap::new(), Instant::now() + Duration::from_secs(2));
+        let mut found = BTreeMap::new();
+        let deadline = Instant::now() + Duration::from_secs(2);
         while found.values().sum::<u32>() < ROUND * 4 && Instant::now() < deadline {
             let Ok(Some(message)) = tokio::time::timeout(Duration::from_millis(100), all.next()).await else {
                 continue;
@@ -484,7 +501,8 @@ async fn remote_brokers_avoid_edges_that_an_end_excludes_in_its_configuration() 
     for (node, edge) in [(&a, EDGE_A), (&b, EDGE_B), (&b, "a-b"), (&b, "a-b-too")] {
         node.up(edge).await;
     }
-    let (far, anna) = (fabric.client(global.at(), "alice").await, fabric.client(b.at(), "anna").await);
+    let far = fabric.client(global.at(), "alice").await;
+    let anna = fabric.client(b.at(), "anna").await;
     let mut of_anna = anna.subscribe("orders", None).await.unwrap();
     far.publish("elsewhere", "").await.unwrap();
     global.knows_filters("tenantA", 1).await;

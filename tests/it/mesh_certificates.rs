@@ -104,7 +104,9 @@ async fn attack_9_odd_certificates_are_refused_or_identified_correctly() {
 async fn attack_9_and_21_a_name_comes_from_exactly_one_attribute() {
     let fabric = Fabric::shaped(&Shape { owner_only: true, ..Shape::default() });
     let node = Local::start(&fabric, REGION_A).await;
-    let (cn, ou, o) = (DnType::CommonName, DnType::OrganizationalUnitName, DnType::OrganizationName);
+    let cn = DnType::CommonName;
+    let ou = DnType::OrganizationalUnitName;
+    let o = DnType::OrganizationName;
     let again = |number| DnType::CustomDnType(vec![2, 5, 4, number]);
     let text = |value: &str| DnValue::Utf8String(value.to_owned());
     let print = |value: &str| DnValue::PrintableString(value.try_into().unwrap());
@@ -200,8 +202,11 @@ async fn attack_9_and_21_a_name_comes_from_exactly_one_attribute() {
 #[tokio::test(flavor = "multi_thread")]
 async fn attack_11_and_19_a_trusted_ca_issues_only_permitted_certificates() {
     let fabric = Fabric::new();
-    let (global, a) = (Local::start(&fabric, GLOBAL).await, Local::start(&fabric, REGION_A).await);
-    let (forge_a, forge_b, forge_g) = (fabric.forge("region-a"), fabric.forge("region-b"), fabric.forge("global"));
+    let global = Local::start(&fabric, GLOBAL).await;
+    let a = Local::start(&fabric, REGION_A).await;
+    let forge_a = fabric.forge("region-a");
+    let forge_b = fabric.forge("region-b");
+    let forge_g = fabric.forge("global");
     let eve = label("eve");
     let leaf = |forge: &Forge, of: &str, region: &str| -> Credential {
         forge.leaf_in(&tenant(of), &label(region), &eve, Oddity::None).unwrap().into()

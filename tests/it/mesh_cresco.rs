@@ -26,7 +26,8 @@ async fn brokers_without_a_list_of_edges_use_those_of_the_bundle() {
     for broker in [&global, &region] {
         broker.up("global-region-a").await;
     }
-    let (alice, admin) = (fabric.client(region.at(), "alice").await, fabric.client(global.at(), "admin").await);
+    let alice = fabric.client(region.at(), "alice").await;
+    let admin = fabric.client(global.at(), "admin").await;
     let mut orders = alice.subscribe("orders", None).await.unwrap();
     global.knows_present("tenantA", 1).await;
     admin.publish("T.tenantA.ctrl.orders", "from the global").await.unwrap();

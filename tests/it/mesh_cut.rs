@@ -53,7 +53,8 @@ async fn a_client_that_loses_its_link_in_the_tls_handshake_gets_an_error_in_time
     let bytes = whole.carried();
     assert!(bytes > 2_000, "{bytes} bytes");
     let cut = |point: u64| {
-        let (fabric, node) = (&fabric, &node);
+        let fabric = &fabric;
+        let node = &node;
         async move {
             let link = TcpProxy::start(at, u64::MAX).await;
             // This client needs the short timeout later. On a busy machine, a sound handshake can exceed it.
@@ -89,7 +90,9 @@ async fn a_client_that_loses_its_link_in_the_quic_handshake_gets_an_error_in_tim
     let at = node.at().native_quic;
     let failed = AtomicU64::new(0);
     let cut = |point: u64| {
-        let (fabric, node, failed) = (&fabric, &node, &failed);
+        let fabric = &fabric;
+        let node = &node;
+        let failed = &failed;
         async move {
             let link = UdpProxy::with(at, move |datagram| datagram.before < point).await;
             let what = format!("{point} datagrams");
@@ -126,7 +129,8 @@ async fn a_broker_that_loses_its_link_while_dialling_gives_up_in_time_and_redial
     let late = Arc::new(AtomicU64::new(0));
     let every = Fabric::new();
     let cut = |point: u64| {
-        let (late, fabric) = (Arc::clone(&late), every.fork());
+        let late = Arc::clone(&late);
+        let fabric = every.fork();
         async move {
             let global = Local::start(&fabric, GLOBAL).await;
             // Twenty points: single datagrams of the handshake first, then every third datagram of the connection.

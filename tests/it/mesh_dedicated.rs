@@ -59,10 +59,11 @@ async fn each_tenant_has_a_connection_and_every_message_comes_once() {
     assert_eq!(remotes.len(), 2, "each from a port of its own");
     assert!(!remotes.contains(&global.edge(EDGE).state().remote), "and none is the bridge's");
     let far = fabric.client(global.at(), "admin").await;
-    let (alice, bob) = (fabric.client(a.at(), "alice").await, fabric.client(a.at(), "bob").await);
+    let alice = fabric.client(a.at(), "alice").await;
+    let bob = fabric.client(a.at(), "bob").await;
     let mut of_far = far.subscribe("T.*.*.orders", None).await.unwrap();
-    let (mut of_alice, mut of_bob) =
-        (alice.subscribe("plans", None).await.unwrap(), bob.subscribe("plans", None).await.unwrap());
+    let mut of_alice = alice.subscribe("plans", None).await.unwrap();
+    let mut of_bob = bob.subscribe("plans", None).await.unwrap();
     for tenant in BOTH {
         global.knows_filters(tenant, 1).await;
         a.knows_filters(tenant, 1).await;

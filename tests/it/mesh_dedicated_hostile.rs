@@ -214,7 +214,8 @@ async fn only_the_owner_of_a_bridge_attaches_and_only_to_that_bridge() {
         assert_eq!(refused(&global, code).await, before + 1, "{what} is counted");
     }
     // A proof is valid for one connection only. A copy from another connection is refused.
-    let (first, second) = (open().await, open().await);
+    let first = open().await;
+    let second = open().await;
     let stolen = proof(&bridge.connection, EDGE, &first);
     let found = attach(second, &bridge.connection, "tenantA", 1, |a| a.proof = stolen).await.err();
     assert_eq!(found.as_deref(), Some("proof"));

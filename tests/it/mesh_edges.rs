@@ -25,7 +25,8 @@ async fn an_edge_without_a_tenant_carries_none_of_its_frames() {
     let mut of_anna = anna.subscribe("orders", None).await.unwrap();
     let mut of_berta = berta.subscribe("orders", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 1).await;
-    let (alice, bob) = (fabric.client(mesh.a.at(), "alice").await, fabric.client(mesh.a.at(), "bob").await);
+    let alice = fabric.client(mesh.a.at(), "alice").await;
+    let bob = fabric.client(mesh.a.at(), "bob").await;
     let far = fabric.client(mesh.global.at(), "admin").await;
     for number in 0..MANY {
         for class in Class::ALL {

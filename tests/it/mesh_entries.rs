@@ -278,10 +278,12 @@ async fn operators(node: &Local) {
     let socket = node.at().socket.clone();
     for request in REQUESTS {
         let asked = |of: &str| {
-            let (socket, request) = (socket.clone(), format!("{request} {of}"));
+            let socket = socket.clone();
+            let request = format!("{request} {of}");
             tokio::task::spawn_blocking(move || ask(&socket, &request).unwrap())
         };
-        let (foreign, missing) = (asked("tenantB").await.unwrap(), asked("tenantX").await.unwrap());
+        let foreign = asked("tenantB").await.unwrap();
+        let missing = asked("tenantX").await.unwrap();
         // The operator of a broker sees all its tenants. A request for an unknown tenant is refused.
         assert!(missing["error"].is_string(), "{request}: {missing}");
         if foreign["error"].is_null() {
@@ -340,7 +342,8 @@ async fn quiet(client: &glocal_client::Client, subscription: &mut Subscription) 
 
 /// Returns one of each control frame of a lane.
 fn lane_frames() -> Vec<Control> {
-    let (uid, tenant) = ("0123456789abcdef".to_owned(), "tenantB".to_owned());
+    let uid = "0123456789abcdef".to_owned();
+    let tenant = "tenantB".to_owned();
     vec![
         AnnounceBroker { handle: 9, node: REGION_A.to_owned(), incarnation: 1 }.into(),
         AnnounceSender { handle: 9, session: 1, tenant, region: None, agent: None, uid }.into(),

@@ -243,13 +243,16 @@ async fn floods_of_records_close_the_bridge_or_cost_little() {
     ];
     for (at, nats) in [(node.at.native_tcp, false), (node.at.nats.unwrap(), true)] {
         for (what, flood, count, expected) in &floods {
-            let (what, flood, count) = (*what, *flood, *count);
+            let what = *what;
+            let flood = *flood;
+            let count = *count;
             let before = (resident(node.child.id()), cpu(node.child.id()), Instant::now());
             let held = Arc::clone(&fabric);
             let flooding = tokio::task::spawn_blocking(move || flood(Session::open(&held, at, nats), count, nats));
             let most = watch(&node, &witness, || flooding.is_finished()).await;
             let outcome = flooding.await.unwrap();
-            let (grown, used) = (most.saturating_sub(before.0), cpu(node.child.id()) - before.1);
+            let grown = most.saturating_sub(before.0);
+            let used = cpu(node.child.id()) - before.1;
             println!(
                 "{what}, NATS {nats}: {outcome:?}, {} KiB more, {used:?} of {:?}",
                 grown / 1024,
@@ -302,7 +305,8 @@ async fn floods_of_quic_pings_and_key_updates_cost_little() {
         }
     }
     // A connection without a hello is closed after ten seconds. Until then it may send pings.
-    let (pings, began) = (records(), Instant::now());
+    let pings = records();
+    let began = Instant::now();
     let sent = || flooders.iter().map(|flooder| flooder.stats().frame_tx.ping).sum::<u64>();
     let mut updates = 0u64;
     let over = || sent() >= pings || began.elapsed() > Duration::from_secs(8);
@@ -317,7 +321,8 @@ async fn floods_of_quic_pings_and_key_updates_cost_little() {
     let asked = Instant::now();
     soon("the witness", witness.flush()).await.unwrap();
     bounds::check!(asked.elapsed() < Duration::from_secs(1), "the witness waited {:?}", asked.elapsed());
-    let (grown, used) = (most.saturating_sub(before.0), cpu(node.child.id()) - before.1);
+    let grown = most.saturating_sub(before.0);
+    let used = cpu(node.child.id()) - before.1;
     println!(
         "{} pings, {updates} key updates: {} KiB more, {used:?} of {:?}",
         sent(),

@@ -29,7 +29,8 @@ async fn tenants_are_separated_by_the_cross_tenant_policy() {
     let fabric = Fabric::new();
     for off in ["", "cross-tenant"] {
         let node = start(&fabric, REGION_A, off);
-        let (alice, bob) = (fabric.client(&node.at, "alice").await, fabric.client(&node.at, "bob").await);
+        let alice = fabric.client(&node.at, "alice").await;
+        let bob = fabric.client(&node.at, "bob").await;
         let mut of_bob = bob.subscribe("plans", None).await.unwrap();
         let written = alice.publish_with(acknowledged("T.tenantB.live.plans")).await;
         let read = alice.subscribe("T.tenantB.live.secret", None).await;
@@ -53,7 +54,8 @@ async fn cas_are_limited_to_their_tenants_by_issuer_binding() {
     let eve = label("eve");
     let region = label("region-b");
     let superuser = tenant("cresco-system");
-    let (forge_a, forge_b) = (fabric.forge("region-a"), fabric.forge("region-b"));
+    let forge_a = fabric.forge("region-a");
+    let forge_b = fabric.forge("region-b");
     // Attack 11: another region's CA issues a superuser certificate. Attack 19: the same, with a decoy in the chain.
     let leaf: Credential = forge_b.leaf_in(&superuser, &region, &eve, Oddity::None).unwrap().into();
     let decoy: Credential = forge_b.decoy(&forge_a, &superuser, &eve).unwrap().into();
@@ -75,7 +77,8 @@ async fn cas_are_limited_to_their_tenants_by_issuer_binding() {
 async fn brokers_are_identified_by_the_node_name() {
     let fabric = Fabric::new();
     // Attack 3: an agent with the OU and CN of a broker, but without its node name.
-    let (tenant, agent) = (tenant("operator"), label("broker-a"));
+    let tenant = tenant("operator");
+    let agent = label("broker-a");
     let forged: Credential = fabric.forge("region-a").leaf(&tenant, &agent, Oddity::None).unwrap().into();
     for off in ["", "node-name"] {
         let node = start(&fabric, GLOBAL, off);
@@ -100,7 +103,8 @@ async fn without_the_guard_a_composite_name_is_one_literal_name() {
     let composite = "T.tenantA.live.x,T.tenantB.live.y";
     for off in ["", "composite"] {
         let node = start(&fabric, REGION_A, off);
-        let (alice, bob) = (fabric.client(&node.at, "alice").await, fabric.client(&node.at, "bob").await);
+        let alice = fabric.client(&node.at, "alice").await;
+        let bob = fabric.client(&node.at, "bob").await;
         let mut of_alice = alice.subscribe(">", None).await.unwrap();
         let mut of_bob = bob.subscribe(">", None).await.unwrap();
         let written = alice.publish_with(acknowledged(composite)).await;

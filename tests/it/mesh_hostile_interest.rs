@@ -199,10 +199,9 @@ async fn foreign_interest_and_malformed_frames_cost_the_bridge() {
     attack.settled(1, &mut watch).await;
     attack.global.knows_filters("tenantA", 0).await;
     let stream = attack.asked(0).await;
-    let (news, pull) = (
-        Control::from(list(stream, vec![add(">")])),
-        Control::from(InterestPull { stream: 9, taken: 0, have: InterestSum { digest: 0, count: 0 }, end: false }),
-    );
+    let news = Control::from(list(stream, vec![add(">")]));
+    let pull =
+        Control::from(InterestPull { stream: 9, taken: 0, have: InterestSum { digest: 0, count: 0 }, end: false });
     let raw = |kind: u8, body: &[u8]| frame(Routed { target: YOU, origin: ME, hops: 1, kind, body: body.to_vec() });
     let (kind, body) = news.to_body().unwrap();
     let (nested, inner) =
@@ -274,7 +273,8 @@ async fn ten_thousand_filters_and_endless_pulls_cost_their_own_tenant_alone() {
     let parts: Vec<_> = filters.chunks(500).map(<[_]>::to_vec).collect();
     let last = parts.len() - 1;
     for (number, changes) in parts.into_iter().enumerate() {
-        let (start, complete) = (u8::from(number == 0), complete.filter(|_| number == last));
+        let start = u8::from(number == 0);
+        let complete = complete.filter(|_| number == last);
         attack.say(InterestUpdate { stream, number: number as u64, start, changes, complete }).await;
     }
     attack.global.knows_filters("tenantA", 10_000).await;

@@ -114,7 +114,9 @@ fn impostor(credential: &Credential) -> (quinn::Endpoint, SocketAddr) {
 async fn why_an_edge_is_down_has_a_state_of_its_own() {
     let fabric = Fabric::new();
     let tenant = tenant("operator");
-    let (trial, global, region_a) = (label("trial"), label("global"), label("region-a"));
+    let trial = label("trial");
+    let global = label("global");
+    let region_a = label("region-a");
     let foreign = Forge::foreign(&trial, &global).unwrap();
     let cases: Vec<(&str, Option<Credential>, Failure)> = vec![
         ("nobody", None, Failure::Unreachable),
@@ -221,7 +223,8 @@ fn a_broker_says_goodbye_before_it_stops() {
     let fabric = Fabric::new();
     let mut node = Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "10000")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (at, ops) = (node.at.clone(), node.at.ops.unwrap());
+    let at = node.at.clone();
+    let ops = node.at.ops.unwrap();
     assert_eq!(http(ops, "/readyz").unwrap().0, 200);
     assert_eq!(http(ops, "/healthz").unwrap(), (200, "ok\n".to_owned()));
     assert_eq!(http(ops, "/nothing").unwrap().0, 404);
@@ -390,7 +393,8 @@ async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
     fabric.point(REGION_A, crate::support::fabric::NO_PORT.parse().unwrap());
     let a = Local::start(&fabric, REGION_A).await;
     assert!(a.0.context().shared.incarnation() < known);
-    let (alice, andy) = (fabric.client(a.at(), "alice").await, fabric.client(a.at(), "andy").await);
+    let alice = fabric.client(a.at(), "alice").await;
+    let andy = fabric.client(a.at(), "andy").await;
     let mut own = andy.subscribe("own", None).await.unwrap();
     let sessions = a.0.context().counters.sessions_opened.value();
     fabric.point(REGION_A, global.at().bridge);

@@ -24,7 +24,8 @@ fn use_until_lines_are_lost(fabric: &Fabric, node: &Process) {
     Runtime::new().unwrap().block_on(async {
         // QUIC logs so many lines for each packet that the log's queue overflows.
         let client = async |agent| fabric.try_client(&node.at, Scheme::Quic, Some(&fabric.agent(agent))).await.unwrap();
-        let (alice, andy) = (client("alice").await, client("andy").await);
+        let alice = client("alice").await;
+        let andy = client("andy").await;
         let mut news = andy.subscribe("news", None).await.unwrap();
         eventually("a lost line", async || {
             for _ in 0..100 {
@@ -117,7 +118,8 @@ fn the_denials_of_all_sessions_of_a_tenant_share_one_limit_and_are_summed_up() {
         );
         log.lines().filter(|l| l.contains(&line)).map(str::to_owned).collect::<Vec<_>>()
     };
-    let (of_b, of_a) = (denials("tenantB"), denials("tenantA"));
+    let of_b = denials("tenantB");
+    let of_a = denials("tenantA");
     assert!(of_b.len() as u64 <= u64::from(DENY_LOGS_PER_SECOND) * seconds, "{} lines", of_b.len());
     assert_eq!(of_a.len(), 1);
     assert!(
@@ -145,7 +147,8 @@ fn number(line: &str, name: &str) -> usize {
 fn signals_end_no_broker_that_is_still_starting() {
     let fabric = Fabric::new();
     let config = fabric.config(REGION_A);
-    let (kept, ready) = (config.with_extension("kept"), fabric.node_dir(REGION_A).join("ready.json"));
+    let kept = config.with_extension("kept");
+    let ready = fabric.node_dir(REGION_A).join("ready.json");
     std::fs::rename(&config, &kept).unwrap();
     assert!(std::process::Command::new("mkfifo").arg(&config).status().unwrap().success());
     let mut command = run_command(&config);

@@ -52,7 +52,8 @@ async fn steady(
     name: &'static str,
     stop: Arc<AtomicBool>,
 ) -> (u32, Duration) {
-    let (mut count, mut longest) = (0u32, Duration::ZERO);
+    let mut count = 0u32;
+    let mut longest = Duration::ZERO;
     while !stop.load(Ordering::Relaxed) {
         let class = if count % 2 == 0 { Class::Live } else { Class::Tele };
         let began = Instant::now();
@@ -82,8 +83,10 @@ async fn a_reader_that_stops_holds_its_tenants_ctrl_for_five_seconds_and_nobodys
     const COUNT: u32 = 320;
     let fabric = Fabric::new();
     let node = Local::start(&fabric, REGION_A).await;
-    let (alice, andy) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "andy").await);
-    let (other, bob) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "bob").await);
+    let alice = fabric.client(node.at(), "alice").await;
+    let andy = fabric.client(node.at(), "andy").await;
+    let other = fabric.client(node.at(), "alice").await;
+    let bob = fabric.client(node.at(), "bob").await;
     let mut told = andy.subscribe("T.tenantA.ctrl.advisory.>", None).await.unwrap();
     let mut reader = andy.subscribe("work.x", None).await.unwrap();
     // The reader that stops subscribes to all messages that its tenant publishes here.
@@ -101,7 +104,8 @@ async fn a_reader_that_stops_holds_its_tenants_ctrl_for_five_seconds_and_nobodys
         }
     });
     // 20 MiB, more than twice the capacity of a lane.
-    let (mut longest, mut held) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut held = 0;
     for number in 0..COUNT {
         let began = Instant::now();
         publish(&alice, Class::Ctrl, "work.x", [&number.to_le_bytes()[..], &[1; 64 * 1024]].concat()).await;
@@ -142,7 +146,8 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     let context = node.0.context();
     let pool = Arc::clone(context.shared.tenants().memory());
     assert!(pool.bounds().node_bytes > NODE && pool.bounds().tenant_bytes == pool.bounds().node_bytes / 2);
-    let (alice, bob) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "bob").await);
+    let alice = fabric.client(node.at(), "alice").await;
+    let bob = fabric.client(node.at(), "bob").await;
     // The limits change while sessions are open.
     let file = fabric.config(REGION_A);
     let text = std::fs::read_to_string(&file).unwrap();
@@ -198,7 +203,8 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     let define = [("memory_bytes", "67108864"), ("tenant_memory_bytes", "16777216")];
     let node = Process::start_with(&fabric, REGION_A, &define, &[]);
     let ops = node.at.ops.unwrap();
-    let (alice, andy) = (fabric.client(&node.at, "alice").await, fabric.client(&node.at, "andy").await);
+    let alice = fabric.client(&node.at, "alice").await;
+    let andy = fabric.client(&node.at, "andy").await;
     let bob = fabric.client(&node.at, "bob").await;
     let mut reader = andy.subscribe("flood", None).await.unwrap();
     let mut peers = Vec::new();
@@ -212,7 +218,8 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     let read =
         |name: &'static str, labels: &'static [&'static str]| tokio::task::block_in_place(|| metric(ops, name, labels));
     // 4 MiB for each stopped reader, half the capacity of its lanes: 800 MiB for two hundred.
-    let (mut most, mut grown) = (0, 0);
+    let mut most = 0;
+    let mut grown = 0;
     for number in 0..2_048u32 {
         let class = if number % 2 == 0 { Class::Live } else { Class::Tele };
         publish(&alice, class, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
@@ -247,7 +254,8 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
         publish(&alice, Class::Ctrl, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
         assert_eq!(message(&mut reader).await.payload()[..4], number.to_le_bytes());
     }
-    let (took, patience) = (began.elapsed(), Duration::from_millis(SLOW_CONSUMER_MS_MAX));
+    let took = began.elapsed();
+    let patience = Duration::from_millis(SLOW_CONSUMER_MS_MAX);
     println!("ctrl took {took:?}");
     assert!(took > patience.mul_f32(0.8), "{took:?}");
     bounds::check!(took < patience + Duration::from_secs(2), "{took:?}");
@@ -278,14 +286,16 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     assert_eq!(pool.bounds(), MemoryBounds { node_bytes: NODE, tenant_bytes: NODE / 2 });
     let anna = fabric.client(mesh.b.at(), "anna").await;
     let _of_anna = anna.subscribe("flood", None).await.unwrap();
-    let (bob, berta) = (fabric.client(mesh.a.at(), "bob").await, fabric.client(mesh.b.at(), "berta").await);
+    let bob = fabric.client(mesh.a.at(), "bob").await;
+    let berta = fabric.client(mesh.b.at(), "berta").await;
     let of_berta = berta.subscribe("steady", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 1).await;
     mesh.a.knows_filters("tenantB", 1).await;
     let stop = Arc::new(AtomicBool::new(false));
     let mut floods = Vec::new();
     for class in Class::ALL {
-        let (client, stop) = (fabric.client(mesh.a.at(), "alice").await, Arc::clone(&stop));
+        let client = fabric.client(mesh.a.at(), "alice").await;
+        let stop = Arc::clone(&stop);
         floods.push(tokio::spawn(async move {
             let mut count = 0u32;
             while !stop.load(Ordering::Relaxed) {
@@ -300,7 +310,8 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     }
     let beside = tokio::spawn(steady(bob, of_berta, "steady", Arc::clone(&stop)));
     let used = |tenant: &str| context.shared.tenant(tenant).unwrap().memory().used();
-    let (mut most, mut most_of_a) = (0, 0);
+    let mut most = 0;
+    let mut most_of_a = 0;
     let until = Instant::now() + Duration::from_secs(12);
     while Instant::now() < until {
         most = most.max(pool.used());
@@ -356,18 +367,20 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     let ops = node.at.ops.unwrap();
     let read =
         |name: &'static str, labels: &'static [&'static str]| tokio::task::block_in_place(|| metric(ops, name, labels));
-    let (andy, bob) = (fabric.client(&node.at, "andy").await, fabric.client(&node.at, "bob").await);
+    let andy = fabric.client(&node.at, "andy").await;
+    let bob = fabric.client(&node.at, "bob").await;
     let mut large = andy.subscribe("large", None).await.unwrap();
     let stop = Arc::new(AtomicBool::new(false));
-    let (of_andy, of_bob) =
-        (andy.subscribe("steady", None).await.unwrap(), bob.subscribe("steady", None).await.unwrap());
+    let of_andy = andy.subscribe("steady", None).await.unwrap();
+    let of_bob = bob.subscribe("steady", None).await.unwrap();
     let beside = [
         tokio::spawn(steady(andy.clone(), of_andy, "steady", Arc::clone(&stop))),
         tokio::spawn(steady(bob.clone(), of_bob, "steady", Arc::clone(&stop))),
     ];
     let before = resident(node.child.id());
     let writers: Vec<_> = (0..count).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_tcp))).collect();
-    let (mut most, mut grown) = (0, 0);
+    let mut most = 0;
+    let mut grown = 0;
     eventually("the writers to have sent", async || {
         most = most.max(read("glocal_tenant_memory_used_bytes", &["tenantA"]));
         grown = grown.max(resident(node.child.id()).saturating_sub(before));
@@ -380,7 +393,8 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     assert!(most <= TENANT / 2 + MIB, "{most} bytes");
     bounds::check!(grown < 64 * MIB, "{} MiB more", grown / MIB);
     // Writers without room get an error and are counted. The other writers can finish their messages.
-    let (mut begun, mut refused) = (Vec::new(), 0);
+    let mut begun = Vec::new();
+    let mut refused = 0;
     for writer in writers {
         match writer.await.unwrap() {
             (peer, None) => begun.push(peer),

@@ -99,7 +99,8 @@ async fn gaps_in_streams_hold_no_more_than_the_connections_window() {
     let passed = Arc::new(AtomicU64::new(0));
     let link = UdpProxy::start(global.at.bridge).await;
     let connection = reckless(&fabric, link.at).await;
-    let (count, mut odd) = (Arc::clone(&passed), false);
+    let count = Arc::clone(&passed);
+    let mut odd = false;
     // Drops every second datagram with stream data, so that the received data has gaps.
     link.rule(move |datagram| {
         if datagram.way == Way::Down || datagram.bytes[0] & 0x80 != 0 {
@@ -119,7 +120,9 @@ async fn gaps_in_streams_hold_no_more_than_the_connections_window() {
     };
     let sending: Vec<_> = (0..16).map(|_| tokio::spawn(flood(connection.clone()))).collect();
     // Waits until nothing more arrives because the window is used up, or until much more than a window has arrived.
-    let (mut most, mut before_that, mut since) = (0, 0, Instant::now());
+    let mut most = 0;
+    let mut before_that = 0;
+    let mut since = Instant::now();
     eventually("the window to be used up", async || {
         most = most.max(resident(pid).saturating_sub(before));
         let arrived = passed.load(Ordering::Relaxed);
@@ -153,7 +156,8 @@ async fn gaps_in_an_unauthenticated_handshake_hold_little() {
     let global = Process::start(&fabric, GLOBAL);
     let before = resident(global.child.id());
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (mut dice, mut most) = (Dice::new(61), 0);
+    let mut dice = Dice::new(61);
+    let mut most = 0;
     for port in [global.at.bridge, global.at.native_quic] {
         for _ in 0..50 {
             let id = dice.bytes(8);
@@ -210,7 +214,8 @@ fn garbage(dice: &mut Dice, genuine: &[Vec<u8>], flights: &[Vec<Vec<u8>>]) -> Ve
         }
         // Correctly encrypted, with frames that are invalid or not allowed there.
         7 => {
-            let (id, count) = (dice.bytes(8), dice.below(1000));
+            let id = dice.bytes(8);
+            let count = dice.below(1000);
             base = packet(&id, 1, b"", u32::try_from(dice.next() >> 40).unwrap(), &dice.bytes(count));
         }
         8 => {
@@ -234,7 +239,8 @@ fn garbage(dice: &mut Dice, genuine: &[Vec<u8>], flights: &[Vec<Vec<u8>>]) -> Ve
 /// Returns the first datagrams of a real client.
 async fn genuine(fabric: &Fabric) -> Vec<Vec<u8>> {
     let catcher = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (to, tls) = (catcher.local_addr().unwrap(), tls_of(fabric, None, NATIVE));
+    let to = catcher.local_addr().unwrap();
+    let tls = tls_of(fabric, None, NATIVE);
     let dial = tokio::spawn(async move { crate::support::peer::quic(to, tls).await });
     let mut found = Vec::new();
     while found.len() < 2 {
@@ -259,8 +265,10 @@ impl Steady {
     const EVERY: Duration = Duration::from_millis(50);
 
     fn start(from: Client, mut to: Subscription) -> Self {
-        let (published, arrived) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (out, back) = (Arc::clone(&published), Arc::clone(&arrived));
+        let published = Arc::new(AtomicU64::new(0));
+        let arrived = Arc::new(AtomicU64::new(0));
+        let out = Arc::clone(&published);
+        let back = Arc::clone(&arrived);
         let publish = tokio::spawn(async move {
             let mut beat = tokio::time::interval(Self::EVERY);
             loop {
@@ -304,7 +312,8 @@ async fn garbage_at_the_quic_ports_ends_nothing_and_costs_clients_little() {
     let traffic = Steady::start(fabric.client(a.at(), "alice").await, to);
     // Rate without garbage, in messages per second.
     let rate = |from: (u64, u64), until: (u64, u64), took: Duration| (until.1 - from.1) as f64 / took.as_secs_f64();
-    let (began, from) = (Instant::now(), traffic.now());
+    let began = Instant::now();
+    let from = traffic.now();
     eventually("a second of traffic", async || (began.elapsed() > Duration::from_secs(1)).then_some(())).await;
     let before = rate(from, traffic.now(), began.elapsed());
 
@@ -325,7 +334,8 @@ async fn garbage_at_the_quic_ports_ends_nothing_and_costs_clients_little() {
         flights.push(first_flight(&tls, &dice.bytes(8), &parameter(0x0f, &[1, 2, 3, 4])));
     }
     let datagrams = setting("GLOCAL_FUZZ_DATAGRAMS", 4_000);
-    let (began, from) = (Instant::now(), traffic.now());
+    let began = Instant::now();
+    let from = traffic.now();
     let mut sockets = Vec::new();
     for _ in 0..8 {
         sockets.push(UdpSocket::bind("127.0.0.1:0").await.unwrap());
@@ -424,10 +434,12 @@ async fn a_bridges_first_flight_replayed_brings_nothing_about() {
     assert_eq!(message(&mut orders).await.payload(), b"1");
     assert!(record.lock().unwrap().len() > 5);
     let counts = || {
-        let (there, here) = (global.edge(EDGE), a.edge(EDGE));
+        let there = global.edge(EDGE);
+        let here = a.edge(EDGE);
         (there.ups.value(), here.ups.value(), here.dials.value(), there.edge().refused.value())
     };
-    let (before, relayed) = (counts(), global.metric("glocal_relayed_in_total", &["tenantA"]).await);
+    let before = counts();
+    let relayed = global.metric("glocal_relayed_in_total", &["tenantA"]).await;
     let (sent, thief) = replay(&record, global.at().bridge).await;
     // A later connection is accepted, so the broker has processed the replayed datagrams.
     drop(reckless(&fabric, global.at().bridge).await);
@@ -466,7 +478,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
     let mut orders = anna.subscribe("T.tenantA.ctrl.orders", None).await.unwrap();
     a.knows_filters("tenantA", 1).await;
     let alice = fabric.client(a.at(), "alice").await;
-    let (carried, publishing) = (global.edge(EDGE).edge().effective().len(), Arc::new(AtomicU64::new(0)));
+    let carried = global.edge(EDGE).edge().effective().len();
+    let publishing = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&publishing);
     let publisher = tokio::spawn(async move {
         let mut beat = tokio::time::interval(Duration::from_millis(20));
@@ -477,7 +490,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
             alice.publish_with(publish).await.unwrap();
         }
     });
-    let (mut expected, mut longest) = (0u64, Duration::ZERO);
+    let mut expected = 0u64;
+    let mut longest = Duration::ZERO;
     for round in 0..setting("GLOCAL_REBINDS", 2) {
         // The back-off grows for bridges that fail soon after their start. Here the address changes only now and then.
         let old = Instant::now() + Duration::from_millis(if round < 2 { 0 } else { REDIAL_MS_MAX + 500 });
@@ -485,7 +499,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
             assert_eq!(soon("a message", orders.next()).await.unwrap().payload(), expected.to_string().as_bytes());
             expected += 1;
         }
-        let (ups, began) = (global.edge(EDGE).ups.value(), Instant::now());
+        let ups = global.edge(EDGE).ups.value();
+        let began = Instant::now();
         link.rebind().await;
         // Reads until messages arrive that were published after the change.
         let after = publishing.load(Ordering::Relaxed) + 5;
@@ -495,7 +510,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
             assert_eq!(message.payload(), expected.to_string().as_bytes(), "none is lost, doubled or out of order");
             assert_eq!((message.subject(), message.sender()), ("T.tenantA.ctrl.orders", Some("region-a/alice")));
             longest = longest.max(last.elapsed());
-            (last, expected) = (Instant::now(), expected + 1);
+            last = Instant::now();
+            expected += 1;
         }
         bounds::check!(longest < Duration::from_secs(2), "round {round}: {longest:?}");
         assert_eq!(global.edge(EDGE).ups.value(), ups + 1, "one bridge more, and no storm");
@@ -509,7 +525,8 @@ async fn a_bridge_with_a_changed_address_is_up_in_two_seconds_for_the_same_tenan
     let record = recorder(&link, 100);
     let recorded = async || (record.lock().unwrap().len() >= 20).then_some(());
     eventually("packets to steal", recorded).await;
-    let (ups, remote) = (global.edge(EDGE).ups.value(), global.edge(EDGE).state().remote);
+    let ups = global.edge(EDGE).ups.value();
+    let remote = global.edge(EDGE).state().remote;
     let (sent, thief) = replay(&record, global.at().bridge).await;
     drop(reckless(&fabric, global.at().bridge).await);
     assert_eq!((global.edge(EDGE).ups.value(), global.edge(EDGE).state().remote), (ups, remote));
@@ -528,10 +545,11 @@ async fn a_client_over_quic_keeps_its_session_when_its_address_changes() {
     let alice = Client::connect(options).await.unwrap();
     let andy = fabric.client(node.at(), "andy").await;
     let bob = fabric.client(node.at(), "bob").await;
-    let (mut near, mut of_bob) =
-        (andy.subscribe("orders", None).await.unwrap(), bob.subscribe(">", None).await.unwrap());
+    let mut near = andy.subscribe("orders", None).await.unwrap();
+    let mut of_bob = bob.subscribe(">", None).await.unwrap();
     let mut own = alice.subscribe("orders", None).await.unwrap();
-    let (before, mut longest) = (alice.whoami().session, Duration::ZERO);
+    let before = alice.whoami().session;
+    let mut longest = Duration::ZERO;
     for number in 0..50u32 {
         let payload = [&number.to_le_bytes()[..], &[1; 20_000]].concat();
         // The address changes during a transfer, so parts of it take different paths.

@@ -54,7 +54,8 @@ async fn flood(client: &Client, class: Class, name: &str, count: u64) {
 async fn a_flood_above_the_rate_is_refused_exactly_and_affects_no_other_tenant() {
     let fabric = limited("messages_per_s = 1000");
     let node = Local::start(&fabric, REGION_A).await;
-    let (alice, andy) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "andy").await);
+    let alice = fabric.client(node.at(), "alice").await;
+    let andy = fabric.client(node.at(), "andy").await;
     let bob = fabric.client(node.at(), "bob").await;
     let mut of_bob = bob.subscribe("steady", None).await.unwrap();
     let mut told = alice.events();
@@ -95,7 +96,8 @@ async fn a_flood_above_the_rate_is_refused_exactly_and_affects_no_other_tenant()
 async fn a_flood_of_ctrl_is_slowed_and_nothing_of_it_is_lost() {
     let fabric = limited("messages_per_s = 1000\nburst_ms = 100");
     let node = Local::start(&fabric, REGION_A).await;
-    let (alice, andy) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "andy").await);
+    let alice = fabric.client(node.at(), "alice").await;
+    let andy = fabric.client(node.at(), "andy").await;
     let mut of_andy = andy.subscribe("x", None).await.unwrap();
     let began = Instant::now();
     let slowed = async {

@@ -38,7 +38,8 @@ async fn presents(node: &Local, credential: &Credential) {
 
 /// Replaces the contents of a file, but keeps its length and modification time.
 fn replace_unnoticed(file: &Path, change: impl FnOnce(&str) -> String) {
-    let (before, modified) = (std::fs::read_to_string(file).unwrap(), modified(file));
+    let before = std::fs::read_to_string(file).unwrap();
+    let modified = modified(file);
     let after = change(&before);
     assert!(after != before && after.len() == before.len());
     std::fs::write(file, after).unwrap();

@@ -35,8 +35,10 @@ impl Steady {
         let subscription = reader.subscribe("steady", None).await.unwrap();
         from.knows_filters("tenantA", 1).await;
         let writer = fabric.client(from.at(), "alice").await;
-        let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stopped, count) = (Arc::clone(&stop), Arc::clone(&sent));
+        let stop = Arc::new(AtomicBool::new(false));
+        let sent = Arc::new(AtomicU64::new(0));
+        let stopped = Arc::clone(&stop);
+        let count = Arc::clone(&sent);
         let sender = tokio::spawn(async move {
             while !stopped.load(Ordering::Relaxed) {
                 let number = count.fetch_add(1, Ordering::Relaxed);
@@ -127,7 +129,8 @@ async fn wider_and_narrower_edges_reach_every_broker_from_one_without_losses() {
     let steady = Steady::start(&fabric, &a, &b).await;
     let ups = || [(&a, EDGE_A), (&b, EDGE_B)].map(|(node, edge)| node.edge(edge).ups.value());
     let before = ups();
-    let (bob, berta) = (fabric.client(a.at(), "bob").await, fabric.client(b.at(), "berta").await);
+    let bob = fabric.client(a.at(), "bob").await;
+    let berta = fabric.client(b.at(), "berta").await;
     let mut of_berta = berta.subscribe("orders", None).await.unwrap();
     bob.publish("orders", "too early").await.unwrap();
     bob.flush().await.unwrap();
@@ -380,7 +383,8 @@ async fn a_configuration_is_taken_as_a_whole_or_not_at_all() {
     a.up(EDGE_A).await;
     // Without a list of edges, the broker uses its edge in the bundle. The bridge stays up.
     let bridge = || a.edge(EDGE_A).holder.lock().as_ref().map(|holder| holder.number);
-    let (before, port) = (bridge(), global.at().bridge.port());
+    let before = bridge();
+    let port = global.at().bridge.port();
     let uplink = format!("global_controller_host = \"127.0.0.1\"\nglobal_controller_port = {port}\n");
     std::fs::write(&file, format!("{without}\n{uplink}")).unwrap();
     let report = context.reloader.reload(context).await;
@@ -465,7 +469,9 @@ filter = \"desk.>\"
     let fabric = Fabric::shaped(&Shape { more: MORE, ..Shape::default() });
     let node = Local::start(&fabric, REGION_A).await;
     let [alice, andy, bob] = ["alice", "andy", "bob"].map(|name| fabric.client(node.at(), name));
-    let (alice, andy, bob) = (alice.await, andy.await, bob.await);
+    let alice = alice.await;
+    let andy = andy.await;
+    let bob = bob.await;
     let denied = async |client: &Client, filter: &str| match client.subscribe(filter, None).await {
         Err(SubscribeError::Denied(denied)) => denied.code,
         other => panic!("{other:?}"),

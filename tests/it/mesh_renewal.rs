@@ -58,7 +58,8 @@ async fn a_renewed_certificate_takes_the_old_ones_place_without_a_restart() {
     let expires = UnixTime(unix_now().0 + OLD_SECONDS);
     let Mesh { global, a, b } = Mesh::start(&fabric).await;
     assert_eq!(presented(&fabric, &a).await, [(); 3].map(|()| old.chain[0].clone()));
-    let (alice, andy) = (fabric.client(a.at(), "alice").await, fabric.client(a.at(), "andy").await);
+    let alice = fabric.client(a.at(), "alice").await;
+    let andy = fabric.client(a.at(), "andy").await;
     let mut own = andy.subscribe("own", None).await.unwrap();
 
     // The broker detects the new files without a request.
@@ -98,8 +99,9 @@ async fn a_certificate_that_is_not_the_brokers_own_is_refused_and_the_old_one_st
     let context = a.0.context();
     let own = fabric.node_credential(REGION_A);
     let incarnation = context.shared.incarnation();
-    let (other, expired, foreign) =
-        (fabric.node_credential(REGION_B), renewed(&fabric, -10), renewed(&Fabric::new(), 3_600));
+    let other = fabric.node_credential(REGION_B);
+    let expired = renewed(&fabric, -10);
+    let foreign = renewed(&Fabric::new(), 3_600);
     let broken = Credential { pem: "no certificate".to_owned(), ..renewed(&fabric, 3_600) };
     let half = Credential { key_pem: own.key_pem.clone(), ..renewed(&fabric, 3_600) };
     let cases = [

@@ -26,7 +26,8 @@ async fn connect(fabric: &Fabric, node: &Process) -> Peer {
 /// refusal.
 async fn subscribe_many(peer: &mut Peer, count: u32) -> (u32, Option<String>) {
     let mut frames = BytesMut::new();
-    let (mut made, mut refusal) = (0, None);
+    let mut made = 0;
+    let mut refusal = None;
     for sid in 0..count {
         let filter = format!("n{sid:0>width$}", width = RAW_BYTES_MAX - 1);
         frames.unsplit(frame(Subscribe { sid, filter, queue: None, local_only: false }));
@@ -111,7 +112,8 @@ async fn begin(fabric: Arc<Fabric>, at: SocketAddr) -> Option<Peer> {
 async fn unread_bytes_of_quic_sessions_are_charged_to_their_tenant() {
     let fabric = Arc::new(Fabric::new());
     let node = Process::start_with(&fabric, REGION_A, &[("memory_bytes", &NODE_BYTES.to_string())], &[]);
-    let (before, mut most) = (resident(node.child.id()), 0);
+    let before = resident(node.child.id());
+    let mut most = 0;
     let sessions: Vec<_> = (0..150).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_quic))).collect();
     eventually("the sessions to have sent", async || {
         most = most.max(resident(node.child.id()).saturating_sub(before));

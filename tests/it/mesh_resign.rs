@@ -165,9 +165,11 @@ fn refusal(fabric: &Fabric, define: &[(&str, &str)]) -> String {
 
 #[test]
 fn an_unacceptable_signing_key_is_refused_at_the_start() {
-    let (fabric, other) = (with_resigner(), with_resigner());
+    let fabric = with_resigner();
+    let other = with_resigner();
     let dir = fabric.node_dir(REGION_A);
-    let (key, pem) = (dir.join("bundle-signing.key"), dir.join("bundle-signing.pem"));
+    let key = dir.join("bundle-signing.key");
+    let pem = dir.join("bundle-signing.pem");
     let name = |path: &Path| path.display().to_string();
     std::fs::set_permissions(&key, PermissionsExt::from_mode(0o644)).unwrap();
     let exposed = format!(
@@ -227,7 +229,8 @@ async fn a_broker_with_a_key_that_the_bundle_does_not_name_signs_nothing() {
     let fabric = with_resigner();
     fabric.sign_heads(|head| {
         head.resigner = None;
-        (head.issued, head.expires) = (UnixTime(now().0 - 600), UnixTime(now().0 + 400));
+        head.issued = UnixTime(now().0 - 600);
+        head.expires = UnixTime(now().0 + 400);
     });
     let a = Local::start(&fabric, REGION_A).await;
     let resigner = a.0.context().reloader.resigner().unwrap();

@@ -56,7 +56,8 @@ async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
 #[tokio::test]
 async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     let fabric = Fabric::new();
-    let (unit, path) = (unit(&fabric), fabric.path().join("notify"));
+    let unit = unit(&fabric);
+    let path = fabric.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     let mut start = command(&unit, "ExecStart=");
     start.args(["-D", "lame_duck_ms=200000"]);
@@ -79,7 +80,9 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
 #[test]
 fn the_watchdog_gets_nothing_while_sessions_or_bridges_hang() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (fabric, sessions, watchdog) = (Fabric::new(), runtime(), runtime());
+    let fabric = Fabric::new();
+    let sessions = runtime();
+    let watchdog = runtime();
     let broker = sessions.block_on(Local::start_with(&fabric, GLOBAL, &[("bridge_threads", "1")]));
     for (name, threads) in [("sessions", sessions.handle()), ("bridges", &broker.0.context().bridge_threads)] {
         let name = format!("{}/{name}", fabric.path().display());

@@ -29,7 +29,8 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
         assert!(matches!(peer.subscribe(1, "flood.*").await, Control::Subscribed(_)));
         stuck.push(peer);
     }
-    let (alice, andy) = (fabric.client(&node.at, "alice").await, fabric.client(&node.at, "andy").await);
+    let alice = fabric.client(&node.at, "alice").await;
+    let andy = fabric.client(&node.at, "andy").await;
     let mut reader = andy.subscribe("flood.*", None).await.unwrap();
     let before = resident(node.child.id());
     let began = Instant::now();

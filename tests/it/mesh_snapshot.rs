@@ -11,7 +11,8 @@ use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B, ask
 use crate::support::{eventually, message};
 
 async fn asked(mesh_node: &crate::support::node::Local, request: &str) -> Value {
-    let (socket, request) = (mesh_node.at().socket.clone(), request.to_owned());
+    let socket = mesh_node.at().socket.clone();
+    let request = request.to_owned();
     tokio::task::spawn_blocking(move || ask(&socket, &request).unwrap()).await.unwrap()
 }
 

@@ -32,7 +32,8 @@ fn lies(fabric: &Fabric, incarnation: u64) -> Vec<Control> {
     let loaded = Config::load(&fabric.config(REGION_A), &[state], []).unwrap_or_else(|error| panic!("{error}"));
     let trust = glocal_node::prepare(loaded.config).unwrap_or_else(|error| panic!("{error}")).trust;
     let identity = Arc::clone(&trust.now());
-    let (name, edge) = (label("trial"), label(EDGE));
+    let name = label("trial");
+    let edge = label(EDGE);
     let crypto = NodeLinkCrypto::make(&name, identity.identity(), incarnation, admit_by(move || trust.now())).unwrap();
     let consent = |bytes: &[u8]| Consent { incarnation, signature: crypto.sign(bytes) };
     let node = node(REGION_A);

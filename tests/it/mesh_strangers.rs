@@ -31,7 +31,8 @@ struct Witness {
 
 impl Witness {
     async fn start(fabric: &Fabric, node: &Local) -> Self {
-        let (client, server) = (fabric.client(node.at(), "alice").await, fabric.client(node.at(), "andy").await);
+        let client = fabric.client(node.at(), "alice").await;
+        let server = fabric.client(node.at(), "andy").await;
         let mut service = server.subscribe("echo", None).await.unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -42,7 +43,8 @@ impl Witness {
                     request.respond("yes").await.unwrap();
                 }
             });
-            let (mut asked, mut slowest) = (0, Duration::ZERO);
+            let mut asked = 0;
+            let mut slowest = Duration::ZERO;
             while !stopped.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 client.request("echo", "", Duration::from_secs(10)).await.unwrap();
@@ -180,7 +182,9 @@ async fn silent_and_slow_connections_end_at_the_deadline_and_disturb_no_client()
     let fabric = Fabric::new();
     let node = Local::start(&fabric, REGION_A).await;
     let witness = Witness::start(&fabric, &node).await;
-    let (tcp, udp, bridge) = (node.at().native_tcp, node.at().native_quic, node.at().bridge);
+    let tcp = node.at().native_tcp;
+    let udp = node.at().native_quic;
+    let bridge = node.at().bridge;
     let alice = fabric.agent("alice");
     let native = || tls_of(&fabric, Some(&alice), NATIVE);
     let hello = client_hello(&fabric);
@@ -394,7 +398,8 @@ async fn every_kind_of_frame_in_every_state_is_carried_out_or_refused() {
 async fn other_protocols_are_not_spoken_here() {
     let fabric = Fabric::new();
     let node = Local::start(&fabric, REGION_A).await;
-    let (alice, broker) = (fabric.agent("alice"), fabric.node_credential("global/broker-g"));
+    let alice = fabric.agent("alice");
+    let broker = fabric.node_credential("global/broker-g");
     let before = node.metric("glocal_handshakes_failed_total", &[]).await;
     let mut refused = 0;
     for alpn in [BRIDGE, b"h2", b"glocal/2", b""] {

@@ -89,8 +89,8 @@ async fn a_job_crosses_regions_and_stays_in_its_tenant_in_every_naming_mode() {
         let fabric = homed(GLOBAL, "");
         let mesh = Mesh::start_in(mode, &fabric).await;
         assert_eq!(mesh.global.0.context().control.inspect().await.subscriptions, 0, "idle tenants cost nothing");
-        let ((_, alice), (_, anna)) =
-            (connect(&fabric, &mesh.a, "alice").await, connect(&fabric, &mesh.b, "anna").await);
+        let (_, alice) = connect(&fabric, &mesh.a, "alice").await;
+        let (_, anna) = connect(&fabric, &mesh.b, "anna").await;
         let (_, bob) = connect(&fabric, &mesh.a, "bob").await;
         let unknown = bob.api("STREAM.INFO.jobs", json!({})).await.unwrap_err().to_string();
         create(&anna, &mode.own("jobs.>")).await;
@@ -115,8 +115,8 @@ async fn no_agent_reads_through_a_stream_what_it_may_not_subscribe_to() {
     const RULE: &str = "\n[[rule]]\ntenant = \"tenantA\"\nagent = \"andy\"\neffect = \"deny\"\naccess = \"read\"\nfilter = \"jobs.secret\"\n";
     let fabric = homed(REGION_B, RULE);
     let mesh = Mesh::start(&fabric).await;
-    let ((client, alice), (spy, andy)) =
-        (connect(&fabric, &mesh.a, "alice").await, connect(&fabric, &mesh.a, "andy").await);
+    let (client, alice) = connect(&fabric, &mesh.a, "alice").await;
+    let (spy, andy) = connect(&fabric, &mesh.a, "andy").await;
     create(&alice, "jobs.>").await;
     put(&alice, "jobs.secret", "secret").await.unwrap();
     put(&alice, "jobs.open", "open").await.unwrap();
@@ -169,7 +169,8 @@ async fn a_dead_home_has_no_responders_and_returns_with_its_messages_and_leases(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_stores_acknowledgements_and_a_start_without_the_key_refuses_publishes() {
     let fabric = homed(REGION_A, "");
-    let (key, aside) = (fabric.path().join("master"), fabric.path().join("aside"));
+    let key = fabric.path().join("master");
+    let aside = fabric.path().join("aside");
     let define = [("stream_key_file", key.to_str().unwrap()), ("lame_duck_ms", "0")];
     let mut first = Process::start_with(&fabric, REGION_A, &define, &[]);
     let client = fabric.client(&first.at, "alice").await;
@@ -281,7 +282,8 @@ async fn publishes_above_the_rate_limit_wait_and_are_all_stored() {
     let node = Local::start(&fabric, REGION_A).await;
     let (_, alice) = connect(&fabric, &node, "alice").await;
     create(&alice, "jobs.>").await;
-    let (began, mut sent) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut sent = Vec::new();
     for _ in 0..120 {
         sent.push(alice.send(Publish { class: Some(Class::Live), ..Publish::new("jobs.new", "") }).await.unwrap());
     }

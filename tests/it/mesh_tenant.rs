@@ -79,7 +79,8 @@ async fn a_change_reaches_all_brokers_and_live_sessions_within_5_s() {
     let Mesh { global, a, b } = Mesh::start(&fabric).await;
     // The administrator is at another broker than the re-signer.
     let held = first_answer(&fabric, b.at()).await;
-    let (alice, anna) = (fabric.client(a.at(), "alice").await, fabric.client(b.at(), "anna").await);
+    let alice = fabric.client(a.at(), "alice").await;
+    let anna = fabric.client(b.at(), "anna").await;
     let mut inbox = anna.subscribe("orders.>", None).await.unwrap();
     a.knows_filters("tenantA", 1).await;
     let publish = async || alice.publish_with(Publish { ack: true, ..Publish::new("orders.new", "one") }).await;
@@ -104,7 +105,8 @@ async fn a_change_reaches_all_brokers_and_live_sessions_within_5_s() {
     assert!(again.contains("has changed since it was read"), "{again}");
     // Other tenants, and other parts of this one, are as before.
     let file = glocal_fabric::bundle::read(&fabric.path().join("bundle/bundle.glocal")).unwrap();
-    let (before, after) = (glocal_fabric::bundle::unverified(&file).unwrap(), a.0.context().reloader.holding());
+    let before = glocal_fabric::bundle::unverified(&file).unwrap();
+    let after = a.0.context().reloader.holding();
     let differences = glocal_fabric::diff::diff(&before, after.bundle());
     assert_eq!(differences, ["+ tenant tenantA: rule deny write orders.> by alice"]);
     // A restart of the re-signer changes nothing.
@@ -168,7 +170,8 @@ async fn changes_have_a_rate_and_never_replace_each_other() {
         signed(&anna, now(), Some(TenantChange { base: held.digest, part }))
     };
     // Of two changes of one version, one wins.
-    let (one, two) = (change(&held, 100), change(&held, 101));
+    let one = change(&held, 100);
+    let two = change(&held, 101);
     let (one, two) = tokio::join!(send(&fabric, a.at(), "alice", &one), send(&fabric, a.at(), "andy", &two));
     let results = [one.unwrap(), two.unwrap()];
     assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1, "{results:?}");

@@ -64,8 +64,10 @@ async fn a_cap_holds_for_its_tenant_alone_and_changes_with_queued_messages() {
     let mesh = Mesh::start(&fabric).await;
     mesh.up().await;
     assert_eq!(terms(&mesh.a, EDGE_A).bytes_per_s, Some(CAP));
-    let (alice, anna) = (fabric.client(mesh.a.at(), "alice").await, fabric.client(mesh.b.at(), "anna").await);
-    let (bob, berta) = (fabric.client(mesh.a.at(), "bob").await, fabric.client(mesh.b.at(), "berta").await);
+    let alice = fabric.client(mesh.a.at(), "alice").await;
+    let anna = fabric.client(mesh.b.at(), "anna").await;
+    let bob = fabric.client(mesh.a.at(), "bob").await;
+    let berta = fabric.client(mesh.b.at(), "berta").await;
     let mut of_anna = anna.subscribe("x", None).await.unwrap();
     let mut of_berta = berta.subscribe("y", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 1).await;
@@ -120,7 +122,8 @@ async fn a_capped_class_loses_by_its_rule_and_its_tenants_other_classes_do_not_n
     sign(&fabric, "edge_class_bytes_per_s = { tele = 8192 }");
     let mesh = Mesh::start(&fabric).await;
     mesh.up().await;
-    let (alice, anna) = (fabric.client(mesh.a.at(), "alice").await, fabric.client(mesh.b.at(), "anna").await);
+    let alice = fabric.client(mesh.a.at(), "alice").await;
+    let anna = fabric.client(mesh.b.at(), "anna").await;
     let mut flooded = anna.subscribe("T.tenantA.tele.x", None).await.unwrap();
     let mut steady = anna.subscribe("T.tenantA.live.y", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 2).await;

@@ -153,7 +153,8 @@ async fn readiness(node: &Process, status: u16, reason: &str) {
 async fn unstored_traffic_continues(fabric: &Fabric, node: &Process) {
     use glocal_core::name::Class;
     for agent in ["alice", "bob"] {
-        let (sender, receiver) = (fabric.client(&node.at, agent).await, fabric.client(&node.at, agent).await);
+        let sender = fabric.client(&node.at, agent).await;
+        let receiver = fabric.client(&node.at, agent).await;
         let mut news = receiver.subscribe("news", None).await.unwrap();
         for class in [Class::Live, Class::Ctrl, Class::Bulk] {
             sender.publish_with(Publish { class: Some(class), ..Publish::new("news", "hello") }).await.unwrap();

@@ -49,7 +49,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let place = args.link.place()?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
-    let (cpu, start) = (args.cpu.read(), Instant::now());
+    let cpu = args.cpu.read();
+    let start = Instant::now();
     let connections = u64::from(args.connections);
     let mut dialled = runtime.block_on(dial_all(&place, connections, args.concurrency, &mut progress.callback()))?;
     let took = start.elapsed().as_secs_f64();

@@ -61,7 +61,8 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let (from, to) = (args.link.place()?, args.link.saved_or_place(args.to.as_deref())?);
+    let from = args.link.place()?;
+    let to = args.link.saved_or_place(args.to.as_deref())?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let (figures, nodes) = runtime.block_on(async {

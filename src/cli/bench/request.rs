@@ -74,8 +74,10 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let (from, to) = (args.link.place()?, args.link.saved_or_place(args.to.as_deref())?);
-    let (requesting, answering) = (runtime("ask", 1)?, runtime("answer", 1)?);
+    let from = args.link.place()?;
+    let to = args.link.saved_or_place(args.to.as_deref())?;
+    let requesting = runtime("ask", 1)?;
+    let answering = runtime("answer", 1)?;
     let link = requesting.block_on(from.connect(Wants::once(args.class))).context("the requester")?;
     fits(&link, args.size, "--size")?;
     let subject = args.subject.clone().unwrap_or_else(|| format!("bench.request.{:x}", run_number()));
@@ -89,7 +91,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         .block_on(Requester::start(link, subject, args.size, args.timeout))
         .hint("start one with 'glocal reply', or leave out --subject")?;
     let mut progress = Progress::start(args.report.progress);
-    let (watch, cpu, start) = (Watch::start(), args.cpu.read(), Instant::now());
+    let watch = Watch::start();
+    let cpu = args.cpu.read();
+    let start = Instant::now();
     let duration = args.duration.or_else(|| args.requests.is_none().then_some(DURATION));
     let ticks_late = if let Some(rate) = args.rate {
         let schedule = Schedule::new(start, rate);
@@ -103,7 +107,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Latency::default()
     };
     let took = start.elapsed().as_secs_f64();
-    let (requests, tool_late) = (requester.results().ended(), watch.take());
+    let requests = requester.results().ended();
+    let tool_late = watch.take();
     let cpu = [cpu.per_million(requests)];
     progress.end();
     requesting.block_on(requester.close());
@@ -119,7 +124,8 @@ fn print_results(
     cpu: &[Vec<(String, f64)>],
     (ticks_late, tool_late): (&Latency, &Latency),
 ) -> anyhow::Result<ExitCode> {
-    let (requests, failed) = (results.ended(), results.failed);
+    let requests = results.ended();
+    let failed = results.failed;
     if results.latency.count() == 0
         && let Some(error) = results.failure.take()
     {

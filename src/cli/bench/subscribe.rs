@@ -62,7 +62,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let link = place.connect(Wants::once(Class::Live)).await?;
         let mut feed = link.subscribe(&args.filter).await?;
         report_ready(args.ready_file.as_deref())?;
-        let (mut received, done) = (Received::default(), AtomicU64::new(0));
+        let mut received = Received::default();
+        let done = AtomicU64::new(0);
         let listening = async {
             tokio::select! {
                 ended = received.listen(&mut feed, args.count, &done) => ended,
@@ -86,8 +87,9 @@ fn print_results(args: &Args, received: &Received, counts: &Counts) -> anyhow::R
     let flows = &received.flows;
     let seconds = received.seconds();
     let per = |value: u64| if seconds > 0.0 { value as f64 / seconds } else { 0.0 };
-    let (gaps, doubled, misordered) =
-        (flows.sum(FlowCount::gaps), flows.sum(|count| count.doubled), flows.sum(|count| count.misordered));
+    let gaps = flows.sum(FlowCount::gaps);
+    let doubled = flows.sum(|count| count.doubled);
+    let misordered = flows.sum(|count| count.misordered);
     let json = json!({
         "mode": "sub", "protocol": args.link.protocol, "messages": flows.messages, "bytes": flows.bytes,
         "seconds": seconds, "messages_per_s": per(flows.messages), "bytes_per_s": per(flows.bytes),

@@ -88,7 +88,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.duration.is_zero() {
         return Err(usage("--duration 0 measures nothing", "choose at least one second"));
     }
-    let (from, to) = (args.link.place()?, args.link.saved_or_place(args.to.as_deref())?);
+    let from = args.link.place()?;
+    let to = args.link.saved_or_place(args.to.as_deref())?;
     let floods = args
         .flood
         .iter()
@@ -175,13 +176,15 @@ struct Ends {
 
 impl Ends {
     fn connect(args: &Args, from: &Place, to: &Place) -> anyhow::Result<Self> {
-        let (publishing, listening) = (runtime("victim-out", 1)?, runtime("victim-in", 1)?);
+        let publishing = runtime("victim-out", 1)?;
+        let listening = runtime("victim-in", 1)?;
         let wants = Wants::once(args.victim_class);
         let publisher = publishing.block_on(from.connect(wants)).context("the victim's publisher")?;
         let subscriber = listening.block_on(to.connect(wants)).context("the victim's subscriber")?;
         same_tenant(&publisher, &subscriber)?;
         fits(&publisher, args.size, "--size")?;
-        let (run, arrivals) = (run_number(), Arrivals::start());
+        let run = run_number();
+        let arrivals = Arrivals::start();
         let subject = format!("bench.victim.{run:x}");
         let mut feed = listening.block_on(subscriber.subscribe(&subject)).context("the victim's subscriber")?;
         let arrived = arrivals.clone();
@@ -241,7 +244,8 @@ struct Found {
 impl Found {
     /// Returns the latency during the flood, divided by that alone. Returns `None` without latencies.
     fn ratio(&self, of: fn(&Latency) -> u64) -> Option<f64> {
-        let (alone, beside) = (&self.alone.0.flows.latency, &self.beside.0.flows.latency);
+        let alone = &self.alone.0.flows.latency;
+        let beside = &self.beside.0.flows.latency;
         (alone.count() > 0 && beside.count() > 0).then(|| of(beside) as f64 / of(alone).max(1) as f64)
     }
 

@@ -102,7 +102,8 @@ impl Field<'_> {
 
     /// Checks that a tenant name in headers or payload has no effect.
     async fn tenant_inside(&self) -> anyhow::Result<String> {
-        let (mut headers, text) = (Headers::default(), r#"{"tenant":"tenantB"}"#);
+        let mut headers = Headers::default();
+        let text = r#"{"tenant":"tenantB"}"#;
         headers.add("cresco_tenant", "tenantB")?;
         let publish = Publish { headers, ..Publish::new("demo.hello", text) };
         self.cast.player(ALICE)?.publish(publish).await?;
@@ -184,7 +185,8 @@ impl Field<'_> {
     }
 
     async fn odd(&self, story: &mut Story) -> anyhow::Result<()> {
-        let (own, mallory) = (tenant("tenantA")?, label("mallory")?);
+        let own = tenant("tenantA")?;
+        let mallory = label("mallory")?;
         for (what, oddity, reason) in [
             ("no O", Oddity::NoTenant, Deny::CertNoTenant),
             ("O=tenantA, O=cresco-system", Oddity::TwoTenants, Deny::CertAmbiguousTenant),
@@ -214,7 +216,9 @@ impl Field<'_> {
     }
 
     async fn stolen_ca(&self, story: &mut Story) -> anyhow::Result<()> {
-        let (a, b, mallory) = (label("region-a")?, label("region-b")?, label("mallory")?);
+        let a = label("region-a")?;
+        let b = label("region-b")?;
+        let mallory = label("mallory")?;
         let own = tenant("tenantA")?;
         for (what, forged) in [
             ("tenantD, which region-b alone may issue", self.ca_a.leaf(&tenant("tenantD")?, &mallory, Oddity::None)?),
@@ -225,7 +229,8 @@ impl Field<'_> {
             story.attack(&format!("11 region-a's CA signs {what}"), &refused)?;
         }
         let node = self.ca_a.leaf_in(&tenant(OPERATOR)?, &b, &label("broker-b")?, Oddity::NodeName)?;
-        let (at, hello) = (self.mesh.ready(GLOBAL)?.bridge, raw::frames(&[bridge_hello()])?);
+        let at = self.mesh.ready(GLOBAL)?.bridge;
+        let hello = raw::frames(&[bridge_hello()])?;
         let end = raw::dial(self.fabric, (Scheme::Quic, at), ALPN_BRIDGE, raw::forged(&node), &hello).await;
         let refused = self.handshake(GLOBAL, &uid(&node), end, Deny::IssuerBinding).await;
         story.attack(&format!("11 region-a's CA signs the broker {REGION_B}"), &refused)?;
@@ -252,8 +257,10 @@ impl Field<'_> {
     /// Connects with a forged certificate over QUIC and over TLS/TCP. The broker must refuse both handshakes and count
     /// both with this reason.
     async fn client(&self, node: &str, forged: &Forged, reason: Deny) -> anyhow::Result<String> {
-        let (ready, hello) = (self.mesh.ready(node)?, after_hello("mallory", |_| Ok(()))?);
-        let (uid, label) = (uid(forged), format!("reason=\"{}\"", reason.code()));
+        let ready = self.mesh.ready(node)?;
+        let hello = after_hello("mallory", |_| Ok(()))?;
+        let uid = uid(forged);
+        let label = format!("reason=\"{}\"", reason.code());
         let before = self.mesh.metric(node, REFUSED, &label).await?;
         let end =
             raw::dial(self.fabric, (Scheme::Quic, ready.native_quic), ALPN_NATIVE, raw::forged(forged), &hello).await;

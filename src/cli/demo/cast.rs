@@ -168,12 +168,14 @@ impl Cast {
     /// Checks that an agent has received no unexpected message. Sends a marker of its own tenant in every class. In
     /// each class, an unexpected message would arrive before the marker.
     pub(super) async fn received_nothing(&self, who: Agent, marked_by: Agent) -> anyhow::Result<()> {
-        let (who, friend) = (self.player(who)?, self.player(marked_by)?);
+        let who = self.player(who)?;
+        let friend = self.player(marked_by)?;
         let number = self.number();
         for class in Class::ALL {
             friend.send(class, MARK, &format!("{} {number}", friend.agent.tenant)).await?;
         }
-        let (mut seen, mut foreign) = (BTreeSet::new(), None);
+        let mut seen = BTreeSet::new();
+        let mut foreign = None;
         while seen.len() < Class::ALL.len() {
             let message = who.receive_any().await?;
             match who.number_of_mark(&message) {
@@ -184,7 +186,8 @@ impl Cast {
             }
         }
         let Some(message) = foreign else { return Ok(()) };
-        let (name, sender) = (message.subject(), message.sender().unwrap_or("nobody"));
+        let name = message.subject();
+        let sender = message.sender().unwrap_or("nobody");
         anyhow::bail!("{} RECEIVED '{name}' of {sender}, which it must not see", who.name())
     }
 

@@ -25,17 +25,20 @@ for pid in $pids; do while ours "$pid"; do sleep 0.1; done; done
 
 /// Saves the contexts, keeps the brokers running and prints the commands.
 pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, folder: &Folder) -> anyhow::Result<()> {
-    let (program, dir) = (program()?, &folder.path);
+    let program = program()?;
+    let dir = &folder.path;
     let contexts = dir.join("contexts");
     let store = Store { dir: contexts.clone() };
     for agent in AGENTS {
         let (cert, key) = fabric.identity(agent);
-        let (server, root) = (vec![format!("tls://{}", mesh.ready(agent.node())?.native_tcp)], fabric.root());
+        let server = vec![format!("tls://{}", mesh.ready(agent.node())?.native_tcp)];
+        let root = fabric.root();
         store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), node: None })?;
     }
     let socket = word(&mesh.ready(REGION_A)?.socket);
     let pids: Vec<String> = mesh.keep().iter().map(ToString::to_string).collect();
-    let (pids, stop) = (pids.join(" "), dir.join("stop.sh"));
+    let pids = pids.join(" ");
+    let stop = dir.join("stop.sh");
     let dir = word(dir);
     let contexts_word = word(&contexts);
     // A shell reads the value of an alias twice: when it is defined, and when it is used.

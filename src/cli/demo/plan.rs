@@ -112,7 +112,8 @@ impl Fabric {
     /// Makes the certificates, the signed bundle and the configurations of all brokers in `dir`.
     pub(super) fn make(dir: &Path) -> anyhow::Result<Self> {
         let text = text();
-        let (file, out) = (dir.join("fabric.toml"), dir.join("fabric"));
+        let file = dir.join("fabric.toml");
+        let out = dir.join("fabric");
         std::fs::write(&file, &text).with_context(|| format!("cannot write '{}'", file.display()))?;
         let plan = Plan::parse(&text, "fabric.toml")?;
         let applied = glocal_fabric::apply(&plan, &out, &mut |_| ())?;

@@ -54,7 +54,8 @@ pub(super) enum End {
 
 /// Returns the identity of a forged certificate.
 pub(super) fn forged(forged: &Forged) -> Option<Identity> {
-    let (certificate, key) = (PemSource::Text(forged.chain_pem()), PemSource::Text(forged.key_pem().to_owned()));
+    let certificate = PemSource::Text(forged.chain_pem());
+    let key = PemSource::Text(forged.key_pem().to_owned());
     Some(Identity { certificate, key })
 }
 
@@ -131,7 +132,9 @@ async fn converse(mut stream: impl AsyncRead + AsyncWrite + Unpin, sent: &[u8]) 
         stream.flush().await
     }
     .await;
-    let (mut received, mut welcome, mut denied) = (BytesMut::new(), None, Vec::new());
+    let mut received = BytesMut::new();
+    let mut welcome = None;
+    let mut denied = Vec::new();
     loop {
         while let Some(control) = next_control(&mut received)? {
             match control {

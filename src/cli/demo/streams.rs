@@ -21,7 +21,10 @@ const LEASE: Duration = Duration::from_millis(100);
 pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
     story.section("A work queue: published in region-a, stored at the global broker, processed in region-b")?;
     let streams = |agent| cast.player(agent).map(|player| player.client.streams(PATIENCE));
-    let (alice, anna, bob, berta) = (streams(ALICE)?, streams(ANNA)?, streams(BOB)?, streams(BERTA)?);
+    let alice = streams(ALICE)?;
+    let anna = streams(ANNA)?;
+    let bob = streams(BOB)?;
+    let berta = streams(BERTA)?;
     let created = tokio::try_join!(create(&alice), create(&bob));
     let created = created.map(|_| format!("{DELIVERIES} deliveries, leases of {} ms", LEASE.as_millis()));
     story.step("tenantA and tenantB each create the queue 'invoices'", &created)?;

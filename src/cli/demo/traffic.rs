@@ -49,7 +49,8 @@ pub(super) async fn run(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::
 }
 
 fn whoami(player: &Player) -> anyhow::Result<String> {
-    let (session, agent) = (player.client.whoami(), player.agent);
+    let session = player.client.whoami();
+    let agent = player.agent;
     let role = if agent.tenant == SUPERUSER { "SUPERUSER" } else { "TENANT" };
     let found = (session.tenant.as_str(), session.role.as_str(), session.region.as_deref(), session.agent.as_deref());
     let expected = (agent.tenant, role, Some(agent.region), Some(agent.name));
@@ -66,9 +67,11 @@ fn whoami(player: &Player) -> anyhow::Result<String> {
 async fn hello(cast: &Cast, from: Agent, to: Agent, class: Class) -> anyhow::Result<String> {
     let text = format!("hello {}", cast.number());
     let sent = Instant::now();
-    let (sending, receiving) = (cast.player(from)?.send(class, "demo.hello", &text), cast.player(to)?.receive());
+    let sending = cast.player(from)?.send(class, "demo.hello", &text);
+    let receiving = cast.player(to)?.receive();
     let (acknowledged, message) = tokio::join!(sending, async { receiving.await.map(|m| (m, sent.elapsed())) });
-    let (acknowledged, (message, took)) = (acknowledged?, message?);
+    let acknowledged = acknowledged?;
+    let (message, took) = message?;
     expect(&message, "demo.hello", &text, from)?;
     anyhow::ensure!(message.class() == class, "it arrived as {}", message.class().as_str());
     let acknowledged = acknowledged.map_or("", |_| ", acknowledged");
@@ -89,7 +92,9 @@ pub(super) fn expect(message: &Message, subject: &str, text: &str, from: Agent) 
 }
 
 async fn request_reply(story: &mut Story, cast: &Cast) -> anyhow::Result<()> {
-    let (alice, anna, bob) = (cast.player(ALICE)?, cast.player(ANNA)?, cast.player(BOB)?);
+    let alice = cast.player(ALICE)?;
+    let anna = cast.player(ANNA)?;
+    let bob = cast.player(BOB)?;
     let mut service = anna.client.subscribe("svc.time", None).await?;
     cast.reach(alice, anna).await?;
     let answered = async {
@@ -99,7 +104,8 @@ async fn request_reply(story: &mut Story, cast: &Cast) -> anyhow::Result<()> {
             request.respond("tea time").await.context("the answer was not sent")
         });
         answer?;
-        let (reply, took) = (reply?, sent.elapsed());
+        let reply = reply?;
+        let took = sent.elapsed();
         anyhow::ensure!(reply.payload() == b"tea time", "another answer came");
         Ok(format!("{} answered after {}, four hops in all", anna.name(), short(took)))
     };
@@ -116,7 +122,9 @@ async fn request_reply(story: &mut Story, cast: &Cast) -> anyhow::Result<()> {
 
 /// Checks that exactly one member of a queue group receives each message.
 async fn queue(cast: &Cast) -> anyhow::Result<String> {
-    let (amos, alice, anna) = (cast.player(AMOS)?, cast.player(ALICE)?, cast.player(ANNA)?);
+    let amos = cast.player(AMOS)?;
+    let alice = cast.player(ALICE)?;
+    let anna = cast.player(ANNA)?;
     let mut in_a = alice.client.subscribe("jobs.*", Some("workers")).await?;
     let mut in_b = anna.client.subscribe("jobs.*", Some("workers")).await?;
     cast.reach(amos, alice).await?;
@@ -131,11 +139,14 @@ async fn queue(cast: &Cast) -> anyhow::Result<String> {
     let take = |subscription: &mut Subscription| {
         std::iter::from_fn(|| subscription.try_next().map(|m| m.subject().to_owned())).collect::<Vec<_>>()
     };
-    let (a, b) = (take(&mut in_a), take(&mut in_b));
+    let a = take(&mut in_a);
+    let b = take(&mut in_b);
     let mut all: Vec<&String> = a.iter().chain(&b).collect();
     all.sort();
     all.dedup();
-    let (had_a, had_b, distinct) = (a.len(), b.len(), all.len());
+    let had_a = a.len();
+    let had_b = b.len();
+    let distinct = all.len();
     anyhow::ensure!(had_a + had_b == JOBS && distinct == JOBS, "{had_a} + {had_b} copies of {distinct} jobs arrived");
     anyhow::ensure!(had_a > 0 && had_b > 0, "one member did all the work: {had_a} and {had_b}");
     Ok(format!("each done once: {had_a} by {}, {had_b} by {}", alice.name(), anna.name()))
@@ -146,10 +157,12 @@ async fn superuser(cast: &Cast) -> anyhow::Result<String> {
     let mut all = admin.client.subscribe("T.*.>", None).await?;
     let mut took = Vec::new();
     for agent in [ALICE, BOB] {
-        let (player, seen) = (cast.player(agent)?, format!("seen.{}", cast.number()));
+        let player = cast.player(agent)?;
+        let seen = format!("seen.{}", cast.number());
         await_observer(player, &mut all, &seen).await?;
         let sent = Instant::now();
-        let (wanted, text) = (format!("T.{}.live.seen.me", agent.tenant), "for whoever may look");
+        let wanted = format!("T.{}.live.seen.me", agent.tenant);
+        let text = "for whoever may look";
         player.send(Class::Live, "seen.me", text).await?;
         loop {
             let message = next(&mut all).await?;
@@ -182,7 +195,8 @@ async fn await_observer(from: &Player, all: &mut Subscription, subject: &str) ->
 /// Checks that tenantC crosses only the edge that allows it.
 async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()> {
     let count = async |node, key| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), key));
-    let (in_before, out_before) = (count(GLOBAL, "relayed_in").await?, count(GLOBAL, "relayed_out").await?);
+    let in_before = count(GLOBAL, "relayed_in").await?;
+    let out_before = count(GLOBAL, "relayed_out").await?;
     for class in Class::ALL {
         let what = format!("tenantC {} → 'demo.hello' [{}] over edge-a", CAROL.address(), class.as_str());
         story.step(&what, &hello(cast, CAROL, CHRIS, class).await)?;
@@ -281,7 +295,8 @@ pub(super) async fn refused(
 
 async fn logged(mesh: &Mesh, player: &Player, denied: &Denied, code: &str) -> anyhow::Result<String> {
     anyhow::ensure!(denied.code == code, "refused as {}, not as {code}", denied.code);
-    let (access, uid) = (denied.access.as_str(), player.client.whoami().uid.clone());
+    let access = denied.access.as_str();
+    let uid = player.client.whoami().uid.clone();
     let begins = format!("DENY {access} '{}'", denied.subject);
     let line = mesh.log_line(player.agent.node(), &[&begins, &uid]).await?;
     let (_, reason) = line.rsplit_once(" : ").context("the log line has no reason")?;

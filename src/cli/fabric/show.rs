@@ -130,7 +130,8 @@ fn bundle_document(bundle: &Bundle, verified: bool, state: &str) -> Value {
         .nodes
         .iter()
         .map(|n| {
-            let (nats, nats_ws) = (n.clients.nats.as_ref(), n.clients.nats_ws.as_ref());
+            let nats = n.clients.nats.as_ref();
+            let nats_ws = n.clients.nats_ws.as_ref();
             json!({
                 "node": n.node.to_string(), "tenant": n.tenant.as_str(), "issuers": texts(&n.issuers),
                 "nats": nats.map(ToString::to_string), "nats_ws": nats_ws.map(ToString::to_string),

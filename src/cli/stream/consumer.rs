@@ -87,7 +87,8 @@ pub(super) struct Seek {
 pub(super) async fn seek(home: &Home, args: Seek) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
     let answer = consumer.ask(home, "RESET", json!({ "seq": args.sequence })).await?;
-    let (next, pending) = (number(&answer, "/reset_seq"), counted(number(&answer, "/num_pending"), "message"));
+    let next = number(&answer, "/reset_seq");
+    let pending = counted(number(&answer, "/num_pending"), "message");
     home.say(&answer, &format!("{} continues at message {next}, with {pending} pending", consumer.title))
 }
 

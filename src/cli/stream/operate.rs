@@ -181,7 +181,8 @@ pub(super) struct Import {
 /// Runs `glocal stream import`.
 pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import) -> anyhow::Result<ExitCode> {
     let read = |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", name(&path)));
-    let (key, mut input) = (key_file.map(read).transpose()?, File::open(&file).with_context(|| name(&file))?);
+    let key = key_file.map(read).transpose()?;
+    let mut input = File::open(&file).with_context(|| name(&file))?;
     let mut socket = send(common.broker, if replace { Action::Replace } else { Action::Import }, Some(&tenant), key)?;
     // A broker that refuses the file stops reading. Its answer tells the reason.
     let closed = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
@@ -203,7 +204,8 @@ pub(super) fn send(
     let path = broker.socket()?;
     let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
     let mut socket = connected.hint("is the broker running, and is this its state_dir?")?;
-    let (tenant, key) = (tenant.map(ToString::to_string), key.map(|key| key.text().to_string()));
+    let tenant = tenant.map(ToString::to_string);
+    let key = key.map(|key| key.text().to_string());
     writeln!(socket, "stream {}", serde_json::to_string(&Request { action, tenant, key })?)?;
     Ok(socket)
 }

@@ -89,7 +89,9 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             let about = if args.lines { format!("line {line}") } else { subject.clone() };
             match storing.stored().await {
                 Ok(stored) => {
-                    let (stream, seq, duplicate) = (stored.stream, stored.seq, stored.duplicate);
+                    let stream = stored.stream;
+                    let seq = stored.seq;
+                    let duplicate = stored.duplicate;
                     let text = match (duplicate, subject == args.subject) {
                         (true, _) => format!("{about} was already stored in {stream} as message {seq}"),
                         (_, true) => format!("{about} is stored in {stream} as message {seq}"),

@@ -19,7 +19,8 @@ pub(super) struct List {}
 pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
     let streams = home.list("streams", "STREAM.LIST", "streams").await?;
     let row = |info: &Value| {
-        let (name, state) = (text(at(info, "/config"), "name"), at(info, "/state"));
+        let name = text(at(info, "/config"), "name");
+        let state = at(info, "/state");
         let size = show_size(number(state, "/bytes"));
         vec![name, kind(info), text(state, "messages"), size, text(state, "consumer_count"), subjects(info)]
     };
@@ -47,7 +48,8 @@ pub(super) struct Info {
 pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<ExitCode> {
     let info = home.ask(&stream, &format!("STREAM.INFO.{stream}"), Value::Null).await?;
     let consumers = home.list(&stream, &format!("CONSUMER.LIST.{stream}"), "consumers").await?;
-    let (config, state) = (at(&info, "/config"), at(&info, "/state"));
+    let config = at(&info, "/config");
+    let state = at(&info, "/state");
     let positive = |pointer| Some(number(&info, pointer)).filter(|number| *number > 0);
     let edge =
         |seq, time| positive("/state/messages").map(|_| format!("{} at {}", text(state, seq), text(state, time)));

@@ -84,14 +84,17 @@ impl Broker {
         let acceptor = TlsAcceptor::from(Arc::new(server_config(pki, leaf, alpn)));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let broker = Self::new(format!("tls://{}", listener.local_addr().unwrap()));
-        let (seen, is_away, stop) = (broker.seen.clone(), Arc::clone(&broker.is_away), broker.stop.clone());
+        let seen = broker.seen.clone();
+        let is_away = Arc::clone(&broker.is_away);
+        let stop = broker.stop.clone();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             loop {
                 let (tcp, _) = listener.accept().await.unwrap();
                 if is_away.load(Ordering::SeqCst) {
                     continue;
                 }
-                let (acceptor, seen) = (acceptor.clone(), seen.clone());
+                let acceptor = acceptor.clone();
+                let seen = seen.clone();
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(tcp).await {
                         let (reader, writer) = tokio::io::split(stream);
@@ -109,7 +112,8 @@ impl Broker {
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let endpoint = quinn::Endpoint::server(config, any).unwrap();
         let broker = Self::new(format!("quic://{}", endpoint.local_addr().unwrap()));
-        let (seen, stop) = (broker.seen.clone(), broker.stop.clone());
+        let seen = broker.seen.clone();
+        let stop = broker.stop.clone();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             while let Some(incoming) = endpoint.accept().await {
                 let seen = seen.clone();
@@ -230,7 +234,8 @@ impl Session {
     }
 
     fn deny(&mut self, access: u8, id: u64, subject: String) {
-        let (code, text) = ("cross-tenant".to_owned(), "not yours".to_owned());
+        let code = "cross-tenant".to_owned();
+        let text = "not yours".to_owned();
         self.send(control::Denied { access, id, subject, code, text, retry_after_ms: None });
     }
 
@@ -268,7 +273,8 @@ impl Session {
             let mut ext = ExtBuilder::new();
             ext.subs(sids).sender_text("region-a/agent");
             let head = DataHead::new(DataKind::Deliver, Some(class));
-            let (name, reply) = (frame.name, frame.reply);
+            let name = frame.name;
+            let reply = frame.reply;
             head.encode_into(&mut self.out, ext.bytes().unwrap(), name, reply, frame.headers, frame.payload).unwrap();
         } else if !frame.reply.is_empty() {
             let reply = String::from_utf8(frame.reply.to_vec()).unwrap();

@@ -59,7 +59,8 @@ impl Pki {
     pub(crate) fn new() -> Self {
         let root_key = KeyPair::generate().unwrap();
         let root = authority("test root").self_signed(&root_key).unwrap();
-        let (root_pem, root_der) = (root.pem(), root.der().clone());
+        let root_pem = root.pem();
+        let root_der = root.der().clone();
         let issuer = Issuer::new(authority("test root"), root_key);
         let region_key = KeyPair::generate().unwrap();
         let region = authority("region-a CA").signed_by(&region_key, &issuer).unwrap();

@@ -84,9 +84,11 @@ async fn files_are_named_when_they_are_wrong() {
         std::fs::write(&path, text).unwrap();
         PemSource::File(path)
     };
-    let (agent, other) = (pki.agent("agent"), pki.agent("other"));
+    let agent = pki.agent("agent");
+    let other = pki.agent("other");
     let base = ConnectOptions::new(vec!["127.0.0.1:1".parse().unwrap()], file("root.pem", &pki.root_pem));
-    let (cert, key) = (file("agent.pem", &agent.chain_pem), file("agent.key", &agent.key_pem()));
+    let cert = file("agent.pem", &agent.chain_pem);
+    let key = file("agent.key", &agent.key_pem());
     base.clone().identity(cert.clone(), key.clone()).check().unwrap();
 
     let missing = PemSource::File(dir.path().join("missing.pem"));

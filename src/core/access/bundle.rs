@@ -102,7 +102,8 @@ impl Head {
     /// Returns the middle of the head's validity. From then on the head should be signed again.
     #[must_use]
     pub const fn half_life(&self) -> UnixTime {
-        let (issued, expires) = (self.issued.0, self.expires.0);
+        let issued = self.issued.0;
+        let expires = self.expires.0;
         UnixTime(issued.saturating_add(expires.saturating_sub(issued) / 2))
     }
 

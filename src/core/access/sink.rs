@@ -85,7 +85,8 @@ impl Sink {
                 (destination, access.ok_or(SinkError::UnknownAccess)?)
             }
         };
-        let (source, destination) = (source.trim(), destination.trim());
+        let source = source.trim();
+        let destination = destination.trim();
         let is_of_tenants = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '*' | '?');
         if source.is_empty() {
             Err(SinkError::NoSource)
@@ -146,7 +147,8 @@ impl fmt::Display for Sink {
 /// After a mismatch, only the last `*` takes one more character. Earlier ones need not change, because the last one can
 /// take all characters that they would. So the work is at most the product of both lengths.
 fn fits(pattern: &str, text: &str, is_one: impl Fn(char) -> bool) -> bool {
-    let (mut pattern, mut text) = (pattern.chars(), text.chars());
+    let mut pattern = pattern.chars();
+    let mut text = text.chars();
     // Pattern after its last `*`, and the text that follows the characters of this `*`.
     let mut last: Option<(Chars<'_>, Chars<'_>)> = None;
     loop {
@@ -163,7 +165,8 @@ fn fits(pattern: &str, text: &str, is_one: impl Fn(char) -> bool) -> bool {
             (_, Some(_)) => {
                 let Some((after, rest)) = &mut last else { return false };
                 rest.next();
-                (pattern, text) = (after.clone(), rest.clone());
+                pattern = after.clone();
+                text = rest.clone();
             }
         }
     }

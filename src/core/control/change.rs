@@ -88,7 +88,8 @@ impl Control {
         let accepts = self.mesh.allowed(&handle, &accepts);
         let sends = sends.and(&accepts);
         let Some(state) = self.mesh.live_mut(edge) else { return Vec::new() };
-        let (sent, accepted) = (handle.effective(), handle.accepted());
+        let sent = handle.effective();
+        let accepted = handle.accepted();
         let lost: Vec<_> = accepted.minus(&accepts).iter().collect();
         let unsent: Vec<_> = sent.minus(&sends).iter().collect();
         let come: Vec<_> = accepts.minus(&accepted).iter().collect();
@@ -148,8 +149,10 @@ impl Control {
 
     fn narrow_to_bundle(&mut self, key: EdgeKey, now: Time) -> Vec<Narrowed> {
         let Some(state) = self.mesh.live(key) else { return Vec::new() };
-        let (sent, accepted) = (state.edge.effective(), state.edge.accepted());
-        let (sends, accepts) = (self.mesh.allowed(&state.edge, &sent), self.mesh.allowed(&state.edge, &accepted));
+        let sent = state.edge.effective();
+        let accepted = state.edge.accepted();
+        let sends = self.mesh.allowed(&state.edge, &sent);
+        let accepts = self.mesh.allowed(&state.edge, &accepted);
         if accepted.minus(&accepts).is_empty() && sent.minus(&sends).is_empty() {
             // The peer may still have the older bundle.
             state.edge.excuse(now);
@@ -165,7 +168,8 @@ impl Control {
             match answer {
                 Ok(reach) => self.rescope(&record, reach.tenants()),
                 Err(reason) => {
-                    let (port, filter) = (Arc::clone(record.sub.port()), record.sub.filter().to_string());
+                    let port = Arc::clone(record.sub.port());
+                    let filter = record.sub.filter().to_string();
                     self.forget(&record);
                     refused.push(Refused { port, sid: record.sub.sid(), filter, reason });
                 }

@@ -363,7 +363,9 @@ impl Interests {
 
     /// Sends the requests to reachable origins of `tenant` that are due.
     fn ask(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
-        let (now, next, routed) = (mesh.now, &mut self.next_stream, &mut self.routed);
+        let now = mesh.now;
+        let next = &mut self.next_stream;
+        let routed = &mut self.routed;
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         let mut doubted = false;
         for (origin, followed) in following.origins.iter_mut().filter(|(_, followed)| followed.in_reach) {

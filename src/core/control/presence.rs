@@ -178,14 +178,16 @@ impl Presences {
 
     /// Sends a record for the neighbour alone.
     fn send_to_neighbour(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, record: Record) {
-        let (origin, incarnation) = (mesh.topology.own(), mesh.topology.incarnation());
+        let origin = mesh.topology.own();
+        let incarnation = mesh.topology.incarnation();
         self.outgoing.push(Outgoing { edge, tenant, origin, incarnation, record });
     }
 
     /// Sends all known statements of a tenant over an edge. Returns false and sends nothing if there are none and the peer does
     /// not wait for them.
     pub(super) fn send_lists(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, awaited: bool) -> bool {
-        let (own, incarnation) = (mesh.topology.own(), mesh.topology.incarnation());
+        let own = mesh.topology.own();
+        let incarnation = mesh.topology.incarnation();
         let state = self.tenants.get(&tenant);
         let known: Vec<_> = state.into_iter().flat_map(|state| state.statements(own, incarnation)).collect();
         if known.is_empty() && !awaited {

@@ -117,7 +117,8 @@ impl World {
         let key = EdgeKey(u32::try_from(edge).unwrap());
         let set = self.allowed(edge);
         let incarnation = |w: &Self, n: usize| w.nodes[n].topology().incarnation();
-        let (ia, ib) = (incarnation(self, a), incarnation(self, b));
+        let ia = incarnation(self, a);
+        let ib = incarnation(self, b);
         let from_a = self.nodes[a].edge_up(key, set.clone(), ib);
         let from_b = self.nodes[b].edge_up(key, set, ia);
         self.nodes[a].edge_ready(key, from_b);
@@ -182,7 +183,8 @@ impl World {
             return;
         }
         self.routed += 1;
-        let (origin, incarnation) = (self.nodes[from].topology().own(), self.nodes[from].topology().incarnation());
+        let origin = self.nodes[from].topology().own();
+        let incarnation = self.nodes[from].topology().incarnation();
         match routed.message {
             Message::Pull(pull) => self.nodes[to].pull(routed.tenant, origin, incarnation, pull).unwrap(),
             Message::Update(update) => self.nodes[to].update(routed.tenant, origin, incarnation, update),
@@ -276,7 +278,8 @@ impl World {
 #[test]
 fn interest_crosses_two_hops_and_dies_with_the_last_subscriber() {
     let mut world = World::joined();
-    let (s1, s2) = (world.session("tenantA", Role::Tenant), world.session("tenantA", Role::Tenant));
+    let s1 = world.session("tenantA", Role::Tenant);
+    let s2 = world.session("tenantA", Role::Tenant);
     world.subscribe(2, &s1, 1, "orders.*", None);
     world.subscribe(2, &s2, 1, "orders.*", None);
     let expected = vec![("a-global".to_owned(), vec!["region-b/b".to_owned()])];
@@ -326,7 +329,8 @@ fn subscriptions_made_before_the_edge_are_synced_and_the_view_knows_when() {
 fn records_from_where_an_origin_cannot_be_are_refused() {
     let mut world = World::joined();
     let key = |t: &str| world.tenants[0].by_id(t).unwrap().key();
-    let (a, b) = (key("tenantA"), key("tenantB"));
+    let a = key("tenantA");
+    let b = key("tenantB");
     let record = || Record::Presence { seq: 1, present: true };
     let own = world.nodes[1].brokers().own().unwrap();
     let far = world.nodes[1].brokers().index(&node(NODES[2])).unwrap();

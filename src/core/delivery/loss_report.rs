@@ -91,9 +91,11 @@ impl Sent {
             return Some(0);
         }
         if incarnation > self.incarnation {
-            (self.incarnation, self.earlier) = (incarnation, self.arrived);
+            self.incarnation = incarnation;
+            self.earlier = self.arrived;
         }
-        (self.covered, self.waiting) = (copies, None);
+        self.covered = copies;
+        self.waiting = None;
         self.arrived = self.arrived.max(self.earlier.saturating_add(received)).min(self.copies);
         let missing = copies.saturating_sub(self.arrived.saturating_add(self.lost));
         // Copies on another path may still arrive: only those that are missing twice are lost.
@@ -110,7 +112,8 @@ impl Sent {
         }
         let lost = self.open();
         self.lost += lost;
-        (self.missing, self.waiting) = (0, None);
+        self.missing = 0;
+        self.waiting = None;
         lost
     }
 }
@@ -298,7 +301,8 @@ mod tests {
     fn arrivals_are_counted_by_incarnation() {
         let loss_reports = LossReports::default();
         let origin = BrokerIndex(1);
-        let (old, new) = (loss_reports.of(origin, 1), loss_reports.of(origin, 2));
+        let old = loss_reports.of(origin, 1);
+        let new = loss_reports.of(origin, 2);
         for (counts, class) in [(&old, Class::Live), (&new, Class::Live), (&new, Class::Tele), (&new, Class::Bulk)] {
             arrived(counts, class);
         }
@@ -312,29 +316,32 @@ mod tests {
     }
 
     proptest! {
-        /// Copies go in batches. Some are lost, and some batches take a slower path. In the end every copy has arrived
-        /// or is counted as lost, once.
-        #[test]
-        fn every_copy_is_accounted_for_once(steps in proptest::collection::vec((0u64..20, 0u64..20, any::<bool>()), 1..40)) {
-            let mut sent = Sent::default();
-            let (mut received, mut late, mut counted, mut truly) = (0, 0, 0, 0);
-            let ask = |sent: &mut Sent, received| {
-                let copies = sent.ask(LATER);
-                sent.answer(1, copies, received).unwrap()
-            };
-            for (copies, lost, slow) in steps {
-                let lost = lost.min(copies);
-                sent.add(copies);
-                truly += lost;
-                let slower = if slow && late == 0 { copies - lost } else { 0 };
-                received += late + copies - lost - slower;
-                late = slower;
-                counted += ask(&mut sent, received);
+            /// Copies go in batches. Some are lost, and some batches take a slower path. In the end every copy has arrived
+            /// or is counted as lost, once.
+            #[test]
+            fn every_copy_is_accounted_for_once(steps in proptest::collection::vec((0u64..20, 0u64..20, any::<bool>()), 1..40)) {
+                let mut sent = Sent::default();
+    let mut received = 0;
+    let mut late = 0;
+    let mut counted = 0;
+    let mut truly = 0;
+                let ask = |sent: &mut Sent, received| {
+                    let copies = sent.ask(LATER);
+                    sent.answer(1, copies, received).unwrap()
+                };
+                for (copies, lost, slow) in steps {
+                    let lost = lost.min(copies);
+                    sent.add(copies);
+                    truly += lost;
+                    let slower = if slow && late == 0 { copies - lost } else { 0 };
+                    received += late + copies - lost - slower;
+                    late = slower;
+                    counted += ask(&mut sent, received);
+                }
+                received += late;
+                counted += ask(&mut sent, received) + ask(&mut sent, received);
+                prop_assert!(sent.is_settled());
+                prop_assert_eq!((received + truly, counted), (sent.copies, truly));
             }
-            received += late;
-            counted += ask(&mut sent, received) + ask(&mut sent, received);
-            prop_assert!(sent.is_settled());
-            prop_assert_eq!((received + truly, counted), (sent.copies, truly));
         }
-    }
 }

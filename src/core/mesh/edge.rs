@@ -308,7 +308,8 @@ mod tests {
 
     #[test]
     fn sets_of_different_lengths_are_compared() {
-        let (small, large) = (TenantSet::from_iter([TenantKey(1)]), TenantSet::from_iter([1, 900].map(TenantKey)));
+        let small = TenantSet::from_iter([TenantKey(1)]);
+        let large = TenantSet::from_iter([1, 900].map(TenantKey));
         assert_eq!(large.minus(&small).iter().collect::<Vec<_>>(), [TenantKey(900)]);
         assert!(small.minus(&large).is_empty());
         assert_eq!(large.and(&small).iter().collect::<Vec<_>>(), [TenantKey(1)]);
@@ -317,7 +318,8 @@ mod tests {
     #[test]
     fn removed_tenants_are_refused_at_once_and_excused_for_a_while() {
         let edge = Edge::new(EdgeKey(0), label("e"), node("r/a"));
-        let (one, two) = (TenantKey(1), TenantKey(2));
+        let one = TenantKey(1);
+        let two = TenantKey(2);
         let version = edge.version();
         edge.set_effective(TenantSet::from_iter([one, two]), true);
         assert_ne!(edge.version(), version);

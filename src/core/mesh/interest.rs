@@ -127,7 +127,8 @@ impl Local {
     pub(crate) fn add(&mut self, interest: Interest) -> Option<Change> {
         let count = self.counts.entry(interest.clone()).or_default();
         *count += 1;
-        let (before, members) = (members(&interest, *count - 1), members(&interest, *count));
+        let before = members(&interest, *count - 1);
+        let members = members(&interest, *count);
         if *count == 1 {
             self.sum.add(interest.digest());
         } else if before == members {
@@ -143,7 +144,8 @@ impl Local {
     pub(crate) fn remove(&mut self, interest: Interest) -> Option<Change> {
         let count = self.counts.get_mut(&interest)?;
         *count -= 1;
-        let (before, members) = (members(&interest, *count + 1), members(&interest, *count));
+        let before = members(&interest, *count + 1);
+        let members = members(&interest, *count);
         if *count == 0 {
             self.counts.remove(&interest);
             self.sum.remove(interest.digest());
@@ -207,7 +209,8 @@ impl List {
 
     /// Adds or changes an entry. Returns its members before, if it existed.
     pub(crate) fn insert(&mut self, interest: Interest, members: Members) -> Option<Members> {
-        let (digest, bytes) = (interest.digest(), interest.held_bytes());
+        let digest = interest.digest();
+        let bytes = interest.held_bytes();
         let before = self.wishes.insert(interest, members);
         if before.is_none() {
             self.sum.add(digest);

@@ -66,7 +66,8 @@ impl RawFilter {
     /// Returns true if there can be a name that both filters match.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
-        let (mut mine, mut others) = (self.tokens(), other.tokens());
+        let mut mine = self.tokens();
+        let mut others = other.tokens();
         loop {
             match (mine.next(), others.next()) {
                 (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,

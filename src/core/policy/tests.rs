@@ -33,7 +33,8 @@ fn read(policy: &Policy, who: &Arc<Principal>, text: &str) -> Result<(Option<Str
 
 #[test]
 fn a_tenant_has_its_own_subtree_and_no_other() {
-    let (policy, alice) = (policy(), principal("acme", "r", "alice", Role::Tenant));
+    let policy = policy();
+    let alice = principal("acme", "r", "alice", Role::Tenant);
     assert_eq!(write(&policy, &alice, "orders.new"), Ok(("acme".into(), Rule::Own)));
     assert_eq!(write(&policy, &alice, "T.acme.bulk.x"), Ok(("acme".into(), Rule::Own)));
     assert_eq!(write(&policy, &alice, "T.beta.live.x"), Err(Deny::CrossTenant));
@@ -47,7 +48,8 @@ fn a_tenant_has_its_own_subtree_and_no_other() {
 
 #[test]
 fn a_superuser_reaches_every_tenant_but_writes_no_advisory() {
-    let (policy, root) = (policy(), principal("cresco-system", "r", "root", Role::Superuser));
+    let policy = policy();
+    let root = principal("cresco-system", "r", "root", Role::Superuser);
     assert_eq!(write(&policy, &root, "T.beta.live.x"), Ok(("beta".into(), Rule::Superuser)));
     assert_eq!(read(&policy, &root, "T.acme.>"), Ok((Some("acme".into()), Rule::Superuser)));
     assert_eq!(read(&policy, &root, "T.*.>"), Ok((None, Rule::Superuser)));
@@ -177,7 +179,8 @@ fn reply_subjects_need_the_requesters_own_permission() {
     let check = |principal: &Arc<Principal>, rule: &Rule, reply: &str| {
         policy.check_reply(principal, acme, (rule, Class::Live), reply.as_bytes())
     };
-    let (own, granted) = (principal("acme", "r", "a", Role::Tenant), principal("beta", "r", "b", Role::Tenant));
+    let own = principal("acme", "r", "a", Role::Tenant);
+    let granted = principal("beta", "r", "b", Role::Tenant);
     assert_eq!(check(&own, &Rule::Own, "answers.x"), Ok(()));
     assert_eq!(check(&own, &Rule::Own, "_INBOX.r.a.1"), Ok(()));
     assert_eq!(check(&own, &Rule::Own, "_INBOX.r.b.1"), Err(Deny::ReplyOwner));
@@ -260,13 +263,15 @@ proptest! {
         name in prop_oneof![nasty_text(), ".*", Just("x".to_owned()), Just("T.beta.live.x".to_owned())],
     ) {
         let policy = policy();
-        let (alice, bob) = (principal("acme", "r", "alice", Role::Tenant), principal("beta", "r", "bob", Role::Tenant));
+let alice = principal("acme", "r", "alice", Role::Tenant);
+let bob = principal("beta", "r", "bob", Role::Tenant);
         let read = Filter::qualify(alice.tenant(), filter.as_bytes()).ok().and_then(|f| policy.authorize(&alice, Read(f)).ok());
         let own = bob.tenant().clone();
         let destination = Destination::qualify(&own, Class::Live, name.as_bytes()).ok();
         let write = destination.and_then(|d| policy.authorize(&bob, Write(d)).ok());
         if let (Some(read), Some(write)) = (read, write) {
-            let (read, write) = (read.tenant().unwrap(), write.tenant().unwrap());
+let read = read.tenant().unwrap();
+let write = write.tenant().unwrap();
             prop_assert!(!Arc::ptr_eq(read, write) && read.key() != write.key());
             prop_assert_ne!(read.id(), write.id());
         }
@@ -279,7 +284,8 @@ proptest! {
         narrow in "(a|b|\\*)(\\.(a|b|\\*)){0,3}(\\.>)?",
         name in "(a|b|c)(\\.(a|b|c)){0,4}",
     ) {
-        let (wide, narrow) = (filter(&wide), filter(&narrow));
+let wide = filter(&wide);
+let narrow = filter(&narrow);
         let name = RawName::parse(name.as_bytes()).unwrap();
         if wide.covers(&narrow) && narrow.matches(name) { prop_assert!(wide.matches(name)); }
     }

@@ -75,7 +75,9 @@ impl BusyPoll {
         if !self.polls || self.until.is_some_and(|until| now < until) {
             return None;
         }
-        (self.polls, self.until, self.quick) = (false, None, 0);
+        self.polls = false;
+        self.until = None;
+        self.quick = 0;
         Some(self.finish(Outcome::Miss))
     }
 

@@ -71,7 +71,9 @@ struct Held<T> {
 
 impl<T> Default for HandshakePool<T> {
     fn default() -> Self {
-        let (places, free, networks) = (Vec::new(), Vec::new(), HashMap::new());
+        let places = Vec::new();
+        let free = Vec::new();
+        let networks = HashMap::new();
         Self { places, free, networks, closing: 0, next_number: 0, next_candidate: 0 }
     }
 }

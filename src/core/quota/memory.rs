@@ -137,7 +137,8 @@ impl Pool {
     /// Returns the limit of one tenant: its configured limit, or an equal part of the pool if that is smaller and the
     /// pool is nearly used up.
     fn budget(&self, used: usize) -> usize {
-        let (node_bytes, tenant_bytes) = (self.unreserved(), self.bounds().tenant_bytes);
+        let node_bytes = self.unreserved();
+        let tenant_bytes = self.bounds().tenant_bytes;
         if used <= node_bytes / 8 * 7 {
             return tenant_bytes;
         }

@@ -242,31 +242,32 @@ mod tests {
     }
 
     proptest! {
-        /// For any steps in time, the bucket grants exactly the tokens that were earned.
-        #[test]
-        fn never_drifts(rate in 1u64..2_000_000_000, steps in prop::collection::vec(1u64..50_000, 1..300)) {
-            let mut bucket = TokenBucket::new(rate, rate, Time(0));
-            bucket.charge(rate, Time(0));
-            let (mut now, mut granted) = (0u64, 0u64);
-            for step in steps {
-                now += step;
-                while bucket.take(rate / 1000 + 1, Time(now)).is_ok() {
-                    granted += rate / 1000 + 1;
+            /// For any steps in time, the bucket grants exactly the tokens that were earned.
+            #[test]
+            fn never_drifts(rate in 1u64..2_000_000_000, steps in prop::collection::vec(1u64..50_000, 1..300)) {
+                let mut bucket = TokenBucket::new(rate, rate, Time(0));
+                bucket.charge(rate, Time(0));
+    let mut now = 0u64;
+    let mut granted = 0u64;
+                for step in steps {
+                    now += step;
+                    while bucket.take(rate / 1000 + 1, Time(now)).is_ok() {
+                        granted += rate / 1000 + 1;
+                    }
                 }
+                let earned = u64::try_from(u128::from(rate) * u128::from(now) / 1_000_000).unwrap();
+                prop_assert!(granted <= earned);
+                prop_assert!(earned - granted <= rate / 1000 + 1);
             }
-            let earned = u64::try_from(u128::from(rate) * u128::from(now) / 1_000_000).unwrap();
-            prop_assert!(granted <= earned);
-            prop_assert!(earned - granted <= rate / 1000 + 1);
-        }
 
-        /// A caller that waits for the returned time is granted its request, and not earlier.
-        #[test]
-        fn the_wait_is_enough_and_not_too_long(rate in 1u64..1_000_000, burst in 1u64..10_000, n in 1u64..20_000) {
-            let mut bucket = TokenBucket::new(rate, burst, Time(0));
-            bucket.charge(burst + n, Time(0));
-            let wait = bucket.take(n, Time(0)).unwrap_err();
-            prop_assert!(bucket.clone().take(n, Time(wait - 1)).is_err());
-            prop_assert!(bucket.take(n, Time(wait)).is_ok());
+            /// A caller that waits for the returned time is granted its request, and not earlier.
+            #[test]
+            fn the_wait_is_enough_and_not_too_long(rate in 1u64..1_000_000, burst in 1u64..10_000, n in 1u64..20_000) {
+                let mut bucket = TokenBucket::new(rate, burst, Time(0));
+                bucket.charge(burst + n, Time(0));
+                let wait = bucket.take(n, Time(0)).unwrap_err();
+                prop_assert!(bucket.clone().take(n, Time(wait - 1)).is_err());
+                prop_assert!(bucket.take(n, Time(wait)).is_ok());
+            }
         }
-    }
 }

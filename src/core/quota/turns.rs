@@ -51,7 +51,8 @@ impl<C> Turns<C> {
     /// Returns empty queues. At most `places` connections run at once.
     #[must_use]
     pub fn new(places: usize) -> Self {
-        let (payers, order) = (HashMap::new(), BinaryHeap::new());
+        let payers = HashMap::new();
+        let order = BinaryHeap::new();
         Self { places, admitted: 0, payers, order, level: 0, payers_max: Self::PAYERS_MIN }
     }
 
@@ -83,7 +84,8 @@ impl<C> Turns<C> {
                 continue;
             }
             let Some(connection) = queue.waiting.pop_front() else { continue };
-            (queue.running, self.admitted) = (queue.running + 1, self.admitted + 1);
+            queue.running += 1;
+            self.admitted += 1;
             self.level = queue.taken;
             if !queue.waiting.is_empty() {
                 self.order.push(Reverse((queue.taken, payer)));

@@ -246,7 +246,8 @@ impl<'t> Visitor<'t> for Search<'t> {
     }
 
     fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
-        let (after_local, after_remote) = (self.found.after_local.take(), self.found.after_remote.take());
+        let after_local = self.found.after_local.take();
+        let after_remote = self.found.after_remote.take();
         let locals = after_remote.is_none().then(|| leaf.locals_after(after_local));
         for sub in locals.into_iter().flatten() {
             self.add_local(sub);
@@ -284,7 +285,9 @@ impl<'t> Search<'t> {
 
     /// Searches until everything is found or the permitted work is done. Also returns the remaining work.
     pub(super) fn run(mut self, named: bool) -> (Result<Match, Box<Found>>, u32) {
-        let (table, raw, place) = (self.table, self.raw, self.found.place);
+        let table = self.table;
+        let raw = self.raw;
+        let place = self.found.place;
         let ended = table.trie.search(raw, named, place, &mut self);
         let left = self.left;
         match ended {
@@ -334,7 +337,8 @@ impl<'t> Search<'t> {
         self.found.matched.subscriptions += 1;
         match &interest.queue {
             Some(name) => {
-                let (broker, members) = (interest.broker, interest.members.count());
+                let broker = interest.broker;
+                let members = interest.members.count();
                 let cost = self.table.routes.hop(broker).map_or(u32::MAX, |hop| hop.cost);
                 self.found.matched.add_to(name, |group| group.add_remote(RemoteMembers { broker, members, cost }));
             }

@@ -41,7 +41,8 @@ impl<'t> Visitor<'t> for Finds {
 }
 
 fn found(trie: &Trie, name: &str, named: bool, nodes: usize) -> Vec<u32> {
-    let (mut brokers, mut place) = (Vec::new(), Place::default());
+    let mut brokers = Vec::new();
+    let mut place = Place::default();
     loop {
         let mut finds = Finds { brokers, nodes };
         let ended = trie.search(RawName::parse(name.as_bytes()).unwrap(), named, place, &mut finds);

@@ -79,7 +79,8 @@ impl<K: Key, V: Value> Tree<K, V> {
             return None;
         }
         let hash = hash(text);
-        let (mut tree, mut depth) = (self, 0);
+        let mut tree = self;
+        let mut depth = 0;
         loop {
             match tree {
                 Self::Empty => return None,
@@ -236,34 +237,35 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+            #![proptest_config(ProptestConfig::with_cases(64))]
 
-        #[test]
-        fn it_is_a_map_with_persistent_versions(
-            steps in prop::collection::vec((0..400u32, prop_oneof![Just(0u32), 1..9u32]), 1..1500),
-        ) {
-            let (mut tree, mut held) = (Numbers::default(), BTreeMap::new());
-            let mut older = Vec::new();
-            for (at, (text, number)) in steps.iter().enumerate() {
-                set(&mut tree, &format!("t{text}"), *number);
-                if *number == 0 { held.remove(text); } else { held.insert(*text, *number); }
-                if at % 100 == 0 {
-                    older.push((tree.clone(), held.clone()));
+            #[test]
+            fn it_is_a_map_with_persistent_versions(
+                steps in prop::collection::vec((0..400u32, prop_oneof![Just(0u32), 1..9u32]), 1..1500),
+            ) {
+    let mut tree = Numbers::default();
+    let mut held = BTreeMap::new();
+                let mut older = Vec::new();
+                for (at, (text, number)) in steps.iter().enumerate() {
+                    set(&mut tree, &format!("t{text}"), *number);
+                    if *number == 0 { held.remove(text); } else { held.insert(*text, *number); }
+                    if at % 100 == 0 {
+                        older.push((tree.clone(), held.clone()));
+                    }
                 }
-            }
-            older.push((tree.clone(), held.clone()));
-            for (tree, held) in &older {
-                prop_assert_eq!(entries(tree), held.len());
-                for text in 0..400 {
-                    prop_assert_eq!(tree.get(format!("t{text}").as_bytes()), held.get(&text));
+                older.push((tree.clone(), held.clone()));
+                for (tree, held) in &older {
+                    prop_assert_eq!(entries(tree), held.len());
+                    for text in 0..400 {
+                        prop_assert_eq!(tree.get(format!("t{text}").as_bytes()), held.get(&text));
+                    }
                 }
+                for text in held.keys() {
+                    set(&mut tree, &format!("t{text}"), 0);
+                }
+                prop_assert!(tree.is_empty(), "nothing is left of it");
             }
-            for text in held.keys() {
-                set(&mut tree, &format!("t{text}"), 0);
-            }
-            prop_assert!(tree.is_empty(), "nothing is left of it");
         }
-    }
 
     #[test]
     fn texts_of_the_same_hash_are_distinguished() {
@@ -296,7 +298,8 @@ mod tests {
             tree.insert(0, Entry { hash: 7, key: Arc::from(value.to_string()), value });
         }
         assert_eq!(entries(&tree), 2 * BUCKET_ENTRIES);
-        let (mut at, mut depth) = (&tree, 0);
+        let mut at = &tree;
+        let mut depth = 0;
         while let Tree::Branch(ways) = at {
             at = &ways[way(7, depth).unwrap()];
             depth += 1;

@@ -156,7 +156,8 @@ impl Trie {
 
     /// Changes the leaf of `filter`. An empty leaf is removed.
     pub(super) fn update(&mut self, filter: &RawFilter, mut change: impl FnMut(&mut Leaf)) {
-        let (mut before, mut after) = (true, true);
+        let mut before = true;
+        let mut after = true;
         let mut counted = |leaf: &mut Leaf| {
             before = leaf.is_empty();
             change(leaf);

@@ -97,7 +97,8 @@ impl Allowance {
         }
         let macs = set.iter().copied().collect();
         self.unconfirmed.push_back((self.generation, set));
-        let (generation, (epoch, version)) = (self.generation, bundle);
+        let generation = self.generation;
+        let (epoch, version) = bundle;
         in_parts(macs, |macs, last| AllowedUpdate { generation, epoch, version, macs, last })
     }
 
@@ -115,7 +116,8 @@ impl Allowance {
             return Ok(None);
         }
         if now >= self.minute.plus_millis(MINUTE_MS) {
-            (self.minute, self.updates) = (now, 0);
+            self.minute = now;
+            self.updates = 0;
         }
         self.updates += 1;
         if self.updates > ALLOWED_UPDATES_PER_MINUTE_MAX {

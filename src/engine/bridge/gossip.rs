@@ -107,7 +107,8 @@ impl Gossip {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
-            let (epoch, version) = (signed.head.epoch, signed.head.version);
+            let epoch = signed.head.epoch;
+            let version = signed.head.version;
             self.out.push_back(BundleNotice { epoch, version, digest: signed.digest }.into());
         }
         self.wanted.retain(|digest| holding.wants(digest));
@@ -126,7 +127,9 @@ impl Gossip {
         if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
             // Missing sections are requested again if they are still needed, and a head if it is still newer.
             self.wanted.extend(self.requested.drain().filter(|digest| holding.wants(digest)));
-            (self.requested_head, self.arriving, self.since) = (None, None, now);
+            self.requested_head = None;
+            self.arriving = None;
+            self.since = now;
         }
         self.ask(holding, now);
     }
@@ -188,7 +191,8 @@ impl Gossip {
             return Err(GossipFault::Unrequested);
         }
         self.since = now;
-        let (total, offset) = (total as usize, offset as usize);
+        let total = total as usize;
+        let offset = offset as usize;
         if total == 0 {
             // The peer no longer has it, or may not send it. A head is requested again later.
             self.received(&digest);
@@ -264,7 +268,8 @@ impl Gossip {
     fn read(&mut self, digest: &[u8; 32], holding: &Holding, configured: impl Fn(&TenantId) -> bool) -> Option<Bytes> {
         let signed = holding.signed();
         if *digest == signed.digest {
-            let (certificate, head) = (signed.certificate.to_vec(), signed.bytes.to_vec());
+            let certificate = signed.certificate.to_vec();
+            let head = signed.bytes.to_vec();
             let envelope = Envelope::new(certificate, head, signed.signature.to_vec(), Vec::new());
             return envelope.encode().ok().map(Bytes::from);
         }
@@ -289,7 +294,8 @@ impl Gossip {
             return;
         }
         let Some(notice) = &self.peer else { return };
-        let (held, signed) = (&holding.signed().head, holding.signed());
+        let held = &holding.signed().head;
+        let signed = holding.signed();
         // Another head with the same version is requested, too: only its signature shows if it is forged.
         let is_due = (notice.epoch, notice.version) >= (held.epoch, held.version) && notice.digest != signed.digest;
         let is_rejected = self.rejected.is_some_and(|(digest, until)| digest == notice.digest && now < until);

@@ -126,7 +126,8 @@ pub fn check_hello(
     let link = links.iter().find(|l| is_meant(l.edge())).ok_or(HandshakeError::Edge)?;
     let is_dedicated = hello.features & FEATURE_DEDICATED != 0;
     if is_dedicated != link.edge().is_dedicated() {
-        let (ours, theirs) = (mode(!is_dedicated), mode(is_dedicated));
+        let ours = mode(!is_dedicated);
+        let theirs = mode(is_dedicated);
         return Err(HandshakeError::Mode { edge: link.edge().name().to_string(), ours, theirs });
     }
     link.edge().set_max_payload_bytes(hello.max_payload.min(shared.max_payload_bytes));

@@ -204,7 +204,8 @@ impl Arrivals {
 
     /// Passes on a record of a broker with the given incarnation.
     fn record(&mut self, on: &Incoming, tenant: &Tenant, (origin, incarnation): (BrokerIndex, u64), record: Record) {
-        let (edge, tenant) = (on.edge.key(), tenant.key());
+        let edge = on.edge.key();
+        let tenant = tenant.key();
         self.commands.push(Command::Record { edge, tenant, origin, incarnation, record });
     }
 
@@ -274,8 +275,11 @@ impl LaneReader {
     /// Creates the reader of a new stream.
     #[must_use]
     pub fn new(incoming: Arc<Incoming>) -> Self {
-        let (slices, lanes, deliverer) = (SliceReader::new(), HashMap::new(), incoming.shared.reliable.new_deliverer());
-        let (behind, lists) = (VecDeque::new(), Arc::default());
+        let slices = SliceReader::new();
+        let lanes = HashMap::new();
+        let deliverer = incoming.shared.reliable.new_deliverer();
+        let behind = VecDeque::new();
+        let lists = Arc::default();
         Self { incoming, slices, lanes, newest_lane: 0, held: 0, turn: 0, deliverer, behind, lists }
     }
 
@@ -334,7 +338,10 @@ impl LaneReader {
         arrivals.batch.work = lane.behind.turn(now);
         lane.drops = false;
         let taken = lane.tenant.clone().map_or(Ok(()), |tenant| {
-            let (incoming, tenant, number, deliverer) = (&*self.incoming, &tenant, &mut self.turn, self.deliverer);
+            let incoming = &*self.incoming;
+            let tenant = &tenant;
+            let number = &mut self.turn;
+            let deliverer = self.deliverer;
             lane.on_bytes(bytes, &mut Turn { incoming, tenant, now, number, deliverer, arrivals })
         });
         if lane.owed.is_none() {
@@ -445,7 +452,8 @@ struct Turn<'t> {
 
 impl Lane {
     fn on_bytes(&mut self, mut bytes: Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let (incoming, tenant) = (turn.incoming, turn.tenant);
+        let incoming = turn.incoming;
+        let tenant = turn.tenant;
         let version = incoming.edge.version();
         if self.allowed_at != Some(version) {
             if !incoming.may_receive(tenant.key()) {

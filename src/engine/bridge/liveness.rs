@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn queued_bytes_before_a_probe_on_a_slow_link_extend_the_deadline() {
-        let (mut path, ms) = (PathProbes::new(0, 1), Time::from_millis);
+        let mut path = PathProbes::new(0, 1);
+        let ms = Time::from_millis;
         path.wrote(0, 1_000_000);
         assert_eq!(path.ask(200_000, ms(0)), [(0, 1)], "800 000 bytes wait before it");
         for second in 1..20u64 {

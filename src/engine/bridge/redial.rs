@@ -18,7 +18,8 @@ impl Default for Redial {
 impl Redial {
     /// Resets the back-off when the edge is up.
     pub const fn up(&mut self) {
-        (self.pause_ms, self.duplicate) = (REDIAL_MS_MIN, false);
+        self.pause_ms = REDIAL_MS_MIN;
+        self.duplicate = false;
     }
 
     /// Sets the next pause after a failed attempt or a closed bridge, which lasted for `lived_ms`. The pause
@@ -53,7 +54,8 @@ mod tests {
         let mut before = 0;
         for _ in 0..20 {
             redial.ended(false, 0);
-            let (least, most) = (redial.pause_ms(0), redial.pause_ms(redial.pause_ms / 2));
+            let least = redial.pause_ms(0);
+            let most = redial.pause_ms(redial.pause_ms / 2);
             assert_eq!(most, 2 * least);
             assert!(most >= before && most <= REDIAL_MS_MAX);
             assert!((0..1000).map(|random| redial.pause_ms(random * 7919)).all(|p| (least..=most).contains(&p)));

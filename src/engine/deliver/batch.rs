@@ -124,7 +124,8 @@ impl Batch {
             return false;
         }
         let Some(target) = self.ports.of(port, &mut self.expected) else { return true };
-        let (encoder, copied) = (encoder::of(port), message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN));
+        let encoder = encoder::of(port);
+        let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
         // Reliable classes need room, but observers never slow a publisher.
         let admitted = message.destination.class().is_reliable() && taking.iter().any(|sub| !sub.is_observer());
         for subs in taking.chunks(encoder.frame_subs_max()) {
@@ -189,9 +190,11 @@ impl Batch {
             let class = message.destination.class();
             message.tenant.counters().class(class).dropped(DropReason::TooLarge, 1);
             if class.is_reliable() {
-                let (tenant, never) =
-                    (Arc::clone(message.tenant), targets.iter().map(|target| target.broker).collect());
-                let (origin, incarnation, seq) = (message.sender.origin(), message.incarnation, message.seq);
+                let tenant = Arc::clone(message.tenant);
+                let never = targets.iter().map(|target| target.broker).collect();
+                let origin = message.sender.origin();
+                let incarnation = message.incarnation;
+                let seq = message.seq;
                 self.refused.push(Refused { tenant, class, origin, incarnation, seq, never });
             }
         }
@@ -247,7 +250,9 @@ impl Batch {
             let mut items = Some(items);
             let link = &target.to;
             let refused = &mut self.refused;
-            let (mut given, mut taken_out, mut last) = (0, 0, None);
+            let mut given = 0;
+            let mut taken_out = 0;
+            let mut last = None;
             let pushed = link.inbox().push_batch(|lanes| {
                 for mut item in items.take().into_iter().flatten() {
                     let handles = std::mem::take(&mut item.handles);

@@ -56,7 +56,8 @@ fn relay_over(
         return lost(edge.reason(DropReason::NoRoute));
     }
     let Some(link) = shared.link(edge.key()) else { return lost(DropReason::NoRoute) };
-    let (mut reached, mut rest) = (0, targets);
+    let mut reached = 0;
+    let mut rest = targets;
     while !rest.is_empty() {
         let (chunk, after) = rest.split_at(frame_targets(rest));
         batch.relay(&link, chunk, message);

@@ -83,9 +83,11 @@ pub(crate) fn accept(
 /// # Errors
 /// [`Full`].
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
-    let (table, section) = (message.tenant.table(), message.tenant.section());
+    let table = message.tenant.table();
+    let section = message.tenant.section();
     let session = token(message.reply_token.unwrap_or(0), shared.incarnation());
-    let (inbox, class) = (message.destination.raw(), message.destination.class());
+    let inbox = message.destination.raw();
+    let class = message.destination.class();
     let (subs, nodes) = table.subscriptions_of(session, class, inbox);
     batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
     let Some(port) = subs.first().map(|sub| sub.port()) else { return Ok(false) };

@@ -61,7 +61,8 @@ pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u6
 }
 
 fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
-    let (mut due, mut lost) = (Vec::new(), 0);
+    let mut due = Vec::new();
+    let mut lost = 0;
     tenant.loss_reports().sent(class, |sent| {
         for (target, sent) in sent.iter_mut() {
             lost += sent.give_up(now);

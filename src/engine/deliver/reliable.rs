@@ -68,7 +68,8 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     // The next turn begins with another origin.
     let further = usize::from(owed.len() > 1);
     owed.rotate_left(further);
-    (batch.owed_acks, batch.work) = (owed, caller);
+    batch.owed_acks = owed;
+    batch.work = caller;
 }
 
 /// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more stored
@@ -78,7 +79,8 @@ fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, no
     loop {
         let mut incoming = flow.incoming.lock();
         let acknowledgement = incoming.acknowledge(*origin, *deliverer);
-        let (mut collected, mut is_over) = (false, true);
+        let mut collected = false;
+        let mut is_over = true;
         while let Some((seq, stored)) = incoming.ready(*origin, *deliverer, now) {
             let stored = Arc::clone(stored);
             is_over = !batch.work.is_spent();

@@ -129,7 +129,8 @@ impl Driver {
         let Refused { port, sid, filter, reason } = refused;
         let tenants = self.shared.tenants();
         if tenants.ever(port.principal().tenant().as_str()).is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let (principal, destination) = (port.principal(), filter.as_bytes());
+            let principal = port.principal();
+            let destination = filter.as_bytes();
             let line = DenyLine { access: Access::Read, destination, principal, reason }.to_string();
             self.denials.push((Arc::clone(&port), line));
         }

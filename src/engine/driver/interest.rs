@@ -14,7 +14,8 @@ use crate::shared::link::Handles;
 /// Returns the frame of a record for a neighbour, and the handles that it uses.
 pub(crate) fn frame(outgoing: &Outgoing) -> (BytesMut, Handles) {
     let mut handles = Handles::default();
-    let (origin, incarnation) = (outgoing.origin.0, outgoing.incarnation);
+    let origin = outgoing.origin.0;
+    let incarnation = outgoing.incarnation;
     if !matches!(outgoing.record, Record::Sum { .. } | Record::End { .. }) {
         handles.brokers.push((outgoing.origin, 0));
     }

@@ -108,7 +108,9 @@ pub(crate) struct Cache<V> {
 impl<V: Value> Cache<V> {
     /// Returns an empty cache. Its memory is charged to `account`.
     pub(crate) fn new(account: Option<Arc<Account>>) -> Self {
-        let (entries, index, hasher) = (Vec::new(), HashTable::new(), DefaultHashBuilder::default());
+        let entries = Vec::new();
+        let index = HashTable::new();
+        let hasher = DefaultHashBuilder::default();
         Self {
             entries,
             index,
@@ -186,7 +188,8 @@ impl<V: Value> Cache<V> {
             self.is_unpaid = !self.cover(bytes);
         }
         self.bytes += bytes;
-        (self.last, self.is_last_on_trial) = (self.entries.len(), is_on_trial);
+        self.last = self.entries.len();
+        self.is_last_on_trial = is_on_trial;
         self.entries.push(Entry { hash, number: key.0, text: Box::from(key.1), value, bytes });
         let entries = &self.entries;
         self.index.insert_unique(hash, self.last, |at| entries.get(*at).map_or(0, |entry| entry.hash));
@@ -253,8 +256,12 @@ impl<V: Value> Cache<V> {
     pub(crate) fn clear(&mut self) {
         self.forgotten.append(&mut self.entries);
         self.forgotten_bytes += if self.is_unpaid { 0 } else { self.bytes };
-        (self.entries, self.index, self.bytes, self.is_unpaid) = (Vec::new(), HashTable::new(), 0, false);
-        (self.recent_names, self.is_last_on_trial) = (RecentNames::default(), false);
+        self.entries = Vec::new();
+        self.index = HashTable::new();
+        self.bytes = 0;
+        self.is_unpaid = false;
+        self.recent_names = RecentNames::default();
+        self.is_last_on_trial = false;
         self.give_back();
     }
 

@@ -113,7 +113,9 @@ pub(crate) struct Scratch {
 impl Scratch {
     /// Begins another message.
     pub(crate) fn begin(&mut self) {
-        (self.tail, self.nats_tail, self.nats_payload) = (None, None, None);
+        self.tail = None;
+        self.nats_tail = None;
+        self.nats_payload = None;
     }
 
     /// Returns the parts of a message that are the same for every broker, in one piece.
@@ -122,7 +124,9 @@ impl Scratch {
         let make = || joined(&[raw, message.reply, message.headers, message.payload]);
         let is_shared = message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN;
         let tail = if is_shared { self.tail.get_or_insert_with(make).clone() } else { make() };
-        let (reply, headers, payload) = (message.reply.len(), message.headers.len(), message.payload.len());
+        let reply = message.reply.len();
+        let headers = message.headers.len();
+        let payload = message.payload.len();
         (tail, TailLengths { name: raw.len(), reply, headers, payload })
     }
 
@@ -172,7 +176,9 @@ pub(crate) fn relay_template(targets: &[TargetGroups<'_>], message: &Message<'_>
 }
 
 const fn relay_head(message: &Message<'_>) -> DataHead {
-    let (hops, seq, ttl_ms) = (message.hops, Some(message.seq), message.ttl_ms);
+    let hops = message.hops;
+    let seq = Some(message.seq);
+    let ttl_ms = message.ttl_ms;
     DataHead { hops, seq, ttl_ms, ..DataHead::new(DataKind::Relay, Some(message.destination.class())) }
 }
 

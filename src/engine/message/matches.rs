@@ -47,7 +47,8 @@ impl<V: Value> MatchCache<V> {
     /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in a queue, and wake
     /// the session when they may continue.
     pub(crate) fn new(account: Option<Arc<Account>>, queue: (Arc<Claims>, Option<Arc<SessionHandle>>)) -> Self {
-        let (entries, search) = (Cache::new(account), Search::default());
+        let entries = Cache::new(account);
+        let search = Search::default();
         Self { entries, search, queue, claim: None, list: None, is_unfinished: false }
     }
 
@@ -232,7 +233,8 @@ impl Search {
         };
         let table = table.as_ref().unwrap_or(&current);
         let save = |found: Box<Found>| {
-            let (table, found) = (Arc::clone(table), *found);
+            let table = Arc::clone(table);
+            let found = *found;
             self.paused = Some(Begun { tenant: key, class, name: OwnedName::from(name), table, found, room });
             Pause::Turn
         };

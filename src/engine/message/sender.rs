@@ -136,7 +136,8 @@ mod tests {
     fn a_sender_is_shared_by_all_edges_and_forgotten_with_its_last_lane() {
         let senders = DeliveredSenders::default();
         let of = |incarnation, session| senders.of(TenantKey(1), BrokerIndex(2), incarnation, session);
-        let (one, other) = (of(7, 1), of(7, 1));
+        let one = of(7, 1);
+        let other = of(7, 1);
         assert!(one.note(Class::Live, 5));
         assert!(!other.note(Class::Live, 5) && !other.note(Class::Live, 4), "over the other edge");
         assert!(other.note(Class::Tele, 4), "another class");
@@ -157,7 +158,8 @@ mod tests {
         assert!(!Arc::ptr_eq(&more(), &more()));
         assert_eq!(senders.0.lock().len(), held.len());
         drop(held);
-        let (one, other) = (more(), more());
+        let one = more();
+        let other = more();
         assert!(Arc::ptr_eq(&one, &other), "room again");
     }
 }

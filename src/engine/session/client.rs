@@ -74,7 +74,10 @@ pub struct Effects {
 impl Effects {
     /// Begins a turn of a session with `bytes` bytes of input.
     pub(crate) fn begin(&mut self, bytes: usize) {
-        (self.waits, self.until, self.needs, self.more) = (false, None, 0, false);
+        self.waits = false;
+        self.until = None;
+        self.needs = 0;
+        self.more = false;
         self.batch.work.begin();
         self.batch.foresee(bytes);
     }
@@ -103,7 +106,8 @@ impl Effects {
 
     /// Makes the session wait. The caller passes the rest of its input again soon, or at `until` at the latest.
     pub(crate) const fn wait(&mut self, until: Option<Time>) {
-        (self.waits, self.until) = (true, until);
+        self.waits = true;
+        self.until = until;
     }
 }
 
@@ -271,7 +275,8 @@ impl Client {
         local_only: bool,
         effects: &mut Effects,
     ) -> Result<(), Deny> {
-        let (policy, principal) = (identity.shared.policy(), &identity.principal);
+        let policy = identity.shared.policy();
+        let principal = &identity.principal;
         effects.batch.work.add(policy.sink_work(text.len()));
         let filter = policy.translate(principal, None, text)?.filter(principal.tenant())?;
         let queue = queue.map(QueueGroup::parse).transpose()?;
@@ -300,13 +305,15 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> bool {
-        let (shared, class) = (&identity.shared, class.unwrap_or(self.default_class));
+        let shared = &identity.shared;
+        let class = class.unwrap_or(self.default_class);
         if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
             return false;
         }
         let found = self.cache.prepared(shared, (&self.sender, &self.port), class, name);
         let Some((route, prepared)) = found.filter(|_| Prepared::takes(body.payload)) else { return false };
-        let (tenant, class) = (&route.tenant, route.class);
+        let tenant = &route.tenant;
+        let class = route.class;
         let Body { headers, payload, .. } = body;
         let bytes = name.len() + headers.len() + payload.len();
         if self.announced_last != Some(tenant.key().own())
@@ -441,7 +448,8 @@ impl Client {
         if fresh {
             identity.log_allowance(Access::Write, outgoing.name, &route.rule, effects);
         }
-        let (tenant, class) = (&route.tenant, route.class);
+        let tenant = &route.tenant;
+        let class = route.class;
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
@@ -525,7 +533,8 @@ fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Publis
 
 /// Checks the size of a message and its reply subject, which may be empty.
 fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), (&'m [u8], Deny)> {
-    let (Identity { shared, principal, .. }, reply) = (identity, outgoing.reply);
+    let Identity { shared, principal, .. } = identity;
+    let reply = outgoing.reply;
     // Messages of the broker itself pass no parser, and the next broker would close the bridge.
     if outgoing.payload.len() > shared.max_payload_bytes as usize {
         return Err((outgoing.name, Deny::PayloadTooLarge));

@@ -96,7 +96,8 @@ impl Port {
     /// Opens a session without subscriptions.
     #[must_use]
     pub fn open(shared: &Shared, tenant: Arc<Tenant>) -> Self {
-        let (id, principal) = (shared.numbers.session(), Arc::new(Principal::internal(tenant.id().clone())));
+        let id = shared.numbers.session();
+        let principal = Arc::new(Principal::internal(tenant.id().clone()));
         // Messages for the home wait in its queues, not in the lanes of this session.
         let inbox = Inbox::new(SessionLanes::default());
         inbox.close();
@@ -131,7 +132,9 @@ impl Port {
             // Policy refuses only if the tenant has left the bundle.
             let Some(permit) = permit else { continue };
             self.last_sid = self.last_sid.wrapping_add(1);
-            let (port, sid, queue) = (Arc::clone(&self.session), self.last_sid, Some(group.name().clone()));
+            let port = Arc::clone(&self.session);
+            let sid = self.last_sid;
+            let queue = Some(group.name().clone());
             commands.push(Command::Subscribe { port, sid, tag: Box::default(), permit, queue, local_only: false });
             self.subscribed.push(((group, raw), sid));
         }
@@ -266,7 +269,9 @@ impl Port {
         };
         let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
         let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
-        let (reply, reply_token, shown) = (reply.as_bytes(), Some(to.token), Some(shown));
+        let reply = reply.as_bytes();
+        let reply_token = Some(to.token);
+        let shown = Some(shown);
         let message = Message { reply, headers, payload, reply_token, shown, ..pattern };
         reliable::relieve(batch, shared, now);
         if to.origin == shared.own {

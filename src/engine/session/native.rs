@@ -259,7 +259,8 @@ impl NativeSession {
         let tenant = self.identity.tenant().ok_or(SessionEnd::UnknownTenant)?;
         let class = Class::from_code(hello.default_class).unwrap_or(Class::Live);
         self.client = Some(Client::open(&self.identity, tenant, Dialect::Native, class, hello.echo, now));
-        let (shared, principal) = (&self.identity.shared, &self.identity.principal);
+        let shared = &self.identity.shared;
+        let principal = &self.identity.principal;
         let welcome = Welcome {
             version: PROTOCOL_VERSION,
             features: 0,
@@ -279,7 +280,8 @@ impl NativeSession {
 
     fn on_subscribe(&mut self, subscribe: &Subscribe, now: Time, effects: &mut Effects) {
         let Some(client) = &self.client else { return };
-        let (text, queue) = (subscribe.filter.as_bytes(), subscribe.queue.as_deref());
+        let text = subscribe.filter.as_bytes();
+        let queue = subscribe.queue.as_deref();
         let asked = client.subscribe(&self.identity, text, queue, subscribe.sid, &[], subscribe.local_only, effects);
         if let Err(reason) = asked {
             self.deny(Access::Read, text, u64::from(subscribe.sid), (reason, None), now, effects);

@@ -212,7 +212,8 @@ impl NatsSession {
 
     /// Returns false if the publish must be repeated later.
     fn on_publish(&mut self, mut outgoing: Outgoing<'_>, now: Time, effects: &mut Effects) -> bool {
-        let (subject, reply) = (outgoing.name, outgoing.reply);
+        let subject = outgoing.name;
+        let reply = outgoing.reply;
         if !reply.is_empty() && subject == USER_INFO {
             effects.batch.work.add(WORK_USER_INFO);
             self.answer_user_info(reply, now, effects);

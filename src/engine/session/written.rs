@@ -65,7 +65,8 @@ mod tests {
     #[test]
     fn every_message_that_was_taken_out_is_written_or_lost_with_its_connection() {
         let node = Node::new(1);
-        let (own, other) = (node.tenant("tenantA"), node.tenant("tenantB"));
+        let own = node.tenant("tenantA");
+        let other = node.tenant("tenantB");
         let account = Account::new(Arc::clone(&node.shared), Arc::clone(&own));
         let counts = |tenant: &Tenant| {
             let counters = tenant.counters().class(Class::Live);

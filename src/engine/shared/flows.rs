@@ -284,7 +284,8 @@ impl Reliable {
     /// Returns an empty set of flows. Their memory is charged to the tenants' accounts in `memory`.
     #[must_use]
     pub fn new(memory: Arc<Pool>) -> Self {
-        let (node_bytes, tenant_bytes) = (RELIABLE_NODE_BYTES_MAX, RELIABLE_NODE_BYTES_MAX);
+        let node_bytes = RELIABLE_NODE_BYTES_MAX;
+        let tenant_bytes = RELIABLE_NODE_BYTES_MAX;
         Self {
             tenants: RwLock::default(),
             active: RwLock::default(),
@@ -346,7 +347,8 @@ impl Reliable {
 
     /// Ends the periodic visits of a tenant's flows if they have no work. [`Self::flows`] begins them again.
     pub(crate) fn rest(&self, tenant: TenantKey) {
-        let (_tenants, mut active) = (self.tenants.write(), self.active.write());
+        let _tenants = self.tenants.write();
+        let mut active = self.active.write();
         // A task that holds a reference, besides those of the two maps, may be about to add work.
         let is_unused = |flows: &Arc<Flows>| {
             Arc::strong_count(flows) == 2 && flows.both().iter().all(|flow| Arc::strong_count(flow) == 1)
@@ -370,7 +372,8 @@ impl fmt::Display for Reliable {
         keys.sort_unstable();
         for (key, flows) in keys.iter().filter_map(|key| Some((key, tenants.get(key)?))) {
             for flow in flows.both() {
-                let (outgoing, incoming) = (flow.outgoing.lock(), flow.incoming.lock());
+                let outgoing = flow.outgoing.lock();
+                let incoming = flow.incoming.lock();
                 if !outgoing.is_idle() || !incoming.is_idle() {
                     write!(f, "[tenant {} {}: {outgoing} {incoming}]", key.0, flow.class.as_str())?;
                 }

@@ -197,8 +197,9 @@ impl Queues {
         now: Time,
     ) -> Result<(), Full> {
         let Message { tenant, destination, reply, headers, payload, sender, incarnation, .. } = *message;
-        let (subject, origin, token) =
-            (destination.raw().as_str(), sender.origin(), token(sender.info.session, incarnation));
+        let subject = destination.raw().as_str();
+        let origin = sender.origin();
+        let token = token(sender.info.session, incarnation);
         let request = || {
             let inbox = std::str::from_utf8(reply).ok().filter(|reply| !reply.is_empty());
             Arrival::Request(Request {
@@ -229,11 +230,14 @@ impl Queues {
         now: Time,
         make: impl FnOnce() -> Arrival,
     ) -> Result<(), Full> {
-        let (key, bytes) = (tenant.key().own(), bytes + HOME_MESSAGE_OVERHEAD_BYTES);
+        let key = tenant.key().own();
+        let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
         let added = self.0.push_batch(|Tenants { queues, news }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);
-                let (ctrl, bulk, charge) = (Lane::default(), Lane::default(), Charge::new(Arc::clone(tenant.memory())));
+                let ctrl = Lane::default();
+                let bulk = Lane::default();
+                let charge = Charge::new(Arc::clone(tenant.memory()));
                 Queue { ctrl, bulk, newest: 0, charge, full_since: None, waiters: Vec::new() }
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };

@@ -193,7 +193,8 @@ impl EdgeLanes {
         let fresh = Announced::default();
         // If the lane's handles take more memory than the edge has left, they are all forgotten first. This makes room
         // for new ones.
-        let (before, free) = (lane.held_bytes(), EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes));
+        let before = lane.held_bytes();
+        let free = EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes);
         let full =
             lane.senders.len() + lane.brokers.len() + handles.brokers.len() + 1 > LANE_HANDLES_MAX || before > free;
         if full {

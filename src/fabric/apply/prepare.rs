@@ -106,7 +106,8 @@ impl Authority {
 
     /// Returns the CA with its key. Otherwise, returns why a certificate cannot be `made`.
     fn signer(&self, made: &str) -> Result<&Ca, String> {
-        let (name, path) = (&self.name, self.key_path.display());
+        let name = &self.name;
+        let path = self.key_path.display();
         self.ca.as_ref().ok_or_else(|| format!("cannot be {made}: the private key of the {name} is needed ({path})"))
     }
 }
@@ -177,7 +178,8 @@ impl Work<'_> {
             None => ("root/root".to_owned(), format!("root of fabric '{label}'"), format!("{label} root")),
             Some(_) => (format!("regions/{label}/ca"), format!("CA of region '{label}'"), format!("{label} CA")),
         };
-        let (now, key_path) = (self.now, PathBuf::from(format!("{stem}.key")));
+        let now = self.now;
+        let key_path = PathBuf::from(format!("{stem}.key"));
         let pair = self.pair(
             [format!("{stem}.pem").into(), key_path.clone()],
             [name.clone(), format!("private key of the {name}")],
@@ -204,7 +206,8 @@ impl Work<'_> {
         make: impl FnOnce(S, &KeyPair) -> Result<Vec<CertificateDer<'static>>, PkiError>,
     ) -> Result<Option<(CertificateDer<'static>, Option<KeyPair>)>, ApplyError> {
         let before = self.conflicts.len();
-        let (found, key) = (self.certificate(&pem_path)?, self.key(&key_path));
+        let found = self.certificate(&pem_path)?;
+        let key = self.key(&key_path);
         if self.conflicts.len() > before {
             return Ok(None);
         }
@@ -316,7 +319,8 @@ impl Work<'_> {
 
     /// Keeps or makes a copy of the root certificate.
     fn root_certificate(&mut self, directory: &Path, root: &Authority) -> Result<(), ApplyError> {
-        let (path, pem) = (directory.join("root.pem"), pki::to_pem(&root.der).into_bytes());
+        let path = directory.join("root.pem");
+        let pem = pki::to_pem(&root.der).into_bytes();
         let existing = self.read(&path, PEM_BYTES_MAX.max(pem.len()))?;
         // Editors and version control change line ends and encodings, which every reader of the file accepts.
         let is_same = |bytes: &[u8]| {

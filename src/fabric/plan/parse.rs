@@ -61,7 +61,8 @@ pub(super) fn parse_with<T>(
 
 /// Reads the whole plan. May return a plan even if problems were reported.
 fn read_root(root: &Reader<'_>) -> Option<Plan> {
-    let (fabric, operator) = (label(root, "fabric", true), tenant(root, "operator"));
+    let fabric = label(root, "fabric", true);
+    let operator = tenant(root, "operator");
     let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
@@ -343,10 +344,13 @@ fn read_limits(table: &Reader<'_>) -> RateLimits {
 fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec<AgentPlan> {
     let mut seen = BTreeSet::new();
     each(root, "agent", TENANTS_MAX, |table| {
-        let (name, region) = (label(table, "name", true), label(table, "region", true));
+        let name = label(table, "name", true);
+        let region = label(table, "region", true);
         let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
         let place = region.and_then(|region| region_of(&region, regions, owner));
-        let (name, place, owner) = (name?, place?, owner?);
+        let name = name?;
+        let place = place?;
+        let owner = owner?;
         if !seen.insert((owner.id.clone(), place.clone(), name.value.clone())) {
             let text = format!("agent '{}' of tenant '{}' in region '{place}' is declared twice", name.value, owner.id);
             name.report(text);
@@ -362,7 +366,8 @@ fn read_grants(root: &Reader<'_>, known: &Tenants<'_>) -> Vec<(TenantId, Grant)>
         let giver = tenant(table, "from").and_then(|t| known_tenant(&t, known));
         let receiver = to.as_ref().and_then(|t| known_tenant(t, known));
         let grant = read_grant(table, receiver.map(|receiver| receiver.id.clone()), &mut seen);
-        let (giver, receiver) = (giver?, receiver?);
+        let giver = giver?;
+        let receiver = receiver?;
         if giver.id == receiver.id {
             to?.report("a tenant does not need a grant for its own names");
         }

@@ -32,7 +32,8 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
                 read_grant(table, tenant(table, "to").map(|to| to.value), &mut names)
             }),
             revocations: each(root, "revocation", TENANTS_MAX, |table| {
-                let (region, agent) = (label(table, "region", true), label(table, "agent", false));
+                let region = label(table, "region", true);
+                let agent = label(table, "agent", false);
                 let before = table.required_time("before");
                 let agent = agent.map(|agent| agent.value);
                 Some(Revocation::IssuedBefore { region: region?.value, agent, before: before?.value })
@@ -59,7 +60,8 @@ pub fn render_part(answer: &TenantAnswer) -> String {
         part.owner_only_replies
     );
     for rule in &part.rules {
-        let (region, agent) = (rule.region.as_ref().map(Label::as_str), rule.agent.as_ref().map(Label::as_str));
+        let region = rule.region.as_ref().map(Label::as_str);
+        let agent = rule.agent.as_ref().map(Label::as_str);
         let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);
         let values = [region, agent, effect, access, filter];
         push(&mut text, "rule", ["region", "agent", "effect", "access", "filter"], values);

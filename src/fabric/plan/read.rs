@@ -151,7 +151,8 @@ impl<'a> Reader<'a> {
     where
         N: Copy + fmt::Display + Into<u64> + TryFrom<u64>,
     {
-        let (min, max) = (*range.start(), *range.end());
+        let min = *range.start();
+        let max = *range.end();
         let number = |value: &RawValue| value.integer(&(min.into()..=max.into()))?.try_into().ok();
         self.value(key)?.typed(&format!("an integer from {min} to {max}"), number).map(|at| at.value)
     }

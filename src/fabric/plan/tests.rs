@@ -492,12 +492,14 @@ proptest::proptest! {
 #[test]
 fn a_tenants_part_survives_its_file_which_can_say_nothing_else() {
     let plan = Plan::parse(GOOD, "fabric.toml").unwrap();
-    let (grants, rules) = (vec![plan.grants[0].1.clone()], vec![plan.rules[0].1.clone()]);
+    let grants = vec![plan.grants[0].1.clone()];
+    let rules = vec![plan.rules[0].1.clone()];
     let mut part = TenantPart { grants, rules, owner_only_replies: true, revocations: Vec::new() };
     part.grants[0].expires = Some(UnixTime(1_777_593_600));
     part.rules[0].filter = fixtures::filter("quo\"ted\\.>");
     for agent in [None, Some(fixtures::label("carl"))] {
-        let (region, before) = (fixtures::label("region-a"), UnixTime(1_777_593_601));
+        let region = fixtures::label("region-a");
+        let before = UnixTime(1_777_593_601);
         part.revocations.push(Revocation::IssuedBefore { region, agent, before });
     }
     let mut answer = TenantAnswer { version: 7, digest: [0xa5; 32], part: part.clone() };

@@ -208,7 +208,8 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             Vec::new()
         });
         let carried = matching(&patterns, tenants);
-        let (dial, accept) = (dial?, accept?);
+        let dial = dial?;
+        let accept = accept?;
         if dial.id == accept.id {
             table.at.report_key("accept", "an edge joins two different nodes");
             return None;

@@ -96,13 +96,16 @@ impl Flood {
             fits(link, shape.size, "--flood-size")?;
         }
         let mut feed = subscriber.subscribe(&subject).await.with_context(|| format!("{}: {subject}", to.name))?;
-        let (began, messages, last) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
+        let began = Instant::now();
+        let messages = AtomicU64::new(0);
+        let last = AtomicU64::new(0);
         let arrivals = Arc::new(Arrivals { began, messages, last });
         for link in &publishers {
             first(link, &mut feed, &subject, shape.size).await.with_context(|| format!("the flood, {}", from.name))?;
         }
         let tasks = vec![tokio::spawn(count(feed, Arc::clone(&arrivals)))];
-        let (failed, going) = (Arc::default(), Arc::new(AtomicBool::new(true)));
+        let failed = Arc::default();
+        let going = Arc::new(AtomicBool::new(true));
         Ok(Self { name: from.name.clone(), subject, shape, publishers, subscriber, arrivals, failed, going, tasks })
     }
 
@@ -114,8 +117,11 @@ impl Flood {
     /// Begins to flood.
     pub fn begin(&mut self) {
         for link in &self.publishers {
-            let (link, subject, size) = (link.clone(), self.subject.clone(), self.shape.size);
-            let (going, failed) = (Arc::clone(&self.going), Arc::clone(&self.failed));
+            let link = link.clone();
+            let subject = self.subject.clone();
+            let size = self.shape.size;
+            let going = Arc::clone(&self.going);
+            let failed = Arc::clone(&self.failed);
             self.tasks.push(tokio::spawn(async move {
                 let payload = vec![0x2e; size];
                 while going.load(Ordering::Relaxed) {
@@ -248,7 +254,8 @@ impl Flooded {
 fn arriving(before: &Reading, after: &Reading) -> Duration {
     let whole = after.at.saturating_duration_since(before.at);
     let Ok(messages @ 1..) = u32::try_from(after.delivered.saturating_sub(before.delivered)) else { return whole };
-    let (from, to) = (before.arrived, after.arrived);
+    let from = before.arrived;
+    let to = after.arrived;
     let each = to.saturating_duration_since(from) / messages;
     let still = after.at.saturating_duration_since(to);
     // The last arrival may be long ago, before the flood began.

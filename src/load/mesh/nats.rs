@@ -138,7 +138,8 @@ impl NatsLink {
         let headers = &self.0.headers;
         self.0
             .push(|out| {
-                let (subject, reply) = (subject.as_bytes(), reply.as_bytes());
+                let subject = subject.as_bytes();
+                let reply = reply.as_bytes();
                 let written = match headers.as_slice() {
                     [] => encode_pub_into(out, subject, reply, payload),
                     headers => encode_hpub_into(out, subject, reply, headers, payload),

@@ -64,7 +64,8 @@ impl Pair {
                 first(publisher, &mut feed, &subject, 0).await?;
                 let done = AtomicU64::new(0);
                 let text = format!("round {round} of {}, {} B", self.rounds, of_size.size);
-                let (cpu, start) = (Cpu::read(brokers), Instant::now());
+                let cpu = Cpu::read(brokers);
+                let start = Instant::now();
                 let transfer = self.transfer(publisher, &mut feed, (&subject, of_size.size), &done);
                 watching(progress, &text, (&done, self.messages), transfer).await?;
                 if round > 0 {
@@ -87,7 +88,9 @@ impl Pair {
         let burst = BURST.min(places / 2);
         let window = Arc::new(Semaphore::new(places as usize));
         let sending = {
-            let (publisher, window, subject) = (publisher.clone(), Arc::clone(&window), subject.to_owned());
+            let publisher = publisher.clone();
+            let window = Arc::clone(&window);
+            let subject = subject.to_owned();
             let mut left = self.messages;
             tokio::spawn(async move {
                 let payload = vec![0x2e; size];

@@ -58,7 +58,8 @@ impl Requester {
     /// Sends `count` requests when they are due, without waiting for answers. Then waits until all have ended. Returns how late
     /// this thread woke.
     pub fn open_loop(&self, runtime: &Runtime, schedule: Schedule, count: u64, progress: Progress<'_>) -> Latency {
-        let (mut late, mut reported_at) = (Latency::default(), Instant::now());
+        let mut late = Latency::default();
+        let mut reported_at = Instant::now();
         for number in 0..count {
             let due = schedule.due(number);
             if let Some(woke) = schedule.wait(number) {
@@ -89,7 +90,8 @@ impl Requester {
         let begun = Arc::<AtomicU64>::default();
         let mut tasks = JoinSet::new();
         for _ in 0..in_flight {
-            let (requester, begun) = (self.clone(), Arc::clone(&begun));
+            let requester = self.clone();
+            let begun = Arc::clone(&begun);
             tasks.spawn(async move {
                 while until.is_none_or(|until| Instant::now() < until) && begun.fetch_add(1, Ordering::Relaxed) < count
                 {

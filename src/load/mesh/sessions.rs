@@ -37,7 +37,9 @@ async fn connect_all(
     progress: Progress<'_>,
     mut take: impl FnMut(anyhow::Result<Link>, Duration) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (mut begun, mut done, mut opening) = (0, 0, JoinSet::new());
+    let mut begun = 0;
+    let mut done = 0;
+    let mut opening = JoinSet::new();
     loop {
         while begun < count && opening.len() < at_once {
             let place = place.clone();
@@ -98,7 +100,8 @@ impl Idle {
         let used = cpu.and_then(|cpu| cpu.since().into_iter().find(|(name, _)| name == "broker"));
         let after = pid.map(resident_bytes).transpose()?;
         let lost = links.iter().filter(|link| link.is_closed()).count() as u64;
-        let (opened, cpu_s) = (links.len() as u64, used.map(|(_, seconds)| seconds));
+        let opened = links.len() as u64;
+        let cpu_s = used.map(|(_, seconds)| seconds);
         first.close().await;
         let mut closing = JoinSet::new();
         for link in links {

@@ -56,7 +56,8 @@ impl Stream {
         start: Instant,
         progress: Progress<'_>,
     ) -> anyhow::Result<Latency> {
-        let (publishers, done) = (links.len() as u64, Arc::<AtomicU64>::default());
+        let publishers = links.len() as u64;
+        let done = Arc::<AtomicU64>::default();
         let until = self.duration.and_then(|duration| start.checked_add(duration));
         let all = match (self.count, self.rate, self.duration) {
             (count, Some(rate), Some(duration)) => {

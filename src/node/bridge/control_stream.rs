@@ -299,7 +299,9 @@ impl<'l> LinkStateStream<'l> {
         let Some(Outcome::LinkRefused(error)) = outcomes.first() else { return Ok(()) };
         match error {
             LinkError::Ahead(began) if is_own_key => {
-                let (peer, node, now) = (edge.peer(), &context.shared.node, unix_now());
+                let peer = edge.peer();
+                let node = &context.shared.node;
+                let now = unix_now();
                 let began = UnixTime::of_millis(*began);
                 let text = format!(
                     "{peer} reports {began} as its start, but the clock of {node} shows {now}: correct the wrong \

@@ -179,7 +179,8 @@ impl TenantConnections {
     ) -> Self {
         let (connection, peer, key) = bridge;
         let (sender, events) = mpsc::channel(TENANT_ATTACHES_MAX);
-        let (stir, ways) = (Arc::default(), Arc::default());
+        let stir = Arc::default();
+        let ways = Arc::default();
         let point = AttachPoint { age, connection, dialled, key, peer, events: sender, stir, ways };
         if !dialled {
             *status.attach.lock() = Some(point.clone());
@@ -348,7 +349,8 @@ impl TenantConnections {
 
     /// Registers the configured certificates of tenants under server names that only the peer can derive.
     fn name_certificates(&mut self, accepts: &TenantSet) {
-        let (config, tenants) = (self.context.config(), self.context.shared.tenants());
+        let config = self.context.config();
+        let tenants = self.context.shared.tenants();
         let certificates = &self.context.bridge_certificates;
         let edge = config.edges.iter().find(|edge| edge.name == *self.link.edge().name());
         let wanted = accepts.iter().filter_map(|key| {

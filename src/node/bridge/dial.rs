@@ -67,7 +67,8 @@ async fn dial_on(context: Context, edge: EdgeKey) {
 }
 
 fn addresses(context: &Context, status: &EdgeStatus) -> Vec<HostPort> {
-    let (config, edge) = (context.config(), status.edge());
+    let config = context.config();
+    let edge = status.edge();
     let configured = config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer());
     configured.map(|e| e.addresses.clone()).unwrap_or_default()
 }
@@ -230,7 +231,8 @@ mod tests {
             (0..failures).for_each(|_| redial.ended(false, 0));
             let half = redial.pause_ms(0);
             let bucket = |pause: u64| usize::try_from(((pause - half) * 20 / (half + 1)).min(19)).unwrap();
-            let (mut histogram, mut widths) = ([0u64; 20], [0u64; 20]);
+            let mut histogram = [0u64; 20];
+            let mut widths = [0u64; 20];
             (half..=2 * half).for_each(|pause| widths[bucket(pause)] += 1);
             for _ in 0..10_000 {
                 let pause = redial.pause_ms(rand_u64());

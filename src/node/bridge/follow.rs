@@ -53,7 +53,8 @@ impl<'b> Follower<'b> {
         tenants: Option<TenantConnections>,
     ) -> Self {
         let gossip = Gossip::new(link.edge().name().clone(), context.clock.now());
-        let (config, holding) = (context.config(), Weak::new());
+        let config = context.config();
+        let holding = Weak::new();
         Self {
             context,
             link,
@@ -135,7 +136,9 @@ impl<'b> Follower<'b> {
             }
         }
         self.follow_tenants().await;
-        let (holding, config, now) = (context.reloader.holding(), context.config(), context.clock.now());
+        let holding = context.reloader.holding();
+        let config = context.config();
+        let now = context.clock.now();
         let before = std::mem::replace(&mut self.config, Arc::clone(&config));
         let is_reconfigured =
             !Arc::ptr_eq(&before, &config) && tenants_of(&before, self.link) != tenants_of(&config, self.link);
@@ -153,7 +156,8 @@ impl<'b> Follower<'b> {
 
     /// Handles a frame of the peer. Returns the frame if it is not about changes.
     pub(super) async fn on_frame(&mut self, frame: Control, control: &ControlWriter) -> Result<Option<Control>, Ended> {
-        let (context, now) = (self.context, self.context.clock.now());
+        let context = self.context;
+        let now = self.context.clock.now();
         let holding = context.reloader.holding();
         let fault = |error: glocal_engine::bridge::gossip::GossipFault| Ended::new(Failure::Fault, error);
         match frame {
@@ -207,11 +211,13 @@ impl<'b> Follower<'b> {
     /// Applies both sets here. With `level`, the peer has our bundle, so records that it could not use before are sent again.
     async fn apply(&mut self, level: Option<()>) {
         let edge = self.link.edge().key();
-        let (mut sends, mut accepts, now) =
-            (self.allowance.sends(), self.allowance.accepts(), self.context.clock.now());
+        let mut sends = self.allowance.sends();
+        let mut accepts = self.allowance.accepts();
+        let now = self.context.clock.now();
         if let Some(tenants) = &mut self.tenants {
             tenants.arrange(&sends, &accepts);
-            (sends, accepts) = (tenants.carried(&sends), tenants.carried(&accepts));
+            sends = tenants.carried(&sends);
+            accepts = tenants.carried(&accepts);
         }
         let mut commands = vec![Command::Change(Change::Edge { edge, sends, accepts, now })];
         commands.extend(level.map(|()| Command::Change(Change::PeerHasBundle { edge })));
@@ -238,7 +244,8 @@ impl<'b> Follower<'b> {
 
     /// Returns true if the head was accepted.
     async fn on_head(&self, bytes: &[u8], digest: [u8; 32], from: &str) -> bool {
-        let (context, trust) = (self.context, self.context.trust());
+        let context = self.context;
+        let trust = self.context.trust();
         let config = context.config();
         let verified = Envelope::decode(bytes).map_err(BundleFileError::from).and_then(|envelope| {
             let unsigned = Unsigned {

@@ -50,7 +50,8 @@ impl Path {
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             checks.tick().await;
-            let (stats, now) = (self.connection.stats(), clock.now());
+            let stats = self.connection.stats();
+            let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
             on_rtt(rtt_micros);
             if incarnation.is_dead(received(&stats.frame_rx), rtt_micros, now) {

@@ -180,7 +180,8 @@ impl Rules<'_> {
     }
 
     fn edges(&mut self) -> Option<Vec<EdgeConfig>> {
-        let (tables, own) = (self.table.get::<Vec<Table>>("edges")?, own_id(self.table));
+        let tables = self.table.get::<Vec<Table>>("edges")?;
+        let own = own_id(self.table);
         let mut names: Vec<(Label, usize)> = Vec::new();
         let mut edges = Vec::new();
         for (index, table) in tables.iter().enumerate() {
@@ -229,7 +230,8 @@ impl Rules<'_> {
     }
 
     fn uplink(&mut self) -> Option<HostPort> {
-        let (host_key, port_key) = ("global_controller_host", "global_controller_port");
+        let host_key = "global_controller_host";
+        let port_key = "global_controller_port";
         if self.table.given(host_key).is_none() {
             if self.table.given(port_key).is_some() {
                 self.report(port_key, "needs global_controller_host");
@@ -261,7 +263,8 @@ impl Rules<'_> {
 
     /// Checks that the signing key and its certificate are given together.
     fn signing(&mut self) {
-        let (key, certificate) = ("bundle_signing_key", "bundle_signing_certificate");
+        let key = "bundle_signing_key";
+        let certificate = "bundle_signing_certificate";
         match (self.table.given(key).is_some(), self.table.given(certificate).is_some()) {
             (true, false) => self.report(key, format!("needs {certificate}, too")),
             (false, true) => self.report(certificate, format!("needs {key}, too")),
@@ -405,7 +408,8 @@ fn edge(table: &Table) -> Option<EdgeConfig> {
 }
 
 fn certificate(table: &Table) -> Option<TenantCertificate> {
-    let (certificate, key) = (table.get("certificate")?, table.get("key")?);
+    let certificate = table.get("certificate")?;
+    let key = table.get("key")?;
     Some(TenantCertificate { tenant: table.get("tenant")?, certificate, key })
 }
 

@@ -186,7 +186,8 @@ fn tenants_of_a_dedicated_edge_may_have_certificates() {
             "[[edges.certificates]]\ntenant = \"{tenant}\"\ncertificate = \"{tenant}.pem\"\nkey = \"{tenant}.key\"\n"
         )
     };
-    let (one, other) = (certificate("acme"), certificate("acme-eu"));
+    let one = certificate("acme");
+    let other = certificate("acme-eu");
     let config = with(&format!("{edge}mode = \"dedicated\"\n{one}{other}")).unwrap().config;
     let edge_config = &config.edges[0];
     assert_eq!(edge_config.mode, EdgeMode::Dedicated);

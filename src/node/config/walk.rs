@@ -150,7 +150,8 @@ impl Walker<'_> {
             if find(keys, &candidate.name).is_some() {
                 continue;
             }
-            let (source, path) = (candidate.source.clone(), join(parent, &candidate.name));
+            let source = candidate.source.clone();
+            let path = join(parent, &candidate.name);
             if let Some(reason) = ignored(&candidate.name).filter(|_| parent.is_empty()) {
                 self.note(source, &path, format!("is ignored: {reason}"));
             } else {

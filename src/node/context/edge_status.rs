@@ -81,7 +81,8 @@ impl State {
     /// Records a failure. Returns true if its reason differs from the last one, so it should be logged.
     pub(crate) fn fail(&mut self, failure: Failure, detail: &str, now: Time) -> bool {
         let is_new = self.failure != Some(failure);
-        let (since, detail) = (if is_new { now } else { self.since }, detail.to_owned());
+        let since = if is_new { now } else { self.since };
+        let detail = detail.to_owned();
         *self = Self { failure: Some(failure), detail, since, ups: self.ups, ..Self::default() };
         is_new
     }

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn no_more_sessions_are_polled_for_than_there_are_slots_and_a_slot_is_given_back() {
-        let (all, clock) = (Arc::new(BusyPolls::default()), Clock::start());
+        let all = Arc::new(BusyPolls::default());
+        let clock = Clock::start();
         let now = || all.sessions.load(Ordering::Relaxed);
         let mut polled: Vec<_> = (0..BUSY_POLL_SESSIONS_MAX).map(|_| quick(&all, clock)).collect();
         assert_eq!(now(), BUSY_POLL_SESSIONS_MAX);

@@ -66,7 +66,8 @@ impl Turns {
 
     /// Runs the task of a new connection in turns. Unknown clients are charged together until the task calls [`pay_as`].
     pub(crate) fn run<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
-        let (turns, state) = (self.clone(), AtomicU8::new(IDLE));
+        let turns = self.clone();
+        let state = AtomicU8::new(IDLE);
         let connection = Arc::new(Connection { turns, state, tenant: OnceLock::new(), task: Mutex::new(None) });
         let waker = Waker::from(Arc::clone(&connection));
         InTurns { task: Box::pin(CONNECTION.scope(Arc::clone(&connection), task)), connection, waker }
@@ -202,7 +203,8 @@ impl<F: Future> Future for InTurns<F> {
             this.waker.wake_by_ref();
             return Poll::Pending;
         }
-        let (admitted, watch) = (this.connection.payer(), Stopwatch::start());
+        let admitted = this.connection.payer();
+        let watch = Stopwatch::start();
         let mut turn = Turn { connection: &this.connection, admitted, watch, has_ended: true };
         let polled = this.task.as_mut().poll(&mut Context::from_waker(&this.waker));
         turn.has_ended = polled.is_ready();

@@ -82,7 +82,8 @@ impl Task {
 
     pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
-        let (shared, now) = (&self.context.shared, self.context.clock.now());
+        let shared = &self.context.shared;
+        let now = self.context.clock.now();
         let mut commands = Vec::new();
         for answer in answers {
             match answer {

@@ -98,7 +98,8 @@ impl Task {
     /// Opens a tenant, or gives it its current terms. Returns false if this broker is not its home.
     pub(super) fn open(&mut self, key: TenantKey) -> bool {
         let Some((tenant, terms)) = self.terms(key) else { return false };
-        let (shared, generation) = (&self.context.shared, terms.generation);
+        let shared = &self.context.shared;
+        let generation = terms.generation;
         let quota = Quota {
             bytes: terms.stream_bytes,
             streams: terms.streams_max,
@@ -149,7 +150,8 @@ impl Task {
             self.opening.remove(&tenant);
             return;
         }
-        (served.knows_subjects, served.wanted) = (filters.is_some(), Some(filters));
+        served.knows_subjects = filters.is_some();
+        served.wanted = Some(filters);
         self.announce(tenant);
     }
 

@@ -188,7 +188,8 @@ mod tests {
         bounded.below.was_idle.store(true, Ordering::Relaxed);
         bounded.on_end_acks(now, 0, false, None);
         assert!(was_idle(&bounded), "nothing was delivered that it could be told with");
-        (bounded.delivered, bounded.rtt_micros) = (1_200, 500);
+        bounded.delivered = 1_200;
+        bounded.rtt_micros = 500;
         bounded.on_end_acks(now, 0, false, Some(1));
         assert!(!was_idle(&bounded) && bounded.delivered == 0);
     }

@@ -179,7 +179,8 @@ impl<F: Future> Future for Step<'_, F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let place = self.place;
-        let (peer, _span) = (&place.peer, place.span.enter());
+        let peer = &place.peer;
+        let _span = place.span.enter();
         peer.task.register(cx.waker());
         if peer.displaced.load(Ordering::Acquire) {
             return Poll::Ready(Err(Unfinished::Displaced));

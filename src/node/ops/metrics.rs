@@ -74,7 +74,8 @@ impl Collector for NodeCollector {
 
 impl NodeCollector {
     fn node(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (context, node) = (&self.0, &self.0.counters);
+        let context = &self.0;
+        let node = &self.0.counters;
         gauges(e, "sessions", "Open sessions", one(node.sessions.value() as u64))?;
         let places = context.descriptors.places();
         gauges(e, "sessions_max", "Maximum sessions with the limit of file descriptors", one(places.sessions as u64))?;
@@ -223,7 +224,8 @@ impl NodeCollector {
             let dedicated = ever.iter().filter(|status| status.edge().is_dedicated() || value(status) > 0);
             summed(dedicated.map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
         };
-        let (ups, failures) = (of(|s| s.tenant_ups.value()), of(|s| s.tenant_failures.value()));
+        let ups = of(|s| s.tenant_ups.value());
+        let failures = of(|s| s.tenant_failures.value());
         counters(e, "edge_tenant_ups", "Dedicated connections of tenants that came up", ups)?;
         counters(e, "edge_tenant_failures", "Dedicated connections of tenants that ended or failed", failures)?;
         let refused = AttachRefusal::ALL.iter().zip(&self.0.counters.attaches_refused);
@@ -243,7 +245,8 @@ impl NodeCollector {
         gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
         let tenants: Vec<_> = tenants.iter().collect();
         let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
-        let (used, reserved) = (each(|t| t.memory().used() as u64), each(|t| t.memory().reserved() as u64));
+        let used = each(|t| t.memory().used() as u64);
+        let reserved = each(|t| t.memory().reserved() as u64);
         gauges(e, "tenant_memory_used_bytes", "Memory of a tenant's queued messages", used)?;
         gauges(e, "tenant_memory_reserved_bytes", "Reserved memory of a tenant", reserved)?;
         let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max() as u64));

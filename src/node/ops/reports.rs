@@ -35,8 +35,11 @@ fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tena
 pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Value {
     let inspection = context.control.inspect().await;
     let refused_streams = refused_streams(context, permit).await;
-    let (trust, tenants) = (context.trust(), permitted(context, permit));
-    let (head, one, memory) = (trust.bundle().head(), permit.tenant(), context.shared.tenants().memory().clone());
+    let trust = context.trust();
+    let tenants = permitted(context, permit);
+    let head = trust.bundle().head();
+    let one = permit.tenant();
+    let memory = context.shared.tenants().memory().clone();
     let awaited = awaited(context).into_iter().filter(|of| one.is_none_or(|one| one.id().as_str() == of.tenant));
     let is_shown = |tenant: &TenantId| one.is_none_or(|one| one.id() == tenant);
     let undone = context.reloader.undone_tenants().into_iter().filter(is_shown).map(|tenant| tenant.to_string());
@@ -154,7 +157,8 @@ struct EdgeReport {
 
 impl EdgeReport {
     fn new(context: &Context, status: &EdgeStatus, more: Value) -> Self {
-        let (edge, state) = (status.edge(), status.state());
+        let edge = status.edge();
+        let state = status.state();
         Self {
             name: edge.name().to_string(),
             peer: edge.peer().to_string(),
@@ -176,7 +180,8 @@ impl EdgeReport {
 fn status_of_edges(context: &Context, tenants: &[Arc<Tenant>]) -> Vec<EdgeReport> {
     let known = context.edges.list();
     let known = known.iter().map(|status| {
-        let (edge, effective) = (status.edge(), status.edge().effective());
+        let edge = status.edge();
+        let effective = status.edge().effective();
         let link = context.shared.link(edge.key());
         let more = json!({
             "up": edge.is_up(),
@@ -238,8 +243,10 @@ fn class_report(tenant: &Tenant, class: Class) -> Option<Value> {
     let counters = tenant.counters().class(class);
     let drops = DropReason::ALL.iter().map(|reason| (reason, counters.drops(*reason))).filter(|(_, n)| *n > 0);
     let dropped: u64 = drops.clone().filter(|(reason, _)| !reason.is_harmless()).map(|(_, n)| n).sum();
-    let (published, delivered) = (counters.published.value(), counters.written.value());
-    let (relayed_out, relayed_in) = (counters.relayed_out.value(), counters.relayed_in.value());
+    let published = counters.published.value();
+    let delivered = counters.written.value();
+    let relayed_out = counters.relayed_out.value();
+    let relayed_in = counters.relayed_in.value();
     (published + delivered + relayed_out + relayed_in + dropped > 0).then(|| {
         json!({
             "class": class.as_str(),
@@ -275,8 +282,10 @@ fn edge(
     one: Option<&Arc<Tenant>>,
     known: &[KnownEdge],
 ) -> EdgeReport {
-    let (edge, effective) = (status.edge(), status.edge().effective());
-    let (config, trust) = (context.config(), context.trust());
+    let edge = status.edge();
+    let effective = status.edge().effective();
+    let config = context.config();
+    let trust = context.trust();
     let configured = config.edges.iter().find(|e| e.name == *edge.name());
     let by_configuration = |tenant: &Tenant| configured.is_none_or(|e| e.tenants.matches(tenant.id()));
     let by_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
@@ -313,7 +322,8 @@ fn edge(
 
 /// Returns the connections of single tenants, sorted by tenant.
 fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) -> Vec<Value> {
-    let (states, now) = (status.tenants(), context.clock.now());
+    let states = status.tenants();
+    let now = context.clock.now();
     let mut found: Vec<_> = tenants.iter().filter_map(|t| Some((t.id(), states.get(&t.key())?))).collect();
     found.sort_by_key(|(tenant, _)| tenant.as_str());
     let report = |(tenant, state): (&TenantId, &State)| {
@@ -335,7 +345,8 @@ fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) 
 
 /// Returns the queued bytes of an edge, and its lanes with queued frames.
 fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> (usize, Vec<Value>) {
-    let (mut queued_bytes, mut found) = (0, Vec::new());
+    let mut queued_bytes = 0;
+    let mut found = Vec::new();
     link.inbox().with(|lanes| {
         let sched = lanes.sched();
         for tenant in tenants.iter().filter(|tenant| sched.tenant_backlog(tenant.key()) > 0) {
@@ -374,7 +385,8 @@ fn drops(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Value> {
 
 /// Returns the messages of `ctrl` and `bulk` from this node that are not acknowledged, by class and target.
 fn windows(context: &Context, tenant: &Tenant) -> Vec<Value> {
-    let (shared, table) = (&context.shared, tenant.table());
+    let shared = &context.shared;
+    let table = tenant.table();
     let brokers = shared.brokers();
     let report = |key: TenantKey, (class, window): (Class, Snapshot)| {
         json!({

@@ -77,8 +77,10 @@ pub(crate) fn lost_lines() -> u64 {
 pub fn finish() {
     let Some((writer, _)) = QUEUE.get() else { return };
     let mut writer = writer.clone();
-    let (began, before) = (Instant::now(), MARKS.load(Ordering::Relaxed));
-    let (mut writes, mut since) = (0, began);
+    let began = Instant::now();
+    let before = MARKS.load(Ordering::Relaxed);
+    let mut writes = 0;
+    let mut since = began;
     while MARKS.load(Ordering::Relaxed) == before {
         let now = WRITES.load(Ordering::Relaxed);
         if std::mem::replace(&mut writes, now) != now {

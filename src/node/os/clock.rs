@@ -42,7 +42,8 @@ fn thread_nanos() -> Option<u64> {
     #[cfg(target_os = "linux")]
     {
         let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-        let (seconds, nanos) = (u64::try_from(time.tv_sec).ok()?, u64::try_from(time.tv_nsec).ok()?);
+        let seconds = u64::try_from(time.tv_sec).ok()?;
+        let nanos = u64::try_from(time.tv_nsec).ok()?;
         Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
     }
     #[cfg(not(target_os = "linux"))]

@@ -35,7 +35,8 @@ pub(super) struct Administration {
 
 impl Administration {
     fn open_desks(&self, context: &Context) {
-        let (bundle, mut served) = (Arc::clone(context.trust().bundle()), self.served.lock());
+        let bundle = Arc::clone(context.trust().bundle());
+        let mut served = self.served.lock();
         if served.0.as_ptr() != Arc::as_ptr(&bundle) {
             let tenants = bundle.sections().map(|section| &section.tenant);
             *served =
@@ -85,7 +86,8 @@ impl Reloader {
     /// Signs the changes that are allowed, and answers all of them.
     async fn change(&self, context: &Context, resigner: &Resigner, waiting: Vec<Waiting>) {
         let mut held = self.held.lock().await;
-        let (mut changes, mut allowed) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut allowed = Vec::new();
         // There is at most one change of each tenant, because its desk waits for the answer.
         for Waiting { administrator, change, done } in waiting {
             match held.changed(&administrator, &change) {
@@ -106,7 +108,8 @@ impl Reloader {
         }
         for (administrator, done) in allowed {
             if result.is_ok() {
-                let (tenant, version) = (administrator.tenant(), held.holding.signed().head.version);
+                let tenant = administrator.tenant();
+                let version = held.holding.signed().head.version;
                 tracing::info!(%tenant, version, "an administrator has changed the tenant's section: {administrator}");
             }
             drop(done.send(result.clone()));

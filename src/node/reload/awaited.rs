@@ -43,7 +43,8 @@ pub fn sources(neighbours: &[String]) -> String {
 /// Returns the tenants that await their newer sections.
 #[must_use]
 pub fn awaited(context: &Context) -> Vec<AwaitedSection> {
-    let (holding, config) = (context.reloader.holding(), context.config());
+    let holding = context.reloader.holding();
+    let config = context.config();
     let of = |section: glocal_core::access::bundle::Awaited<'_>| {
         let edges = config.edges.iter().filter(|edge| section.edges.contains(&edge.name));
         let carrying = edges.filter(|edge| edge.tenants.matches(section.tenant));
@@ -63,7 +64,8 @@ pub(super) struct Notices(BTreeSet<(String, bool)>);
 
 impl Notices {
     pub(super) fn look(&mut self, context: &Context) {
-        let (sections, now) = (awaited(context), unix_now().0);
+        let sections = awaited(context);
+        let now = unix_now().0;
         // Most sections arrive within a second after their head.
         let is_late = |of: &&AwaitedSection| now >= of.until - BUNDLE_AWAIT_SECONDS_MAX + BUNDLE_AWAIT_NOTICE_SECONDS;
         let late: Vec<_> = sections.iter().filter(is_late).collect();
@@ -71,7 +73,8 @@ impl Notices {
         let new: Vec<_> = late.iter().filter(|of| !self.0.contains(&key(of))).collect();
         if let Some(first) = new.first() {
             let named = new.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            let (count, more) = (new.len(), if new.len() > NAMED { ", …" } else { "" });
+            let count = new.len();
+            let more = if new.len() > NAMED { ", …" } else { "" };
             let tenant = &first.tenant;
             tracing::warn!(count, %tenant, "the bundle in force has newer sections that have not arrived: {named}{more}");
         }

@@ -47,7 +47,8 @@ impl Reloader {
 
     /// Like [`Reloader::reload`], but does not log known refusals again.
     pub(super) async fn read_again(&self, context: &Context) -> Report {
-        let (mut report, before) = (Report::default(), context.trust());
+        let mut report = Report::default();
+        let before = context.trust();
         self.reload_config(context, &mut report).await;
         let mut identity = self.reload_identity(context).await;
         self.reload_bundle(context, &mut report).await;
@@ -211,7 +212,8 @@ fn changes(old: &Config, new: &Config) -> Vec<String> {
         lines.push(format!("edges are now those of the {source}"));
         return lines;
     }
-    let (before, after) = (names(&old.edges), names(&new.edges));
+    let before = names(&old.edges);
+    let after = names(&new.edges);
     lines.extend(after.iter().filter(|name| !before.contains(name)).map(|name| format!("edge '{name}' added")));
     lines.extend(before.iter().filter(|name| !after.contains(name)).map(|name| format!("edge '{name}' removed")));
     for edge in &new.edges {

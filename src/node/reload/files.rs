@@ -80,7 +80,9 @@ fn digest(path: &Path) -> std::io::Result<[u8; 32]> {
     if !path.metadata()?.is_file() {
         return Ok([0; 32]);
     }
-    let (mut file, mut context, mut chunk) = (File::open(path)?, Context::new(&SHA256), vec![0; CHUNK]);
+    let mut file = File::open(path)?;
+    let mut context = Context::new(&SHA256);
+    let mut chunk = vec![0; CHUNK];
     loop {
         match file.read(&mut chunk)? {
             0 => break,

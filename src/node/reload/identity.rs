@@ -16,7 +16,8 @@ impl Reloader {
     pub(super) async fn reload_identity(&self, context: &Context) -> Result<(), StartError> {
         // Only one update may run at a time. Otherwise a newer bundle could restore the old certificate.
         let held = self.held.lock().await;
-        let (config, trust) = (&held.raw, context.trust());
+        let config = &held.raw;
+        let trust = context.trust();
         let certificate = |source| StartError::Credential { key: "node_certificate", source };
         if trust.identity().is_in(&config.node_certificate).map_err(certificate)? {
             return Ok(());

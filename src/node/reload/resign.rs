@@ -137,7 +137,9 @@ impl Reloader {
         match held.resign(context, &resigner.signer) {
             Ok(Done::Waits(until)) => resigner.waits(until),
             Ok(Done::Signed(signed)) => {
-                let (epoch, version, expires) = (signed.head.epoch, signed.head.version, signed.head.expires);
+                let epoch = signed.head.epoch;
+                let version = signed.head.version;
+                let expires = signed.head.expires;
                 let half = signed.head.half_life();
                 let result = held.offer(context, *signed, Vec::new(), false).await;
                 match self.record(&held, result, context, "the re-signer") {
@@ -180,7 +182,8 @@ pub(super) enum Failed {
 impl Held {
     /// Signs the next version, if the time has come. Does not apply the new bundle.
     fn resign(&self, context: &Context, signer: &BundleSigner) -> Result<Done, Failed> {
-        let (state, now) = (self.signer_state(context, signer)?, unix_now());
+        let state = self.signer_state(context, signer)?;
+        let now = unix_now();
         match resign(&self.raw.node, &self.holding.signed().head, &state, now) {
             Resign::Wait(until) => Ok(Done::Waits(until)),
             Resign::Hold(hold) => Err(Failed::Hold(hold)),
@@ -207,7 +210,8 @@ impl Held {
         now: UnixTime,
     ) -> Result<SignedHead, Failed> {
         let fault = |fault| move |error: &dyn std::fmt::Display| Failed::Fault(fault, error.to_string());
-        let (signed, trust) = (self.holding.signed(), context.trust());
+        let signed = self.holding.signed();
+        let trust = context.trust();
         let roots = trust.configured_roots();
         let in_force = Unsigned {
             certificate: signed.certificate.clone(),

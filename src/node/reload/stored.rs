@@ -108,7 +108,8 @@ fn join(
             hold(file, now)
         }
         Standing::Equivocates => {
-            let (epoch, version) = (file.signed.head.epoch, file.signed.head.version);
+            let epoch = file.signed.head.epoch;
+            let version = file.signed.head.version;
             let text =
                 format!("two different bundles have version {epoch}.{version}: the first one, in state_dir, is kept");
             findings.refused = Some(Refused::new(BundleRefusal::Equivocation, text));

@@ -17,7 +17,8 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Logs when the current bundle enters the next state of its age.
 fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
     let trust = context.trust();
-    let (state, expires) = (trust.bundle().state(unix_now()), trust.bundle().head().expires);
+    let state = trust.bundle().state(unix_now());
+    let expires = trust.bundle().head().expires;
     if state > before {
         match state {
             BundleState::Fresh => {}
@@ -48,7 +49,9 @@ fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
 /// Reloads when the configuration, the bundle or the node's certificate has changed. Repeats refused updates. Runs until
 /// the node ends.
 pub(crate) async fn watch(context: Context) {
-    let (mut aged, mut warned, mut notices) = (BundleState::Fresh, None, Notices::default());
+    let mut aged = BundleState::Fresh;
+    let mut warned = None;
+    let mut notices = Notices::default();
     let mut compared = Arc::downgrade(&context.reloader.holding());
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -83,7 +86,8 @@ pub(crate) async fn watch(context: Context) {
 impl Reloader {
     /// Checks the files on a thread that may wait for a slow disk.
     pub(super) async fn have_files_changed(&self, context: &Context) -> bool {
-        let (files, config) = (Arc::clone(&self.files), context.config());
+        let files = Arc::clone(&self.files);
+        let config = context.config();
         tokio::task::spawn_blocking(move || files.lock().look(&config)).await.unwrap_or(false)
     }
 }

@@ -221,7 +221,8 @@ async fn handshake_quic(context: Context, incoming: quinn::Incoming, place: Box<
     match identify(&context, &place, &chain) {
         Ok(principal) => {
             let _windows = widen(&context, &connection, &principal);
-            let (stream, bytes) = (tokio::io::join(receive, send), QUIC_SESSION_RESERVED_BYTES);
+            let stream = tokio::io::join(receive, send);
+            let bytes = QUIC_SESSION_RESERVED_BYTES;
             let machine = native(&context, principal, &place);
             session::run(context, stream, machine, chain, place, began, bytes).await;
             // Give the peer time to read the last frames.
@@ -236,7 +237,8 @@ async fn handshake_quic(context: Context, incoming: quinn::Incoming, place: Box<
 fn widen(context: &Context, connection: &quinn::Connection, principal: &Principal) -> Option<Reserved> {
     let tenant = context.shared.tenant(principal.tenant().as_str())?;
     let mut memory = Reserved::new(Arc::clone(tenant.memory()));
-    let (receive, send) = (NATIVE_WINDOW_BYTES, NATIVE_SEND_WINDOW_BYTES);
+    let receive = NATIVE_WINDOW_BYTES;
+    let send = NATIVE_SEND_WINDOW_BYTES;
     let bytes = (receive as usize + send as usize).saturating_sub(QUIC_SESSION_RESERVED_BYTES);
     memory.add_spare(bytes).then(|| {
         connection.set_receive_window(receive.into());

@@ -44,7 +44,9 @@ impl Drop for Presence {
         self.context.counters.sessions.subtract();
         self.tenant.leave();
         if std::thread::panicking() {
-            let (control, tenant, session) = (self.context.control.clone(), self.tenant.key(), self.session);
+            let control = self.context.control.clone();
+            let tenant = self.tenant.key();
+            let session = self.session;
             tracing::error!(session, "a session has failed");
             tokio::spawn(async move { control.apply_for(tenant, vec![Command::CloseSession { session }]).await });
         }

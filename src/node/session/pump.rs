@@ -114,7 +114,8 @@ impl<S: Transport> Pump<S> {
 
     /// Sets the account that counts written and lost messages, and the tenant's memory for large buffers.
     pub(super) fn count_in(&mut self, account: Account, memory: Arc<Memory>) {
-        (self.account, self.spare) = (Some(account), Some(Reserved::new(memory)));
+        self.account = Some(account);
+        self.spare = Some(Reserved::new(memory));
     }
 
     /// Switches to large buffers if the tenant has spare memory, or back to small ones.
@@ -237,7 +238,8 @@ impl<S: Transport> Pump<S> {
                 writes += 1;
                 let Some(port) = port else { return self.poll_flush(cx) };
                 let most = self.write_bytes();
-                let (parts, drops) = (&mut self.parts, &mut self.drops);
+                let parts = &mut self.parts;
+                let drops = &mut self.drops;
                 let filled = port.inbox().poll_drain(cx, |lanes| {
                     // Data that cannot be written yet occupies memory, so take only as much as there is room.
                     let bytes = lanes.fill_parts(most.min(lanes.room()), WRITE_PARTS, clock.now(), parts, drops);
@@ -268,7 +270,8 @@ impl<S: Transport> Pump<S> {
             self.consume(written);
             if self.out.is_empty() {
                 if self.out.capacity() > KEEP_PARTS {
-                    (self.out, self.parts) = (VecDeque::new(), Vec::new());
+                    self.out = VecDeque::new();
+                    self.parts = Vec::new();
                 }
                 self.polling.on_written(clock);
                 if let Some(account) = &self.account {

@@ -140,7 +140,8 @@ impl ReadBuffer {
     pub(super) fn move_to(&mut self, allocated: usize) {
         let mut bytes = BytesMut::with_capacity(allocated);
         bytes.extend_from_slice(&self.bytes);
-        (self.bytes, self.allocated) = (bytes, allocated);
+        self.bytes = bytes;
+        self.allocated = allocated;
     }
 
     /// Reduces the memory while no data arrives, because a client may never complete its operation.
@@ -153,7 +154,8 @@ impl ReadBuffer {
     }
 
     fn release(&mut self) {
-        (self.bytes, self.allocated) = (BytesMut::new(), 0);
+        self.bytes = BytesMut::new();
+        self.allocated = 0;
     }
 }
 
@@ -192,19 +194,22 @@ mod tests {
     async fn read(mut buffer: ReadBuffer, sizes: &[usize], piece: usize) -> usize {
         let sent: Vec<u8> = sizes.iter().flat_map(|size| operation(*size)).collect();
         let (mut near, mut far) = tokio::io::duplex(piece);
-        let (mut most, mut rest) = (0, &sent[..]);
+        let mut most = 0;
+        let mut rest = &sent[..];
         let write = sent.clone();
         let writing = tokio::spawn(async move { near.write_all(&write).await.unwrap() });
         loop {
             let (read, _, error) = poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
             assert!(error.is_none());
             most = most.max(buffer.allocated);
-            let (mut used, mut needs) = (0, 0);
+            let mut used = 0;
+            let mut needs = 0;
             while used < buffer.bytes().len() {
                 match first(&buffer.bytes()[used..]) {
                     Ok(size) => {
                         assert!(rest.starts_with(&buffer.bytes()[used..used + size]), "an operation of {size} bytes");
-                        (rest, used) = (&rest[size..], used + size);
+                        rest = &rest[size..];
+                        used = used + size;
                     }
                     Err(bytes) => {
                         needs = bytes;
@@ -249,7 +254,8 @@ mod tests {
             assert!(read(buffer, &[300; 2_000], 50_000).await <= space);
         }
         let [small, large] = buffers();
-        let (least, most) = (small.free(), large.free());
+        let least = small.free();
+        let most = large.free();
         assert!(read(small, &[20_000, 5, 30_000, 5], 50_000).await <= least);
         assert!(read(large, &[70_000, 5, 90_000, 110_000, 5], 50_000).await <= most);
     }
@@ -271,7 +277,8 @@ mod tests {
     #[tokio::test]
     async fn little_of_a_large_operation_takes_little() {
         for mut buffer in buffers() {
-            let (batch, space) = (buffer.batch, buffer.space());
+            let batch = buffer.batch;
+            let space = buffer.space();
             let (mut near, mut far) = tokio::io::duplex(1 << 20);
             near.write_all(&operation(1 << 20)[..batch - 1]).await.unwrap();
             poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;

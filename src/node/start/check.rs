@@ -30,7 +30,8 @@ pub struct Findings {
 /// Reads all files as at the start of a node. Changes nothing.
 #[must_use]
 pub fn check_files(config: &Config) -> Findings {
-    let (now, mut errors) = (unix_now(), Vec::new());
+    let now = unix_now();
+    let mut errors = Vec::new();
     let roots = kept(&mut errors, roots(config, now));
     let identity = kept(&mut errors, identity(config));
     let holding = roots.as_ref().map(|roots| newest(config, roots, now).map_err(StartError::from));

@@ -23,7 +23,8 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     }
     let is_known = |edge: &EdgeConfig| bundle.edges_of(&own).any(|e| e.name == edge.name && peer(e) == edge.peer);
     let (known, unknown) = std::mem::take(&mut config.edges).into_iter().partition(is_known);
-    (config.edges, config.unknown_edges) = (known, unknown);
+    config.edges = known;
+    config.unknown_edges = unknown;
     config.edges = config.edges.iter().map(|e| EdgeConfig { addresses: config.addresses_of(e), ..e.clone() }).collect();
     config
 }

@@ -115,7 +115,8 @@ impl ControlTask {
     /// commands of other brokers.
     fn work(&mut self, queue: &ControlQueue, job: &mut Job, until: Time) {
         while let Some(command) = job.commands.pop_front() {
-            let (cause, began) = (command.cause(), self.clock.now());
+            let cause = command.cause();
+            let began = self.clock.now();
             match self.driver.apply(command) {
                 Outcome::Closing(session) => job.commands.push_front(Command::CloseSession { session }),
                 outcome => job.outcomes.push(outcome),

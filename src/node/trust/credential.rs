@@ -171,7 +171,8 @@ impl NodeIdentity {
     /// # Errors
     /// The error, with its name.
     pub fn from_pem(certificate: (&str, &[u8]), key: (&str, &[u8]), now: UnixTime) -> Result<Self, CredentialError> {
-        let ((file, pem), (key_file, key_pem)) = (certificate, key);
+        let (file, pem) = certificate;
+        let (key_file, key_pem) = key;
         let (chain, leaf, node) = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
         let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
         let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());

@@ -72,7 +72,8 @@ impl BundleSigner {
         if !verified.has_signed(proof, pair.sign(proof).as_ref()) {
             return Err(Flaw::KeyMismatch(file).of(key_file));
         }
-        let (fabric, epoch) = (verified.fabric.clone(), verified.epoch);
+        let fabric = verified.fabric.clone();
+        let epoch = verified.epoch;
         if fabric != head.fabric {
             return Err(Flaw::OtherFabric { found: fabric, wanted: head.fabric.clone() }.of(file));
         }

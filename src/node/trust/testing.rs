@@ -232,7 +232,8 @@ impl Fabric {
 
     /// Returns the envelope of a signed bundle, after `change`.
     pub(crate) fn envelope(&self, change: impl FnOnce(&mut Head, &mut Vec<Section>)) -> Envelope {
-        let (mut head, mut sections) = (self.head(), self.sections());
+        let mut head = self.head();
+        let mut sections = self.sections();
         change(&mut head, &mut sections);
         let encoded: Vec<Vec<u8>> = sections.iter().map(|section| encode_section(section).unwrap()).collect();
         head.list(encoded.iter().map(|bytes| sha256(bytes)).zip(&sections));

@@ -85,7 +85,9 @@ fn a_decoy_in_the_chain_is_not_the_issuer() {
     // Attack 19: signed by region-b's CA, presented with region-a's CA beside it.
     let fabric = Fabric::new();
     let forged = issue(&agent("acme", "region-a", "x"), &fabric.region_b);
-    let (leaf, ca_a, ca_b) = (&forged.chain[0], fabric.region_a.der(), fabric.region_b.der());
+    let leaf = &forged.chain[0];
+    let ca_a = fabric.region_a.der();
+    let ca_b = fabric.region_b.der();
     for chain in [vec![leaf, ca_a, ca_b], vec![leaf, ca_b, ca_a], vec![leaf, ca_a, ca_b, fabric.root.der()]] {
         let chain: Vec<_> = chain.into_iter().cloned().collect();
         assert_eq!(refused(client(&fabric, &chain)), Deny::IssuerBinding);
@@ -193,7 +195,8 @@ fn ports_determine_the_accepted_certificates() {
     // Attacks 3 and 20.
     let fabric = Fabric::new();
     let trust = fabric.trust("region-a/a1", plain());
-    let (broker, agent) = (fabric.broker("global/g1"), fabric.agent("acme", "region-a", "x"));
+    let broker = fabric.broker("global/g1");
+    let agent = fabric.agent("acme", "region-a", "x");
     assert_eq!(refused(trust.identify_client(&broker.chain, unix_now())), Deny::NodeOnClientPort);
     let as_node = |leaf: &Leaf, usage| trust.identify_node(&leaf.chain, usage, unix_now());
     assert_eq!(refused(as_node(&agent, Usage::Client)), Deny::ClientOnBridgePort);
@@ -221,7 +224,8 @@ fn a_new_bundle_acts_on_chains_already_verified() {
     // Attack 23: a cached chain still needs admission.
     let fabric = Fabric::new();
     let trust = fabric.trust("region-a/a1", plain());
-    let (leaf, other) = (fabric.agent("acme", "region-a", "x"), fabric.agent("acme", "region-a", "y"));
+    let leaf = fabric.agent("acme", "region-a", "x");
+    let other = fabric.agent("acme", "region-a", "y");
     let before = trust.identify_client(&leaf.chain, unix_now()).unwrap();
     assert!(trust.identify_client(&other.chain, unix_now()).is_ok());
     let remembered = trust.cache.len();
@@ -248,7 +252,8 @@ fn a_new_bundle_acts_on_chains_already_verified() {
 #[test]
 fn a_removed_root_invalidates_its_certificates() {
     // A reload removes one of two roots whose region CAs may both issue acme.
-    let (kept, removed) = (Fabric::new(), Fabric::new());
+    let kept = Fabric::new();
+    let removed = Fabric::new();
     let both = kept.root.pem() + &removed.root.pem();
     let roots = roots_from_pem(both.as_bytes(), unix_now()).unwrap();
     let issuer = IssuerEntry { key: authority_key(&removed.region_a), regions: vec![label("region-a")] };
@@ -261,7 +266,8 @@ fn a_removed_root_invalidates_its_certificates() {
         sections[0].issuers.push(issuer.clone());
     });
     let trust = Trust::new(roots, first, kept.identity("region-a/a1"), plain(), unix_now()).unwrap();
-    let (stays, goes) = (kept.agent("acme", "region-a", "x"), removed.agent("acme", "region-a", "x"));
+    let stays = kept.agent("acme", "region-a", "x");
+    let goes = removed.agent("acme", "region-a", "x");
     assert!(trust.identify_client(&stays.chain, unix_now()).is_ok());
     assert!(trust.identify_client(&goes.chain, unix_now()).is_ok());
     let next = renew(&trust, second).unwrap();

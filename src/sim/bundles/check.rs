@@ -27,7 +27,8 @@ impl World {
                 let allows = |side| of(side).is_some_and(|h| h.bundle().edge_allows(&edge.name, tenant.as_str()));
                 let truth = configured && allows(0) && allows(1);
                 for end in &edge.bridge {
-                    let (sends, accepts) = (end.sends.contains(key(number)), end.accepts.contains(key(number)));
+                    let sends = end.sends.contains(key(number));
+                    let accepts = end.accepts.contains(key(number));
                     ensure!(sends == truth, "{}: sends {tenant}: {sends}, should be {truth}", edge.name);
                     ensure!(accepts == truth, "{}: accepts {tenant}: {accepts}, should be {truth}", edge.name);
                 }

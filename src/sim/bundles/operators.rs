@@ -27,7 +27,8 @@ impl World {
 
     /// Changes the configuration of one end.
     pub(super) fn reconfigure(&mut self) {
-        let (number, side) = (self.random.below(self.edges.len()), self.random.below(2));
+        let number = self.random.below(self.edges.len());
+        let side = self.random.below(2);
         let tenant = self.random.below(self.tenants.len());
         if tenant != 0 {
             self.toggle(number, side, tenant);

@@ -16,11 +16,14 @@ impl World {
     pub(super) fn head(nodes: &[NodeId], ends: &[[usize; 2]], version: u64, pieces: &[Piece]) -> Option<SignedHead> {
         let edges = ends.iter().enumerate().map(|(number, ends)| (name(number), *ends));
         let mut head = fabric::head("sim", nodes, edges)?;
-        (head.version, head.expires, head.roots) = (version, UnixTime(1_000_000), vec![KeyId([2; 32])]);
+        head.version = version;
+        head.expires = UnixTime(1_000_000);
+        head.roots = vec![KeyId([2; 32])];
         head.nodes.iter_mut().for_each(|node| node.issuers.push(KeyId([1; 32])));
         head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
         let bytes = Bytes::from(encode_head(&head).ok()?);
-        let (digest, signature) = (digest(&bytes), signature(&bytes));
+        let digest = digest(&bytes);
+        let signature = signature(&bytes);
         Some(SignedHead { head, digest, bytes, signature, certificate: Bytes::from_static(b"bundle key") })
     }
 

@@ -82,7 +82,8 @@ impl Mesh {
         let edges = graph::regular(&mut random, brokers, DEGREE);
         let mut sites = sites(brokers, &edges, tenants)?;
         let wires = Wires::new(&edges, &mut sites, &mut random)?;
-        let (now, next_tick) = (Time::default(), Time::default());
+        let now = Time::default();
+        let next_tick = Time::default();
         let mut mesh = Self { sites, wires, now, next_tick, tenants, sessions: Vec::new() };
         mesh.commit_all();
         mesh.run_until_idle()?;
@@ -194,7 +195,8 @@ impl Mesh {
     fn traffic_of(&mut self, happens: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Result<Traffic, Violation> {
         let puller = self.puller();
         let begun = self.now;
-        let (before, arrived) = (self.wires.wrote(), self.wires.sent_to(puller));
+        let before = self.wires.wrote();
+        let arrived = self.wires.sent_to(puller);
         happens(self)?;
         let millis = millis(begun, self.run_until_idle()?);
         let grown: Vec<u64> = self.wires.wrote().iter().zip(&before).map(|(now, before)| now - before).collect();

@@ -136,11 +136,13 @@ pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Vi
     let filters = of_each * tenants as u64;
     let mut subscribers = Subscribers::new(tenants)?;
     (0..tenants).for_each(|tenant| subscribers.join(tenant, of_each));
-    let (empty, begun) = (gauge.resident_bytes(), gauge.cpu_nanos());
+    let empty = gauge.resident_bytes();
+    let begun = gauge.cpu_nanos();
     subscribers.subscribe(0, of_each / 2)?;
     let half = gauge.cpu_nanos();
     subscribers.subscribe(of_each / 2, of_each)?;
-    let (full, ended) = (gauge.resident_bytes(), gauge.cpu_nanos());
+    let full = gauge.resident_bytes();
+    let ended = gauge.cpu_nanos();
     subscribers.site.check_held(tenants, usize::try_from(of_each).unwrap_or(0))?;
     let mut load = Load {
         filters,

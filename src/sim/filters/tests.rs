@@ -47,7 +47,8 @@ fn a_name_finds_the_filters_of_its_own_tenant_alone() {
     subscribers.join(1, 200);
     subscribers.subscribe(0, 200).unwrap();
     // The name belongs to a filter of the second tenant, so it matches nothing in the table of the first.
-    let (own, foreign) = (subscribers.site.tenant(0).unwrap(), subscribers.site.tenant(1).unwrap());
+    let own = subscribers.site.tenant(0).unwrap();
+    let foreign = subscribers.site.tenant(1).unwrap();
     let name = Hits::Several.name(350);
     let raw = glocal_core::name::RawName::parse(name.as_bytes()).unwrap();
     let found = |tenant: &glocal_core::tenant::Tenant| {

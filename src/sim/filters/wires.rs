@@ -137,7 +137,8 @@ impl Wires {
             let Some(site) = sites.get_mut(end.node) else { continue };
             hear(end, site, edge, now)?;
             for (reader, coming) in end.readers.iter_mut().zip(&mut end.coming) {
-                let (mut arrivals, mut round) = (Arrivals::default(), now);
+                let mut arrivals = Arrivals::default();
+                let mut round = now;
                 while has_arrived(coming, now) || reader.is_behind() || arrivals.batch.is_behind() {
                     let mut read = Ok(());
                     meter(Kind::Lane, &mut || {
@@ -160,7 +161,8 @@ impl Wires {
                     for command in arrivals.commands.drain(..) {
                         let is_due =
                             site.counts(if matches!(command, Command::RoutedControl(_)) { COMMANDS / 2 } else { 1 });
-                        let (mut command, mut outcome) = (Some(command), Outcome::Done);
+                        let mut command = Some(command);
+                        let mut outcome = Outcome::Done;
                         meter(Kind::Command, &mut || {
                             outcome = command.take().map_or(Outcome::Done, |command| site.driver.apply(command));
                             0

@@ -39,7 +39,8 @@ impl Net {
         let mut sites = sites(count, &edges, tenants)?;
         let mut wires = Wires::new(&edges, &mut sites, &mut Random::new(1))?;
         wires.cut(PIECE_BYTES);
-        let (now, effects) = (Time::from_millis(1), Effects::default());
+        let now = Time::from_millis(1);
+        let effects = Effects::default();
         let mut net = Self { sites, wires, now, effects, parts: Vec::new() };
         net.run_until_idle()?;
         Ok(net)
@@ -48,7 +49,8 @@ impl Net {
     /// Reads all bytes for a session into `parts`. Returns their number.
     pub(super) fn read(&mut self, port: &SessionHandle) -> u64 {
         self.parts.clear();
-        let (mut bytes, mut drops) = (0, Drops::new());
+        let mut bytes = 0;
+        let mut drops = Drops::new();
         loop {
             match port.inbox().with(|lanes| lanes.fill(WRITE_BYTES, self.now, &mut self.parts, &mut drops)) {
                 0 => return bytes,

@@ -66,7 +66,8 @@ impl Protocol {
 
     /// Returns one message for each name.
     pub(super) fn publishes(self, names: &[String], payload_bytes: usize) -> Result<Bytes, Violation> {
-        let (mut out, payload) = (BytesMut::new(), vec![b'x'; payload_bytes]);
+        let mut out = BytesMut::new();
+        let payload = vec![b'x'; payload_bytes];
         for name in names {
             let name = name.as_bytes();
             match self {
@@ -82,7 +83,8 @@ impl Protocol {
 
     /// Counts the messages in a client's input that have a complete payload.
     pub(super) fn count(self, mut bytes: &[u8], payload_bytes: usize) -> Result<usize, Violation> {
-        let (mut count, limits) = (0, FrameLimits::open(MAX_PAYLOAD_BYTES_CEILING));
+        let mut count = 0;
+        let limits = FrameLimits::open(MAX_PAYLOAD_BYTES_CEILING);
         let limits_nats = ClientLimits { line_bytes_max: 4096, payload_bytes_max: MAX_PAYLOAD_BYTES_CEILING as usize };
         let is_whole = |payload: &[u8]| payload.len() == payload_bytes && payload.iter().all(|byte| *byte == b'x');
         while !bytes.is_empty() {

@@ -95,14 +95,17 @@ impl Run<'_, '_> {
 
     /// Passes bytes to a session until it has consumed them all, as a node does.
     fn feed(&mut self, who: Who, mut rest: &[u8]) -> Result<(), Violation> {
-        let (mut given, mut waits) = (SESSION_BYTES, 0);
+        let mut given = SESSION_BYTES;
+        let mut waits = 0;
         while waits < WAITS && self.turns < TURNS {
             self.turns += 1;
             let bytes = rest.get(..given).unwrap_or(rest);
             let (Some(session), Some(site)) = (self.sessions.get_mut(&who), self.net.sites.get(who.broker)) else {
                 return Ok(());
             };
-            let (effects, now, mut used) = (&mut self.net.effects, self.net.now, Ok(0));
+            let effects = &mut self.net.effects;
+            let now = self.net.now;
+            let mut used = Ok(0);
             (self.meter)(Kind::Bytes, &mut || {
                 used = session.peer.on_bytes(bytes, now, effects);
                 effects.batch.work.units()
@@ -116,7 +119,10 @@ impl Run<'_, '_> {
             effects.denials.clear();
             effects.events.clear();
             effects.allowances.clear();
-            let (more, is_waiting, needs, until) = (effects.more, effects.waits, effects.needs, effects.until);
+            let more = effects.more;
+            let is_waiting = effects.waits;
+            let needs = effects.needs;
+            let until = effects.until;
             let commands = std::mem::take(&mut effects.commands);
             let had_commands = !commands.is_empty();
             self.command(who.broker, commands)?;
@@ -148,10 +154,12 @@ impl Run<'_, '_> {
 
     /// Runs commands of a session in the control half of a broker, and waits until they have taken effect.
     fn command(&mut self, broker: usize, mut commands: Vec<Command>) -> Result<(), Violation> {
-        let (mut awaited, mut uncommitted) = (None, 0);
+        let mut awaited = None;
+        let mut uncommitted = 0;
         commands.reverse();
         while let (Some(command), Some(site)) = (commands.pop(), self.net.sites.get_mut(broker)) {
-            let (mut command, mut outcome) = (Some(command), Outcome::Done);
+            let mut command = Some(command);
+            let mut outcome = Outcome::Done;
             (self.meter)(Kind::Command, &mut || {
                 outcome = command.take().map_or(Outcome::Done, |command| site.driver.apply(command));
                 0
@@ -213,7 +221,8 @@ impl Run<'_, '_> {
         for session in self.sessions.values().filter(|session| session.reads) {
             let (Some(port), mut filled) = (session.peer.port(), 1) else { continue };
             while filled > 0 {
-                let (now, parts) = (net.now, &mut net.parts);
+                let now = net.now;
+                let parts = &mut net.parts;
                 (self.meter)(Kind::Write, &mut || {
                     filled = port.inbox().with(|lanes| lanes.fill(SESSION_BYTES, now, parts, &mut Drops::new()));
                     0

@@ -84,7 +84,8 @@ impl World {
     /// Returns a home in which each tenant has the work queue `Q` on `q.*`, with the consumer `w`.
     fn new(seed: u64, tenants: u32, consumer: &Value) -> Self {
         let (home, pool, time, rows, terms, events, received) = Default::default();
-        let (random, start_ns) = (Random::new(seed), 1_800_000_000_000_000_000);
+        let random = Random::new(seed);
+        let start_ns = 1_800_000_000_000_000_000;
         let mut world = Self {
             random,
             home,
@@ -224,7 +225,8 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) {
-        let (now, fails) = (self.now(), self.random.chance(self.faults / 3));
+        let now = self.now();
+        let fails = self.random.chance(self.faults / 3);
         match event {
             Event::Own(tenant) if fails || self.keyless == Some(tenant) => {
                 self.home.owned(tenant, Err(OwnError::NoKey("no key".to_owned())), now);

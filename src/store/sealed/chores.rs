@@ -27,7 +27,8 @@ impl Sealed {
     /// The tenant has no rows here, or the master key or the database is not usable.
     pub fn rotate(&self, tenant: &TenantId) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
-        let (head, master) = (self.stored(tenant)?, self.master.durable(&self.tables)?);
+        let head = self.stored(tenant)?;
+        let master = self.master.durable(&self.tables)?;
         let keys = self.master.open(tenant, &head)?.with_new()?;
         self.tables.write(&[(tenant.clone(), with_keys(head, tenant, &keys, &master)?)], &[])?;
         // A rotation that is under way must begin again: the rows behind it have a key that is old now.

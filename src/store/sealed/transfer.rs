@@ -112,7 +112,8 @@ impl Sealed {
     /// As for [`Self::close`]; the catalog is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
     pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<Inspection, StoreError> {
         let mut writer = self.writer()?;
-        let (head, master) = (self.stored(tenant)?, self.master.durable(&self.tables)?);
+        let head = self.stored(tenant)?;
+        let master = self.master.durable(&self.tables)?;
         if writer.exports.contains_key(&head.space) {
             return Err(StoreError::Command(format!("another export of '{tenant}' is running; wait for its end")));
         }
@@ -200,7 +201,8 @@ impl Sealed {
     fn copy_in(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Read>) -> Result<Keys, StoreError> {
         let keys = Keys::random()?;
         loop {
-            let (mut edits, mut bytes) = (Vec::new(), 0);
+            let mut edits = Vec::new();
+            let mut bytes = 0;
             while bytes < STORE_STEP_BYTES
                 && let Some(edit) = archive.read()?
             {

@@ -24,7 +24,9 @@ impl<F: FnMut()> Write for Watched<F> {
 
 #[test]
 fn a_rotation_survives_commits_restarts_and_another_rotation() {
-    let (mut site, a, mut random) = (Site::new(), tenant("a"), Random(1));
+    let mut site = Site::new();
+    let a = tenant("a");
+    let mut random = Random(1);
     let mut model = site.fill("a", 200);
     for restarts in [true, false] {
         let old = site.raw("a").1.remove(0).value;
@@ -50,7 +52,8 @@ fn a_rotation_survives_commits_restarts_and_another_rotation() {
 
 #[test]
 fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     let (b, _) = (site.fill("b", 3), site.fill("a", 100));
     let term = site.store.own(&a).unwrap();
     site.store.erase(&a, Some(1)).unwrap();
@@ -66,7 +69,9 @@ fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
 
 #[test]
 fn an_export_under_load_is_a_state_that_existed() {
-    let (site, a, mut random) = (Site::new(), tenant("a"), Random(2));
+    let site = Site::new();
+    let a = tenant("a");
+    let mut random = Random(2);
     let mut states = vec![site.fill("a", 1000)];
     site.store.rotate(&a).unwrap();
     let mut out = Watched(Vec::new(), || {
@@ -88,7 +93,8 @@ fn an_export_under_load_is_a_state_that_existed() {
 
 #[test]
 fn an_export_fails_if_it_is_overtaken() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     site.fill("a", 1);
     let deleted = vec![KeyRange::new(key(0), key(0)); EXPORT_BACKLOG_BYTES_MAX / size_of::<KeyRange>() + 1];
     let mut flood = Some(TenantChanges { deleted, ..writes("a", Term(0), &[]) });
@@ -100,9 +106,12 @@ fn an_export_fails_if_it_is_overtaken() {
 
 #[test]
 fn a_refused_import_changes_nothing() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     let exported = site.fill("a", 60);
-    let (file, second, rows) = (site.export("a"), site.export("a"), site.fill("a", 61));
+    let file = site.export("a");
+    let second = site.export("a");
+    let rows = site.fill("a", 61);
     let next = |at: &usize| Some(at + 4 + u32::from_be_bytes(*file[*at..].first_chunk()?) as usize);
     let starts: Vec<_> = std::iter::successors(Some(32), next).collect();
     let import = |bytes: &[u8]| site.store.import(&a, REPLACE, &mut &*bytes);
@@ -124,11 +133,16 @@ fn a_refused_import_changes_nothing() {
 
 #[test]
 fn only_one_home_serves_each_generation() {
-    let (old, new, a, key) = (Site::new(), Site::new(), tenant("a"), Keys::random().unwrap());
-    let (rows, term) = (old.fill("a", 3), old.store.own(&a).unwrap());
+    let old = Site::new();
+    let new = Site::new();
+    let a = tenant("a");
+    let key = Keys::random().unwrap();
+    let rows = old.fill("a", 3);
+    let term = old.store.own(&a).unwrap();
     old.store.close(&a, Some(1)).unwrap();
     refused(old.store.commit(&[writes("a", term, &[row(1, "late")])]), "another term");
-    let (old, mut file) = (old.restart(), Vec::new());
+    let old = old.restart();
+    let mut file = Vec::new();
     refused(old.store.own(&a), "closed for a move");
     old.store.export(&a, Some(&key), &mut file).unwrap();
     old.store.erase(&a, Some(1)).unwrap();
@@ -151,7 +165,8 @@ fn only_one_home_serves_each_generation() {
 
 #[test]
 fn a_tenant_without_rows_moves_in_the_same_way() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     // Neither a stranger nor a home that waits for an import may claim that the tenant is empty.
     refused(site.store.close(&a, None), "stores no streams");
     refused(site.store.close(&a, Some(2)), "stores no streams");
@@ -163,7 +178,8 @@ fn a_tenant_without_rows_moves_in_the_same_way() {
 
 #[test]
 fn messages_leave_half_of_the_reserve_to_deletions() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     site.fill("a", 2);
     site.lose_reserve();
     site.store.rotate(&a).unwrap();

@@ -16,7 +16,8 @@ fn local(site: &Site) -> Local {
 
 /// Reads ranges to their end, in pieces.
 async fn read(store: &impl Store, name: &str, ranges: &[KeyRange], bytes_max: usize) -> Vec<Row> {
-    let (mut all, mut ranges) = (Vec::new(), ranges.to_vec());
+    let mut all = Vec::new();
+    let mut ranges = ranges.to_vec();
     while !ranges.is_empty() {
         let piece = store.read(&tenant(name), &ranges, bytes_max).await.unwrap();
         assert!(piece.rest.is_empty() || !piece.rows.is_empty(), "each read makes progress");
@@ -28,7 +29,8 @@ async fn read(store: &impl Store, name: &str, ranges: &[KeyRange], bytes_max: us
 }
 
 async fn agrees_with_a_map<S: Store>(open: impl Fn() -> S) {
-    let (mut random, mut models) = (Random(1), ["a", "ab", "b"].map(|name| (name, Model::new())));
+    let mut random = Random(1);
+    let mut models = ["a", "ab", "b"].map(|name| (name, Model::new()));
     for _ in 0..3 {
         let store = open();
         for _ in 0..20 {
@@ -55,8 +57,10 @@ async fn agrees_with_a_map<S: Store>(open: impl Fn() -> S) {
 }
 
 async fn refuses_old_terms(store: impl Store) {
-    let (old, b) = (store.own(&tenant("a")).await.unwrap(), store.own(&tenant("b")).await.unwrap());
-    let (new, rows) = (store.own(&tenant("a")).await.unwrap(), [row(1, "one")]);
+    let old = store.own(&tenant("a")).await.unwrap();
+    let b = store.own(&tenant("b")).await.unwrap();
+    let new = store.own(&tenant("a")).await.unwrap();
+    let rows = [row(1, "one")];
     assert!(new > old);
     let result = store.commit(&[writes("a", old, &rows), writes("b", b, &rows), writes("c", Term(0), &rows)]).await;
     assert_eq!(result, Err(CommitError::Deposed(vec![tenant("a"), tenant("c")])));
@@ -76,7 +80,8 @@ async fn the_local_store_conforms() {
 #[tokio::test]
 async fn tenants_without_rows_need_no_file_and_hardly_a_thread() {
     let site = Site::new();
-    let (store, mut waits) = (local(&site), 0);
+    let store = local(&site);
+    let mut waits = 0;
     for number in 0..10_000 {
         let name = format!("t{number}");
         let mut start = std::pin::pin!(async {
@@ -95,12 +100,17 @@ async fn tenants_without_rows_need_no_file_and_hardly_a_thread() {
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "the lock stops the disk")]
 async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
-    let (site, a, b) = (Site::new(), tenant("a"), tenant("b"));
+    let site = Site::new();
+    let a = tenant("a");
+    let b = tenant("b");
     let store = std::sync::Arc::new(local(&site));
-    let (term, other) = (store.own(&a).await.unwrap(), store.own(&b).await.unwrap());
+    let term = store.own(&a).await.unwrap();
+    let other = store.own(&b).await.unwrap();
     store.commit(&[writes("a", term, &[row(1, "old")]), writes("b", other, &[])]).await.unwrap();
     let recorder = &store.sealed.tables.recorder;
-    let (gate, syncs, held) = (recorder.gate.lock(), recorder.syncs.load(Ordering::SeqCst), store.clone());
+    let gate = recorder.gate.lock();
+    let syncs = recorder.syncs.load(Ordering::SeqCst);
+    let held = store.clone();
     let commit = tokio::spawn(async move { held.commit(&[writes("a", term, &[row(1, "new")])]).await });
     let meanwhile = async {
         while recorder.syncs.load(Ordering::SeqCst) == syncs {

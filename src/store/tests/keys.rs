@@ -14,7 +14,8 @@ use crate::{Keys, Sealed, StoreError};
 fn a_bad_master_key_is_refused_until_it_is_repaired() {
     let mut site = Site::new();
     let rows = site.fill("a", 2);
-    let (good, foreign) = (fs::read_to_string(site.key_file()).unwrap(), Keys::random().unwrap().text());
+    let good = fs::read_to_string(site.key_file()).unwrap();
+    let foreign = Keys::random().unwrap().text();
     let cases = [
         (None, 0, "is missing"),
         (Some(String::new()), 0o600, "is malformed"),
@@ -94,7 +95,8 @@ fn the_old_master_key_is_needed_until_it_is_rotated() {
     let site = Site::new();
     let a = site.fill("a", 2);
     refused(site.store.rotate_master(), "has only one key");
-    let (old, new) = (fs::read_to_string(site.key_file()).unwrap(), Keys::random().unwrap().text());
+    let old = fs::read_to_string(site.key_file()).unwrap();
+    let new = Keys::random().unwrap().text();
     site.write_key(old.clone() + &new);
     let b = site.fill("b", 3);
     site.write_key(&*new);
@@ -111,9 +113,11 @@ fn the_old_master_key_is_needed_until_it_is_rotated() {
 
 #[test]
 fn changed_or_moved_values_are_errors_for_their_readers() {
-    let (site, a) = (Site::new(), tenant("a"));
+    let site = Site::new();
+    let a = tenant("a");
     assert!(site.fill("a", 2) == site.fill("b", 2));
-    let ((space, own), (_, foreign)) = (site.raw("a"), site.raw("b"));
+    let (space, own) = site.raw("a");
+    let (_, foreign) = site.raw("b");
     let value = own[1].value.to_vec();
     let mut forged = vec![own[0].value.to_vec(), foreign[1].value.to_vec(), value[..20].to_vec(), Vec::new()];
     for place in [0, 2, 10, 100, value.len() - 1] {

@@ -50,8 +50,11 @@ impl Platter {
     }
 
     fn damaged(&mut self) -> Vec<u8> {
-        let (mut image, random) = (self.durable.clone(), &mut self.random);
-        let (size, lost_percent, harm) = (random.pick(&[512, 4096]), random.pick(&[0, 0, 5, 50, 100]), random.below(3));
+        let mut image = self.durable.clone();
+        let random = &mut self.random;
+        let size = random.pick(&[512, 4096]);
+        let lost_percent = random.pick(&[0, 0, 5, 50, 100]);
+        let harm = random.below(3);
         let blocks = self.writes.iter().flat_map(|(offset, data)| (*offset..).step_by(size).zip(data.chunks(size)));
         let single = random.below(blocks.clone().count() as u64 + 1);
         for (number, (offset, block)) in (0..).zip(blocks) {

@@ -184,8 +184,11 @@ impl StreamConfig {
         }
         self.allow_rollup_hdrs |= self.allow_msg_schedules;
         if self.sealed {
-            (self.max_age, self.discard) = (0, Discard::New);
-            (self.deny_delete, self.deny_purge, self.allow_rollup_hdrs) = (true, true, false);
+            self.max_age = 0;
+            self.discard = Discard::New;
+            self.deny_delete = true;
+            self.deny_purge = true;
+            self.allow_rollup_hdrs = false;
         }
         self.num_replicas = self.num_replicas.max(1);
         if self.duplicate_window == 0 {

@@ -144,7 +144,8 @@ impl Member {
     /// Refuses or drops the waiting operations for which `sheds` returns true, and those above the size of the queue. So a
     /// tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
-        let (mut refusals, mut has_begun) = (Vec::new(), self.keeper.has_begun());
+        let mut refusals = Vec::new();
+        let mut has_begun = self.keeper.has_begun();
         self.queue_bytes = 0;
         for (arrival, operation) in std::mem::take(&mut self.queue) {
             let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX

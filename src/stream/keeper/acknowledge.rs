@@ -120,8 +120,9 @@ impl Keeper {
         let mut tokens = subject.split('.');
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let (place, seq, number) =
-            (self.catalog.place(stream, consumer).ok()?, seq.parse().ok()?, number.parse().ok()?);
+        let place = self.catalog.place(stream, consumer).ok()?;
+        let seq = seq.parse().ok()?;
+        let number = number.parse().ok()?;
         let open = self.catalog.consumer(place).ok()?.open().get(&seq).copied();
         Some(Delivery { place, seq, number, latest: open.filter(|open| open.delivery == number && number != 0) })
     }

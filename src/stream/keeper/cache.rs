@@ -73,7 +73,8 @@ impl Cache {
     }
 
     fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, Stop> {
-        let (first, known) = (self.rows.range(start..end).next().map(|(key, _)| *key), self.known_until(start));
+        let first = self.rows.range(start..end).next().map(|(key, _)| *key);
+        let known = self.known_until(start);
         if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
     }
 
@@ -184,7 +185,8 @@ impl Cache {
     pub(super) fn give(&mut self, range: KeyRange, rows: Vec<Row>) -> Vec<Key> {
         let mut damaged = Vec::new();
         for Row { key, value } in rows {
-            let (bytes, mut count) = (value.len(), 1);
+            let bytes = value.len();
+            let mut count = 1;
             if self.row(key, key).is_err() {
                 let value = match key.kind {
                     Kind::Index => decode_block(&value).inspect(|block| count = block.len()).map(Value::Block),
@@ -210,7 +212,8 @@ impl Cache {
         while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back().filter(|(_, end)| **end >= start)
         {
             self.known.remove(&old_start);
-            (start, end) = (start.min(old_start), end.max(old_end));
+            start = start.min(old_start);
+            end = end.max(old_end);
         }
         self.known.insert(start, end);
     }
@@ -244,10 +247,12 @@ impl Cache {
 
     /// Forgets all rows that the store has.
     pub(super) fn evict(&mut self) {
-        let (mut rows, written) = (std::mem::take(&mut self.rows), std::mem::take(&mut self.written));
+        let mut rows = std::mem::take(&mut self.rows);
+        let written = std::mem::take(&mut self.written);
         self.written = written.into_iter().filter(|(_, commit)| *commit > self.commits_stored).collect();
         self.rows = self.written.keys().filter_map(|key| rows.remove_entry(key)).collect();
-        (self.known, self.added_bytes) = (BTreeMap::new(), 0);
+        self.known = BTreeMap::new();
+        self.added_bytes = 0;
     }
 }
 

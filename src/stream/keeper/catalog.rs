@@ -101,7 +101,8 @@ pub(super) struct Catalog {
 impl Catalog {
     pub(super) fn new(secret: u128) -> Self {
         #[expect(clippy::cast_possible_truncation, reason = "halves of a number")]
-        let (secret_high, secret_low) = ((secret >> 64) as u64, secret as u64);
+        let secret_high = (secret >> 64) as u64;
+        let secret_low = secret as u64;
         Self { tenant: TenantRow { secret_high, secret_low, ..TenantRow::default() }, ..Self::default() }
     }
 
@@ -216,7 +217,8 @@ impl Catalog {
         self.consumer_names.remove(&(place.0, self.hash(&consumer.row.config.name)));
         self.config_bytes -= config_bytes(&consumer.row.config);
         let (open, pulls) = std::mem::take(&mut consumer.counted);
-        (self.open, self.pulls) = (self.open - open, self.pulls - pulls);
+        self.open = self.open - open;
+        self.pulls = self.pulls - pulls;
         Ok(*consumer)
     }
 
@@ -225,7 +227,8 @@ impl Catalog {
         let Some(consumer) = self.consumers.get_mut(&place) else { return };
         let new = (consumer.open().len(), consumer.pulls.queue.len());
         let old = std::mem::replace(&mut consumer.counted, new);
-        (self.open, self.pulls) = (self.open + new.0 - old.0, self.pulls + new.1 - old.1);
+        self.open = self.open + new.0 - old.0;
+        self.pulls = self.pulls + new.1 - old.1;
     }
 }
 

@@ -164,7 +164,8 @@ impl Keeper {
 
     fn update_consumer(&mut self, place: Place, config: ConsumerConfig, filters: Vec<RawFilter>) -> Result<(), Stop> {
         let old = self.catalog.consumer(place)?;
-        let (was, mut position) = (&old.row.config, old.position);
+        let was = &old.row.config;
+        let mut position = old.position;
         let fixed = [
             (was.deliver_policy != config.deliver_policy, "deliver policy can not be updated"),
             (was.opt_start_seq != config.opt_start_seq, "start sequence can not be updated"),
@@ -191,7 +192,8 @@ impl Keeper {
             self.check_interest(place)?;
         }
         let mut consumer = self.catalog.remove_consumer(place)?;
-        (consumer.row.config, consumer.filters) = (config, filters.into());
+        consumer.row.config = config;
+        consumer.filters = filters.into();
         *consumer.position_mut(&mut self.cache) = position;
         for entry in passed {
             let lane = self.catalog.lane(&consumer.row.config, &entry.subject);
@@ -265,7 +267,8 @@ impl Keeper {
         let until_ns = until.map_or(Some(0), |text| clock::parse(&text)).ok_or_else(ApiError::bad_request)?;
         let remaining = std::num::NonZero::new(until_ns.saturating_sub(self.clock.ns));
         let mut consumer = self.catalog.remove_consumer(place)?;
-        (consumer.row.config.pause_until, consumer.used_at) = (remaining.map(|_| text_of(until_ns)), self.now);
+        consumer.row.config.pause_until = remaining.map(|_| text_of(until_ns));
+        consumer.used_at = self.now;
         self.put_consumer(consumer);
         let answer = json!({ "paused": remaining.is_some(), "pause_until": text_of(until_ns) });
         Ok(merged(answer, json!({ "pause_remaining": remaining })))
@@ -274,7 +277,8 @@ impl Keeper {
     /// Moves a consumer to a sequence. For 0, this is its first message that is not acknowledged.
     fn seek(&mut self, place: Place, seq: u64) -> Result<Value, Stop> {
         self.job().may_step_aside = true;
-        let (state, consumer) = (self.state(place.0)?, self.catalog.consumer(place)?);
+        let state = self.state(place.0)?;
+        let consumer = self.catalog.consumer(place)?;
         if seq > state.last + 1 || (1..consumer.row.config.opt_start_seq).contains(&seq) {
             return Err(ApiError::bad_reset().into());
         }
@@ -302,7 +306,8 @@ impl Keeper {
 
     fn consumer_info(&self, place: Place) -> Result<Value, ApiError> {
         let consumer = self.catalog.consumer(place)?;
-        let (config, position) = (&consumer.row.config, &consumer.position);
+        let config = &consumer.row.config;
+        let position = &consumer.position;
         let (floor_delivery, floor_seq) = match consumer.floor() {
             _ if position.delivery == 0 => (0, 0),
             Some((1, _)) => (0, 0),

@@ -36,7 +36,8 @@ impl Keeper {
         } else {
             self.cache.visit(consumer.pulls.end_no_wait(&mut self.output));
         }
-        let (config, has_pulls) = (&consumer.row.config, !consumer.pulls.queue.is_empty());
+        let config = &consumer.row.config;
+        let has_pulls = !consumer.pulls.queue.is_empty();
         let is_unused =
             config.is_ephemeral() && !has_pulls && resumes_at.is_none() && consumer.phases.waiting.is_empty();
         let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
@@ -97,7 +98,8 @@ impl Keeper {
     /// Finds the next message of a consumer: first those that are due again, then new ones.
     fn next_message(&mut self, place: Place) -> Result<Option<(u64, Open)>, Stop> {
         let consumer = self.catalog.consumer(place)?;
-        let (config, phases) = (&consumer.row.config, &consumer.phases);
+        let config = &consumer.row.config;
+        let phases = &consumer.phases;
         if let Some((&seq, &open)) = phases.due.first().and_then(|seq| consumer.open().get_key_value(seq)) {
             // An update may have lowered `max_deliver`.
             return if config.is_last(open.deliveries) {
@@ -116,14 +118,15 @@ impl Keeper {
         }
         let entries = self.entries(place.0, consumer.position.looked + 1)?;
         let Some(entry) = entries.iter().find(|entry| matches(&consumer.filters, &entry.subject)) else {
-            let (last, compared) =
-                (entries.last().ok_or_else(ApiError::damaged)?.seq, entries.len() * consumer.filters.len());
+            let last = entries.last().ok_or_else(ApiError::damaged)?.seq;
+            let compared = entries.len() * consumer.filters.len();
             self.cache.visit(compared);
             self.catalog.consumer_mut(place)?.position_mut(&mut self.cache).looked = last;
             return Err(Stop::More);
         };
         let lane = self.catalog.lane(config, &entry.subject);
-        let (seq, open) = (entry.seq, Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held });
+        let seq = entry.seq;
+        let open = Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held };
         self.cache.visit((1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len());
         if consumer.must_hold(lane) {
             return self.set_open(place, seq, Some(open)).and(Err(Stop::More));
@@ -134,13 +137,15 @@ impl Keeper {
     /// Gives a message to the first pull.
     fn deliver(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
         let consumer = self.catalog.consumer(place)?;
-        let (is_new, acknowledges) = (seq > consumer.position.looked, consumer.acknowledges());
+        let is_new = seq > consumer.position.looked;
+        let acknowledges = consumer.acknowledges();
         let mut message = match self.message(place.0, seq, if is_new { READ_AHEAD } else { 1 }) {
             Err(Stop::Refused(_)) => return self.pass_over_damaged(place, seq, open),
             result => result?,
         };
         let is_deleted = !acknowledges && self.prepare_finish(place, seq)?;
-        let (stream, consumer) = (self.catalog.stream(place.0)?, self.catalog.consumer(place)?);
+        let stream = self.catalog.stream(place.0)?;
+        let consumer = self.catalog.consumer(place)?;
         let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
         check_subject(&*pull.rights, &message.subject)?;
         if consumer.row.config.headers_only {
@@ -149,7 +154,9 @@ impl Keeper {
         }
         let deliveries = open.deliveries.saturating_add(1);
         let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
-        let (stream, name, ns) = (&stream.row.config.name, &consumer.row.config.name, message.ns);
+        let stream = &stream.row.config.name;
+        let name = &consumer.row.config.name;
+        let ns = message.ns;
         let pending = consumer.pending() - u64::from(open.deliveries == 0);
         let mut reply = String::with_capacity(stream.len() + name.len() + 72);
         let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{ns}.{pending}");
@@ -159,16 +166,19 @@ impl Keeper {
         }
         self.flow.send(pull, bytes, self.now);
         let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) };
-        let (headers, payload) = (message.headers, message.payload);
+        let headers = message.headers;
+        let payload = message.payload;
         self.output.answers.push(Answer { target, reply, headers, payload, is_delivery: true, awaits_interest: false });
         let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
         self.set_open(place, seq, acknowledges.then_some(Open { deliveries, delivery, phase, ..open }))?;
         let tenant = &mut self.catalog.tenant;
-        (tenant.delivery, tenant.delivered) = (tenant.delivery + u64::from(acknowledges), tenant.delivered + 1);
+        tenant.delivery = tenant.delivery + u64::from(acknowledges);
+        tenant.delivered += 1;
         let consumer = self.catalog.consumer_mut(place)?;
         consumer.pulls.serve(bytes, self.now);
         let position = consumer.position_mut(&mut self.cache);
-        (position.delivery, position.delivered) = (delivery, position.delivered.max(seq));
+        position.delivery = delivery;
+        position.delivered = position.delivered.max(seq);
         if is_deleted {
             self.remove(place.0, seq)?;
         }
@@ -180,7 +190,8 @@ impl Keeper {
         let consumer = self.catalog.consumer_mut(place)?;
         if seq > consumer.position.looked {
             let position = consumer.position_mut(&mut self.cache);
-            (position.looked, position.pending) = (seq, position.pending - 1);
+            position.looked = seq;
+            position.pending -= 1;
         }
         consumer.set(seq, open, &mut self.cache);
         self.agenda.wake(place, self.now);

@@ -62,7 +62,8 @@ impl Ids {
     }
 
     pub(super) fn encode(&self, key: Key) -> Option<Vec<u8>> {
-        let (mut out, mut ns) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut ns = 0;
         for id in self.blocks.get(&(key.stream, key.a))? {
             out.number(id.seq % INDEX_BLOCK).number(id.ns.wrapping_sub(ns)).number(id.hash.0).number(id.hash.1);
             ns = id.ns;
@@ -72,7 +73,8 @@ impl Ids {
 
     /// Adds the ids of a stored row. Returns `None` if it is damaged.
     pub(super) fn load(&mut self, key: Key, value: &[u8]) -> Option<()> {
-        let (mut read, mut ns) = (Read(value), 0_u64);
+        let mut read = Read(value);
+        let mut ns = 0_u64;
         while !read.is_over() {
             let seq = key.a.checked_mul(INDEX_BLOCK)?.checked_add(read.number()?)?;
             ns = ns.wrapping_add(read.number()?);

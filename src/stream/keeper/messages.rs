@@ -54,7 +54,9 @@ impl Keeper {
 
     /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
     pub(super) fn append(&mut self, stream: u32, message: &Stored, marks: Entry) -> Result<u64, Stop> {
-        let (seq, ns, bytes) = (self.state(stream)?.last + 1, message.ns, message.size());
+        let seq = self.state(stream)?.last + 1;
+        let ns = message.ns;
+        let bytes = message.size();
         if seq % INDEX_BLOCK != 0 {
             self.cache.block(stream, seq)?;
         }
@@ -62,9 +64,13 @@ impl Keeper {
         if state.messages == 0 {
             state.first_ns = ns;
         }
-        (state.last, state.last_ns, state.messages, state.bytes) = (seq, ns, state.messages + 1, state.bytes + bytes);
+        state.last = seq;
+        state.last_ns = ns;
+        state.messages += 1;
+        state.bytes = state.bytes + bytes;
         let tenant = &mut self.catalog.tenant;
-        (tenant.messages, tenant.bytes) = (tenant.messages + 1, tenant.bytes + bytes);
+        tenant.messages += 1;
+        tenant.bytes = tenant.bytes + bytes;
         self.cache.put(Key::new(Kind::Message, stream, seq, 0), Some(message.encode()));
         self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
         for consumer in self.catalog.consumers_of_mut(stream) {
@@ -122,7 +128,8 @@ impl Keeper {
         }
         *self.state_mut(stream)? = StateRow { messages: state.messages - 1, bytes: state.bytes - entry.bytes, ..state };
         let tenant = &mut self.catalog.tenant;
-        (tenant.messages, tenant.bytes) = (tenant.messages - 1, tenant.bytes - entry.bytes);
+        tenant.messages -= 1;
+        tenant.bytes = tenant.bytes - entry.bytes;
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
         if seq < spared.end {
             spared.messages -= 1;
@@ -166,7 +173,8 @@ impl Keeper {
         lower(&mut state.unswept, old.first);
         self.catalog.stream_mut(stream)?.spared = Spared::default();
         let tenant = &mut self.catalog.tenant;
-        (tenant.messages, tenant.bytes) = (tenant.messages - old.messages, tenant.bytes - old.bytes);
+        tenant.messages = tenant.messages - old.messages;
+        tenant.bytes = tenant.bytes - old.bytes;
         for consumer in self.catalog.consumers_of_mut(stream) {
             consumer.restart(old.last.max(consumer.position.looked), 0, &mut self.cache);
             self.agenda.wake(consumer.place, self.now);

@@ -89,7 +89,8 @@ impl Keeper {
                 let row: StreamRow = serde_json::from_slice(value).ok()?;
                 let filters = row.config.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
-                let (filters, row) = (filters.collect::<Option<Vec<_>>>()?.as_slice().into(), row.clone());
+                let filters = filters.collect::<Option<Vec<_>>>()?.as_slice().into();
+                let row = row.clone();
                 self.catalog.insert_stream(key.stream, Stream::new(row, filters, StateRow::default()));
                 self.agenda.unsettle(key.stream, 0);
             }

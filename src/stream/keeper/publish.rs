@@ -74,7 +74,8 @@ impl Keeper {
         self.check_last_id(stream, operation)?;
         let rollup = self.check_rollup(stream, &headers, operation)?;
         let is_rollup = rollup == Some("sub") || due_ns != 0;
-        let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
+        let subject = Arc::clone(&operation.subject);
+        let payload = operation.payload.clone();
         let message = Stored { subject, ns, headers: without_status(&operation.headers), payload };
         let allowance = Allowance { is_rollup: is_rollup || rollup.is_some(), ..Allowance::default() };
         match self.check_room(stream, &message, allowance) {

@@ -85,7 +85,8 @@ impl Keeper {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         let may_read = self.check_reader(place, operation).map_err(|_| FORBIDDEN.to_owned());
         let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
-        let (consumer, now) = (self.catalog.consumer_mut(place)?, self.now);
+        let consumer = self.catalog.consumer_mut(place)?;
+        let now = self.now;
         let request = match may_read.and_then(|()| Request::read(body, &consumer.row.config)) {
             Ok(request) => request,
             Err(status) => {
@@ -123,7 +124,8 @@ impl Keeper {
 
     /// Checks that the sender may read all messages of a consumer.
     pub(super) fn check_reader(&mut self, place: Place, operation: &Operation) -> Result<(), ApiError> {
-        let (stream, consumer) = (self.catalog.stream(place.0)?, self.catalog.consumer(place)?);
+        let stream = self.catalog.stream(place.0)?;
+        let consumer = self.catalog.consumer(place)?;
         let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
         self.cache.visit(4 * filters.len());
         check_filters(&*operation.rights, filters)
@@ -203,7 +205,9 @@ impl Pulls {
     /// Counts a message for the first pull. If it wants more, it waits behind the other pulls.
     pub(super) fn serve(&mut self, bytes: u64, now: Time) {
         let Some(mut pull) = self.queue.pop_front() else { return };
-        (pull.messages, pull.bytes, pull.is_served) = (pull.messages - 1, pull.bytes.map(|left| left - bytes), true);
+        pull.messages -= 1;
+        pull.bytes = pull.bytes.map(|left| left - bytes);
+        pull.is_served = true;
         pull.heartbeat = pull.heartbeat.map(|(every, _)| (every, now.plus_micros(every)));
         if pull.messages > 0 && pull.bytes != Some(0) {
             self.has_no_wait |= pull.no_wait;
@@ -222,7 +226,8 @@ impl Pull {
         if status != TIMEOUT && !status.ends_with("MaxBytes") {
             return Answer::status(self.to.clone(), status);
         }
-        let (messages, bytes) = (self.messages, self.bytes.unwrap_or(0));
+        let messages = self.messages;
+        let bytes = self.bytes.unwrap_or(0);
         Answer::status(
             self.to.clone(),
             &format!("{status}\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}"),

@@ -39,7 +39,9 @@ impl Keeper {
         }
         self.reschedule_next(number)?;
         let stream = self.catalog.stream(number)?;
-        let (state, config, is_deleted) = (stream.state, &stream.row.config, stream.row.is_deleted);
+        let state = stream.state;
+        let config = &stream.row.config;
+        let is_deleted = stream.row.is_deleted;
         let age_ns = self.expires_ns(number)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
         let ids = self.ids.oldest(number).map(|(block, ns)| (block, self.clock.past(ns).saturating_add(window_ns)));
@@ -76,7 +78,8 @@ impl Keeper {
     /// Returns [`Stop::More`] until a stream keeps all its rules, except the maximum age.
     pub(super) fn settle(&mut self, number: u32) -> Result<(), Stop> {
         let stream = self.catalog.stream(number)?;
-        let (state, config) = (stream.state, &stream.row.config);
+        let state = stream.state;
+        let config = &stream.row.config;
         let is_over = stream.is_over(0, 0);
         if state.unrecorded != 0 || config.max_msgs_per_subject > 0 {
             self.record_next(number)?;
@@ -122,7 +125,8 @@ impl Keeper {
         let entry = self.entries(stream, from)?.first().cloned();
         if let Some(entry) = &entry {
             let config = &self.catalog.stream(stream)?.row.config;
-            let (retention, max) = (config.retention, limit(config.max_msgs_per_subject));
+            let retention = config.retention;
+            let max = limit(config.max_msgs_per_subject);
             let is_surplus = max.is_some() && Some(self.subject(stream, &entry.subject)?.messages) > max;
             if is_surplus || (retention == Retention::Interest && !self.is_needed((stream, 0), entry)) {
                 self.remove(stream, entry.seq)?;
@@ -183,7 +187,8 @@ impl Keeper {
     }
 
     pub(super) fn delete_message(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
-        let (Deletion { seq, .. }, stream) = (read_json(&operation.payload)?, self.catalog.number(name)?);
+        let Deletion { seq, .. } = read_json(&operation.payload)?;
+        let stream = self.catalog.number(name)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_delete {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_delete() }.into());
@@ -199,7 +204,8 @@ impl Keeper {
     pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
         let request: Deletion = read_json(&operation.payload)?;
         let (stream, mut last) = self.scope(name)?;
-        let (filters, state) = (optional_filter(&request.filter)?, self.state(stream)?);
+        let filters = optional_filter(&request.filter)?;
+        let state = self.state(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_purge {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_purge() }.into());
@@ -223,7 +229,8 @@ impl Keeper {
             }
             _ => return Err(ApiError::bad_request().into()),
         }
-        let (cursor, done) = (self.job().cursor, self.job().done);
+        let cursor = self.job().cursor;
+        let done = self.job().done;
         let entries = self.entries(stream, cursor)?;
         let found = entries.iter().find(|entry| matches(&filters, &entry.subject));
         let is_match = found.is_some();

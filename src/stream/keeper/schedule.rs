@@ -36,7 +36,8 @@ impl Keeper {
         headers: &Headers,
         operation: &Operation,
     ) -> Result<u64, Stop> {
-        let (pattern, target) = (value(headers, "Nats-Schedule"), value(headers, "Nats-Schedule-Target"));
+        let pattern = value(headers, "Nats-Schedule");
+        let target = value(headers, "Nats-Schedule-Target");
         if pattern.is_none() && target.is_none() {
             return Ok(0);
         }
@@ -57,7 +58,8 @@ impl Keeper {
             Pattern::At(ns) => (ns.max(1), None),
             Pattern::Every(ns) => (self.clock.ns.saturating_add(ns), Some(u64::MAX)),
         };
-        let (subject, payload) = (Arc::clone(&operation.subject), operation.payload.clone());
+        let subject = Arc::clone(&operation.subject);
+        let payload = operation.payload.clone();
         let message = Stored { subject, ns: self.clock.ns, headers: operation.headers.clone(), payload };
         self.check_room(stream, &copy_of(message, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
         Ok(due_ns)
@@ -91,7 +93,8 @@ impl Keeper {
 
     /// Publishes the first scheduled message if it is due. Otherwise notes its time.
     pub(super) fn run_schedule(&mut self, stream: u32) -> Result<(), Stop> {
-        let (state, ns) = (self.state(stream)?, self.clock.ns);
+        let state = self.state(stream)?;
+        let ns = self.clock.ns;
         let first = self.cache.first_key(Key::new(Kind::Schedule, stream, state.schedule_ns, 0))?;
         let Some(key) = first.filter(|key| key.a <= ns) else {
             self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);

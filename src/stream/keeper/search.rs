@@ -151,7 +151,8 @@ impl Keeper {
         filters: &[RawFilter],
         mut visit: impl FnMut(&mut Search, &Entry) -> bool,
     ) -> Result<&mut Search, Stop> {
-        let (state, job) = (self.state(stream)?, self.job.get_or_insert_default());
+        let state = self.state(stream)?;
+        let job = self.job.get_or_insert_default();
         if job.used == job.searches.len() {
             job.searches.push(Search { next: from, last: state.last, ..Search::default() });
         }
@@ -192,7 +193,8 @@ impl Keeper {
 
     /// Returns the last matching message. Searches ever longer parts at the end of the stream.
     pub(super) fn find_last(&mut self, stream: u32, filters: &[RawFilter]) -> Result<Option<u64>, Stop> {
-        let (state, mut length) = (self.state(stream)?, 1_u64);
+        let state = self.state(stream)?;
+        let mut length = 1_u64;
         loop {
             length = length.saturating_mul(16);
             let from = state.last.saturating_sub(length);

@@ -103,7 +103,8 @@ impl Keeper {
                 self.check_max_bytes(&config, None)?;
                 self.check_subjects(0, &filters)?;
                 self.check_config(&config, 0)?;
-                let (number, first) = (self.catalog.next_number()?, config.first_seq.max(1));
+                let number = self.catalog.next_number()?;
+                let first = config.first_seq.max(1);
                 let row = StreamRow { config, created_ns: self.clock.ns, is_deleted: false };
                 let state = StateRow { first, last: first - 1, ..StateRow::default() };
                 self.put_stream(number, Stream::new(row, filters.into(), state));
@@ -129,7 +130,8 @@ impl Keeper {
     }
 
     fn update_stream(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
-        let ((config, filters), number) = (read_config(name, operation)?, self.catalog.number(name)?);
+        let (config, filters) = read_config(name, operation)?;
+        let number = self.catalog.number(name)?;
         // Another update may follow while this one waits aside, and must not be undone.
         let is_applied = self.job().may_step_aside;
         let old = self.catalog.stream(number)?;
@@ -202,8 +204,10 @@ impl Keeper {
     }
 
     fn describe_stream(&mut self, name: &str, query: &Query, operation: &Operation) -> Result<Value, Stop> {
-        let (number, filters) = (self.catalog.number(name)?, optional_filter(&query.subjects_filter)?);
-        let (state, room) = (self.state(number)?, self.page_bytes());
+        let number = self.catalog.number(name)?;
+        let filters = optional_filter(&query.subjects_filter)?;
+        let state = self.state(number)?;
+        let room = self.page_bytes();
         let job = self.job();
         job.may_step_aside = true;
         if job.turn_to((number, 0)) {

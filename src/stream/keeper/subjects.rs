@@ -53,7 +53,8 @@ impl Keeper {
         let state = self.state_mut(stream)?;
         state.unrecorded = entry.seq + 1;
         if row.messages == 0 {
-            (state.subjects, row.from) = (state.subjects + 1, entry.seq);
+            state.subjects += 1;
+            row.from = entry.seq;
         }
         row.messages += 1;
         row.newest.push(entry.seq);

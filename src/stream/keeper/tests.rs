@@ -88,7 +88,8 @@ impl Home {
     fn read(&mut self, range: KeyRange) {
         self.reads += 1;
         assert!(self.reads < 1_000_000, "the keeper asks for {range:?} again and again");
-        let (mut rows, mut bytes) = (Rows::default(), 0);
+        let mut rows = Rows::default();
+        let mut bytes = 0;
         for (key, value) in self.rows.range(range.start..range.end) {
             if bytes >= self.read_bytes {
                 rows.rest.push(KeyRange::new(*key, range.end));
@@ -110,7 +111,8 @@ impl Home {
         if !self.keeper.has_changes() {
             return answers;
         }
-        let ((deleted, written), fails) = (self.keeper.changes(), self.fails.take());
+        let (deleted, written) = self.keeper.changes();
+        let fails = self.fails.take();
         if fails != Some(false) {
             for range in deleted {
                 let keys: Vec<_> = self.rows.range(range.start..range.end).map(|(key, _)| *key).collect();
@@ -125,7 +127,8 @@ impl Home {
     /// Carries out an operation with all its commits, and the work that follows.
     pub(super) fn send(&mut self, subject: &str, headers: impl AsRef<[u8]>, payload: &str) -> Vec<Answer> {
         let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: 1, token: 2 });
-        let (headers, payload) = (Bytes::copy_from_slice(headers.as_ref()), Bytes::from(payload.to_owned()));
+        let headers = Bytes::copy_from_slice(headers.as_ref());
+        let payload = Bytes::from(payload.to_owned());
         let rights = Arc::clone(&self.rights);
         let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights };
         self.run(Some(&operation))
@@ -159,7 +162,8 @@ impl Home {
 
     /// Lets time pass, and returns the messages that the keeper sends meanwhile.
     pub(super) fn pass(&mut self, millis: u64) -> Vec<Answer> {
-        let (end, mut answers) = (self.millis + millis, Vec::new());
+        let end = self.millis + millis;
+        let mut answers = Vec::new();
         while let Some(time) = self.keeper.wakes_at().filter(|time| *time <= Time::from_millis(end)) {
             self.millis = self.millis.max(time.0.div_ceil(1000));
             answers.extend(self.run(None));

@@ -65,7 +65,8 @@ impl Lost {
 impl Keeper {
     /// Adds the tenant's usage to a sum.
     pub(crate) fn add_to(&self, sum: Totals) -> Totals {
-        let (catalog, tenant) = (&self.catalog, &self.catalog.tenant);
+        let catalog = &self.catalog;
+        let tenant = &self.catalog.tenant;
         Totals {
             streams: sum.streams + catalog.stream_count() as u64,
             consumers: sum.consumers + catalog.consumers.len() as u64,
@@ -127,7 +128,8 @@ impl Keeper {
     }
 
     pub(super) fn account_info(&self) -> Value {
-        let (usage, quota) = (self.add_to(Totals::default()), &self.quota);
+        let usage = self.add_to(Totals::default());
+        let quota = &self.quota;
         json!({
             "memory": 0, "storage": usage.bytes, "reserved_memory": 0, "reserved_storage": 0,
             "streams": usage.streams, "consumers": usage.consumers,
@@ -149,7 +151,8 @@ impl Keeper {
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
     pub(super) fn metrics(&mut self, offset: usize) -> Result<Value, Stop> {
         self.job().may_step_aside = true;
-        let (done, catalog) = (self.job().items.len(), &self.catalog);
+        let done = self.job().items.len();
+        let catalog = &self.catalog;
         let total = catalog.stream_count() + catalog.consumers.len();
         let streams = catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).map(|(number, _)| *number);
         let places =
@@ -168,8 +171,10 @@ impl Keeper {
     }
 
     fn figures(&mut self, place: Place) -> Result<Value, Stop> {
-        let (stream, clock) = (self.catalog.stream(place.0)?, self.clock);
-        let (name, state) = (stream.row.config.name.clone(), stream.state);
+        let stream = self.catalog.stream(place.0)?;
+        let clock = self.clock;
+        let name = stream.row.config.name.clone();
+        let state = stream.state;
         let age = |ns: u64| if ns == 0 { 0 } else { clock.ns - clock.past(ns) };
         let Ok(consumer) = self.catalog.consumer(place) else {
             return Ok(

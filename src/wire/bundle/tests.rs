@@ -66,8 +66,10 @@ fn full_head() -> Head {
 }
 
 fn envelope() -> Envelope {
-    let (head, sections) = (encode_head(&full_head()).unwrap(), vec![encode_section(&full_section()).unwrap()]);
-    let (bundle_key_cert, signature) = (vec![0x30, 0], vec![8; SIGNATURE_BYTES]);
+    let head = encode_head(&full_head()).unwrap();
+    let sections = vec![encode_section(&full_section()).unwrap()];
+    let bundle_key_cert = vec![0x30, 0];
+    let signature = vec![8; SIGNATURE_BYTES];
     let earlier = EarlierSections {
         until: 1_700_000_000,
         bundle_key_cert: bundle_key_cert.clone(),
@@ -134,7 +136,9 @@ fn golden_bytes_stay() {
     let mut head = Head::empty(label("demo"), UnixTime(100), UnixTime(200));
     head.roots = vec![KeyId([1; 32])];
     head.sections = vec![listed(3)];
-    let (root, digest, id) = ("01".repeat(32), "03".repeat(32), "09".repeat(16));
+    let root = "01".repeat(32);
+    let digest = "03".repeat(32);
+    let id = "09".repeat(16);
     assert_eq!(
         hex(&encode_head(&head).unwrap()),
         // form, fabric, epoch, version, roots, nodes, superusers, edges, payload, id form, re-signer, revoked, sections, dates
@@ -216,8 +220,9 @@ fn bad_heads_and_sections_have_their_own_errors() {
 
 #[test]
 fn every_truncation_is_refused() {
-    let (head, section, file) =
-        (encode_head(&full_head()).unwrap(), encode_section(&full_section()).unwrap(), envelope().encode().unwrap());
+    let head = encode_head(&full_head()).unwrap();
+    let section = encode_section(&full_section()).unwrap();
+    let file = envelope().encode().unwrap();
     assert!((0..head.len()).all(|n| decode_head(&head[..n]).is_err()));
     assert!((0..section.len()).all(|n| decode_section(&section[..n]).is_err()));
     assert!((0..file.len()).all(|n| Envelope::decode(&file[..n]).is_err()));

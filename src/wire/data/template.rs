@@ -38,10 +38,12 @@ impl DataTemplate {
     /// payload.
     #[inline]
     pub fn write_into(&self, out: &mut BytesMut, seq: u64, headers: &[u8], payload: &[u8]) -> usize {
-        let (start, bytes) = (out.len(), self.head.len() + headers.len() + payload.len());
+        let start = out.len();
+        let bytes = self.head.len() + headers.len() + payload.len();
         debug_assert!(u16::try_from(headers.len()).is_ok() && u32::try_from(bytes).is_ok(), "checked on receipt");
         #[expect(clippy::cast_possible_truncation, reason = "both are within their limits, see above")]
-        let (len, headers_len) = ((bytes - 4) as u32, headers.len() as u16);
+        let len = (bytes - 4) as u32;
+        let headers_len = headers.len() as u16;
         out.reserve(bytes);
         out.extend_from_slice(&self.head);
         let head = out.get_mut(start..).unwrap_or_default();
@@ -155,39 +157,40 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn a_template_writes_the_same_bytes_as_the_encoder(
-            (seq, hops, relay) in (1..u64::MAX, 1..9u8, any::<bool>()),
-            name in "[a-z.]{1,40}",
-            headers in prop::collection::vec(any::<u8>(), 0..300),
-            payload in prop::collection::vec(any::<u8>(), 0..900),
-        ) {
-            let mut ext = ExtBuilder::new();
-            let head = if relay {
-                ext = relay_ext();
-                DataHead { hops, seq: Some(0), ..DataHead::new(DataKind::Relay, Some(Class::Live)) }
-            } else {
-                ext.subs([7]).sender_text("r/a");
-                DataHead::new(DataKind::Deliver, Some(Class::Tele))
-            };
-            let template = DataTemplate::new(head, ext.bytes().unwrap(), name.as_bytes()).unwrap();
-            let (mut written, mut encoded) = (BytesMut::new(), BytesMut::new());
-            let bytes = template.write_into(&mut written, seq, &headers, &payload);
-            let head = DataHead { seq: head.seq.map(|_| seq), ..head };
-            head.encode_into(&mut encoded, ext.bytes().unwrap(), name.as_bytes(), b"", &headers, &payload).unwrap();
-            prop_assert_eq!(&written, &encoded);
-            prop_assert_eq!(bytes, written.len());
-            let split = PlainRelay::split(&written, &LIMITS);
-            prop_assert_eq!(split.is_some(), relay);
-            if let Some(split) = split {
-                let frame = DataFrame::decode(&written).unwrap();
-                prop_assert_eq!((split.seq, split.frame_bytes), (seq, written.len()));
-                prop_assert_eq!((split.headers, split.payload), (frame.headers, frame.payload));
-                prop_assert_eq!(split.middle, [frame.ext.bytes(), frame.name].concat());
-                prop_assert!((0..written.len()).all(|len| PlainRelay::split(&written[..len], &LIMITS).is_none()));
+            #[test]
+            fn a_template_writes_the_same_bytes_as_the_encoder(
+                (seq, hops, relay) in (1..u64::MAX, 1..9u8, any::<bool>()),
+                name in "[a-z.]{1,40}",
+                headers in prop::collection::vec(any::<u8>(), 0..300),
+                payload in prop::collection::vec(any::<u8>(), 0..900),
+            ) {
+                let mut ext = ExtBuilder::new();
+                let head = if relay {
+                    ext = relay_ext();
+                    DataHead { hops, seq: Some(0), ..DataHead::new(DataKind::Relay, Some(Class::Live)) }
+                } else {
+                    ext.subs([7]).sender_text("r/a");
+                    DataHead::new(DataKind::Deliver, Some(Class::Tele))
+                };
+                let template = DataTemplate::new(head, ext.bytes().unwrap(), name.as_bytes()).unwrap();
+    let mut written = BytesMut::new();
+    let mut encoded = BytesMut::new();
+                let bytes = template.write_into(&mut written, seq, &headers, &payload);
+                let head = DataHead { seq: head.seq.map(|_| seq), ..head };
+                head.encode_into(&mut encoded, ext.bytes().unwrap(), name.as_bytes(), b"", &headers, &payload).unwrap();
+                prop_assert_eq!(&written, &encoded);
+                prop_assert_eq!(bytes, written.len());
+                let split = PlainRelay::split(&written, &LIMITS);
+                prop_assert_eq!(split.is_some(), relay);
+                if let Some(split) = split {
+                    let frame = DataFrame::decode(&written).unwrap();
+                    prop_assert_eq!((split.seq, split.frame_bytes), (seq, written.len()));
+                    prop_assert_eq!((split.headers, split.payload), (frame.headers, frame.payload));
+                    prop_assert_eq!(split.middle, [frame.ext.bytes(), frame.name].concat());
+                    prop_assert!((0..written.len()).all(|len| PlainRelay::split(&written[..len], &LIMITS).is_none()));
+                }
             }
         }
-    }
 
     #[test]
     fn publishes_are_split_if_they_are_plain() {
@@ -212,7 +215,8 @@ mod tests {
 
     #[test]
     fn frames_that_are_not_plain_are_not_split() {
-        let (ext, mut out) = (relay_ext(), BytesMut::new());
+        let ext = relay_ext();
+        let mut out = BytesMut::new();
         let plain = DataHead { hops: 1, seq: Some(5), ..DataHead::new(DataKind::Relay, Some(Class::Live)) };
         let mut split = |head: DataHead, reply: &[u8], payload: &[u8]| {
             out.clear();

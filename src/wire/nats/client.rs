@@ -95,7 +95,8 @@ fn server_op<'a>(buffer: &'a [u8], limits: &ClientLimits) -> Decoded<ServerOp<'a
                 }
                 _ => return Err(NatsError::BadArguments("MSG").into()),
             };
-            let (sizes, max) = ([header_size, Some(size)], limits.payload_bytes_max);
+            let sizes = [header_size, Some(size)];
+            let max = limits.payload_bytes_max;
             let (headers, payload, bytes) = line::message("MSG", buffer, bytes, sizes, max)?;
             return Ok((ServerOp::Msg { subject, sid, reply, headers, payload }, bytes));
         }

@@ -44,7 +44,8 @@ fn mutations_of_the_corpus_hold_every_check() {
     let inputs = std::env::var("GLOCAL_FUZZ_INPUTS").map_or(INPUTS, |text| text.parse().expect("a number"));
     let corpus: Vec<Vec<u8>> = corpus().into_iter().map(|(_, data)| data).collect();
     let mut random = Random(SEED);
-    let (mut data, mut found) = (Vec::new(), 0);
+    let mut data = Vec::new();
+    let mut found = 0;
     let begin = Instant::now();
     for input in 0..inputs {
         data.clear();
@@ -147,7 +148,8 @@ fn publishes_are_counted_and_their_cost_is_printed() {
     for (name, headers, bytes) in [("PUB", false, 16), ("PUB", false, 256), ("HPUB", true, 16), ("HPUB", true, 256)] {
         let mut stream = BytesMut::new();
         for _ in 0..OPS {
-            let (subject, payload) = (b"orders.eu.new.4711", vec![b'x'; bytes]);
+            let subject = b"orders.eu.new.4711";
+            let payload = vec![b'x'; bytes];
             if headers {
                 let block = b"NATS/1.0\r\nGlocal-Class: bulk\r\n\r\n";
                 client::encode_hpub_into(&mut stream, subject, b"", block, &payload).unwrap();
@@ -185,7 +187,8 @@ fn fastest(rounds: usize, mut round: impl FnMut() -> usize) -> f64 {
 
 /// Calls `f` for each operation of a stream. Returns their number.
 fn each(stream: &[u8], limits: &NatsLimits, mut f: impl FnMut(Op<'_>)) -> usize {
-    let (mut rest, mut count) = (stream, 0);
+    let mut rest = stream;
+    let mut count = 0;
     while let Next::Op { op, bytes } = next_op(rest, limits).unwrap() {
         f(std::hint::black_box(op));
         rest = &rest[bytes..];

@@ -147,13 +147,18 @@ impl<'a> PlainPub<'a> {
     #[inline]
     #[must_use]
     pub fn split(buffer: &'a [u8], limits: &NatsLimits) -> Option<Self> {
-        let (line_max, payload_max) = (limits.control_line_bytes_max, limits.payload_bytes_max?);
+        let line_max = limits.control_line_bytes_max;
+        let payload_max = limits.payload_bytes_max?;
         let rest = buffer.strip_prefix(b"PUB ")?;
         let (subject, rest) = rest.split_at_checked(token_bytes(rest))?;
         let tail = rest.strip_prefix(b" ")?;
-        let (mut size, mut digits, mut rest) = (0, 0, tail);
+        let mut size = 0;
+        let mut digits = 0;
+        let mut rest = tail;
         while let [digit @ b'0'..=b'9', after @ ..] = rest {
-            (size, digits, rest) = (size * 10 + usize::from(digit - b'0'), digits + 1, after);
+            size = size * 10 + usize::from(digit - b'0');
+            digits += 1;
+            rest = after;
             if digits > USUAL_DIGITS {
                 return None;
             }

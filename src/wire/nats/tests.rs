@@ -41,8 +41,9 @@ proptest! {
         if let Some(plain) = PlainPub::split(&text, &OPEN) {
             let op = Op::Pub { subject: plain.subject, reply: b"", payload: plain.payload };
             prop_assert_eq!(next_op(&text, &OPEN), Ok(Next::Op { op, bytes: plain.bytes }));
-            let (template, mut tail, mut whole) =
-                (MsgTemplate::new(b"s", b"1").unwrap(), BytesMut::new(), BytesMut::new());
+let template = MsgTemplate::new(b"s", b"1").unwrap();
+let mut tail = BytesMut::new();
+let mut whole = BytesMut::new();
             prop_assert_eq!(template.write_tail_into(&mut tail, plain.tail), template.write_into(&mut whole, b"", &payload));
             prop_assert_eq!(tail, whole);
         } else {
@@ -321,7 +322,9 @@ proptest! {
         let mut splits: Vec<usize> = splits.iter().map(|cut| cut.index(whole.len())).collect();
         splits.sort_unstable();
         splits.push(whole.len());
-        let (mut buffer, mut begin, mut found) = (Vec::new(), 0, Vec::new());
+let mut buffer = Vec::new();
+let mut begin = 0;
+let mut found = Vec::new();
         for cut in splits {
             buffer.extend_from_slice(&whole[begin..cut]);
             found.extend(drain(&mut buffer));
@@ -334,7 +337,8 @@ proptest! {
     #[test]
     fn byte_by_byte_gives_the_same_operations(stream in proptest::collection::vec(written(), 1..3)) {
         let whole = stream.concat();
-        let (mut buffer, mut found) = (Vec::new(), Vec::new());
+let mut buffer = Vec::new();
+let mut found = Vec::new();
         for byte in &whole {
             buffer.push(*byte);
             found.extend(drain(&mut buffer));

@@ -112,7 +112,8 @@ fn a_stream_may_be_split_anywhere() {
             .concat();
     for cut in 0..=stream.len() {
         let mut reader = SliceReader::new();
-        let (mut log, mut data) = (Vec::new(), Vec::new());
+        let mut log = Vec::new();
+        let mut data = Vec::new();
         for part in [&stream[..cut], &stream[cut..]] {
             let mut chunk = Bytes::copy_from_slice(part);
             while let Some(event) = reader.next_event(&mut chunk).unwrap() {
@@ -207,7 +208,8 @@ proptest! {
     ) {
         let mut reader = SliceReader::new();
         let mut lane = LaneBuffer::new(FrameLimits::open(64));
-        let (came, mut gave) = (parts.iter().map(Vec::len).sum::<usize>(), 0);
+let came = parts.iter().map(Vec::len).sum::<usize>();
+let mut gave = 0;
         'parts: for part in parts {
             let mut chunk = Bytes::from(part);
             loop {

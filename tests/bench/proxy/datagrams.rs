@@ -84,7 +84,8 @@ fn send_when_due(waiting: &Receiver<Packet>, line: &Line) {
 /// Starts the threads that carry datagrams.
 pub(crate) fn start(socket: UdpSocket, to: SocketAddr, ways: Ways, mtu: u64) -> Result<()> {
     let socket = Arc::new(socket);
-    let (forward, back) = (Entry::new(ways.forward, mtu), Entry::new(ways.back, mtu));
+    let forward = Entry::new(ways.forward, mtu);
+    let back = Entry::new(ways.back, mtu);
     let any = SocketAddr::new(socket.local_addr()?.ip(), 0);
     thread::spawn(move || {
         let mut senders: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
@@ -105,7 +106,9 @@ pub(crate) fn start(socket: UdpSocket, to: SocketAddr, ways: Ways, mtu: u64) -> 
                 forward.line.unheard();
                 continue;
             };
-            let (answers, home, back) = (Arc::clone(&out), Arc::clone(&socket), back.clone());
+            let answers = Arc::clone(&out);
+            let home = Arc::clone(&socket);
+            let back = back.clone();
             thread::spawn(move || carry_back(&answers, &home, from, &back));
             forward.take(datagram, &out, None);
             senders.insert(from, out);

@@ -75,7 +75,8 @@ fn run(options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
         use tokio::signal::unix::{SignalKind, signal};
-        let (mut end, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut end = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         if let Some(file) = &options.ready_file {
             let fresh = file.with_extension("new");
             std::fs::write(&fresh, proxy.at.to_string())?;

@@ -64,7 +64,8 @@ fn connect(near: &TcpStream, to: SocketAddr, ways: &Ways) -> Result<()> {
     let far: TcpStream = socket.into();
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let (near, far) = (Arc::new(near.try_clone()?), Arc::new(far));
+    let near = Arc::new(near.try_clone()?);
+    let far = Arc::new(far);
     carry(Arc::clone(&near), Arc::clone(&far), Arc::clone(&ways.forward));
     carry(far, near, Arc::clone(&ways.back));
     Ok(())

@@ -45,7 +45,8 @@ fn streams_are_as_fast_as_the_link_in_both_directions_and_arrive_whole() {
     let (far, _) = listener.accept().unwrap();
     let pattern: Vec<u8> = (0..=250).cycle().take(BYTES).collect();
     let through = |from: &TcpStream, to: &TcpStream| {
-        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        let mut from = from.try_clone().unwrap();
+        let mut to = to.try_clone().unwrap();
         let sent = pattern.clone();
         let began = Instant::now();
         let sending = thread::spawn(move || {
@@ -88,7 +89,8 @@ fn a_stream_that_is_not_read_holds_its_sender_back() {
     let (_far, _) = listener.accept().unwrap();
     near.set_nonblocking(true).unwrap();
     // A mebibyte takes eight seconds. In the first second the link accepts the bytes of one second, its buffer and a burst.
-    let (began, mut offered) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut offered = 0;
     while began.elapsed() < Duration::from_secs(1) {
         match near.write(&[7; 4096]) {
             Ok(bytes) => offered += bytes,
@@ -145,8 +147,8 @@ fn datagrams_beyond_the_rate_wait_as_long_as_the_buffer_says_and_are_dropped_bey
     }
     let arrived = receiving.join().unwrap();
     let report = proxy.report();
-    let (taken, dropped) =
-        (count(&report, "forward", "datagrams", "taken"), count(&report, "forward", "datagrams", "dropped"));
+    let taken = count(&report, "forward", "datagrams", "taken");
+    let dropped = count(&report, "forward", "datagrams", "dropped");
     assert!(taken > 0 && dropped > 0, "{report}");
     assert!(arrived.windows(2).all(|pair| pair[0].0 < pair[1].0), "in order");
     if !checks_bounds() {
@@ -155,7 +157,8 @@ fn datagrams_beyond_the_rate_wait_as_long_as_the_buffer_says_and_are_dropped_bey
     assert!(taken + dropped >= u64::from(MESSAGES) && dropped > u64::from(MESSAGES) / 3, "{report}");
     // The burst is used up in the first quarter.
     let steady = &arrived[arrived.len() / 4..];
-    let ((_, first, _), (_, last, _)) = (steady[0], steady[steady.len() - 1]);
+    let (_, first, _) = steady[0];
+    let (_, last, _) = steady[steady.len() - 1];
     let bytes = (steady.len() - 1) as f64 * (BYTES as f64 + HEADS_BYTES as f64);
     let rate = bytes * 8.0 / ((last - first) as f64 / 1e6) / 4e6;
     assert!(close(rate, 1.0, TOLERANCE), "{rate} of the rate");

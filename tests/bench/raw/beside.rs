@@ -68,7 +68,8 @@ pub(crate) fn run_flood(flood: &Flood) -> Result<()> {
     let message = protocol.message(FLOOD, b"", &vec![b'x'; flood.size])?;
     let message_bytes = await_path(&mut publisher, &mut subscriber, &message).context("the flood")?;
     let totals = Arc::new(Totals::default());
-    let (counted, published) = (Arc::clone(&totals), Arc::clone(&totals));
+    let counted = Arc::clone(&totals);
+    let published = Arc::clone(&totals);
     thread::spawn(move || {
         let mut counter = Counter::new(protocol, message_bytes, BUFFER_BYTES);
         loop {

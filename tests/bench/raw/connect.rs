@@ -24,7 +24,9 @@ pub(crate) fn run(connect: &Connect) -> Result<()> {
     let measured = connect.target.measure();
     let report = std::thread::scope(|scope| {
         for hold in holds {
-            let (done, left, dialer) = (done.clone(), &left, &dialer);
+            let done = done.clone();
+            let left = &left;
+            let dialer = &dialer;
             scope.spawn(move || {
                 let _ = done.send(open_all(dialer, &connect.target.server, left));
                 // The CPU time of ended threads is not counted.

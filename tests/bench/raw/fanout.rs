@@ -45,7 +45,8 @@ pub(crate) fn run(fanout: &Fanout) -> Result<()> {
 fn deliver(fanout: &Fanout, publisher: &mut Client, message: &[u8], all: &mut [(Client, Counter)]) -> Result<()> {
     let burst = fanout.burst.max(1);
     let batch = message.repeat(usize::try_from(burst)?);
-    let (mut sent, mut moved) = (0, Instant::now());
+    let mut sent = 0;
+    let mut moved = Instant::now();
     loop {
         let least = all.iter().map(|(_, counter)| counter.received).min().unwrap_or_default();
         if least >= fanout.count {

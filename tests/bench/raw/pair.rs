@@ -33,7 +33,9 @@ pub(crate) fn run(pair: &Pair) -> Result<()> {
     let (release, held) = mpsc::channel::<()>();
     let measured = pair.target.measure();
     let report = std::thread::scope(|scope| {
-        let (publisher, message, progress) = (&mut publisher, &message, &progress);
+        let publisher = &mut publisher;
+        let message = &message;
+        let progress = &progress;
         let sending = scope.spawn(move || {
             let sent = publish(publisher, message, pair, progress);
             progress.failed.fetch_or(sent.is_err(), Ordering::Release);
@@ -76,11 +78,14 @@ fn publish(publisher: &mut Client, one: &[u8], pair: &Pair, progress: &Progress)
     let mut batch: Vec<u8> = one.repeat(usize::try_from(per_write)?);
     let name = one.windows(SUBJECT.len()).position(|part| part == SUBJECT.as_bytes()).context("no subject")?;
     let digits = name + SUBJECT.len() - DIGITS;
-    let (mut sent, mut seen, mut moved) = (0, 0, Instant::now());
+    let mut sent = 0;
+    let mut seen = 0;
+    let mut moved = Instant::now();
     while sent < count {
         let now = progress.received.load(Ordering::Acquire);
         if now != seen {
-            (seen, moved) = (now, Instant::now());
+            seen = now;
+            moved = Instant::now();
         }
         ensure!(!progress.failed.load(Ordering::Acquire), "the subscriber has failed");
         ensure!(moved.elapsed() < SILENCE, "nothing has arrived for {SILENCE:?}: {now} of {sent}");

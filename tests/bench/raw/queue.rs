@@ -98,11 +98,15 @@ pub(crate) fn block_on(future: impl Future<Output = Result<()>>) -> Result<()> {
 }
 
 pub(crate) async fn run(options: Queue) -> Result<()> {
-    let (options, times) = (Rc::new(options), Rc::<RefCell<Times>>::default());
+    let options = Rc::new(options);
+    let times = Rc::<RefCell<Times>>::default();
     let authority = options.tenants.authority()?;
-    let (mut workers, mut publishers, mut prepared) = (JoinSet::new(), JoinSet::new(), Vec::new());
+    let mut workers = JoinSet::new();
+    let mut publishers = JoinSet::new();
+    let mut prepared = Vec::new();
     for tenant in options.tenants.numbers() {
-        let (agent, ledger) = (authority.agent(tenant)?, Rc::new(Ledger::new(&options, &times)));
+        let agent = authority.agent(tenant)?;
+        let ledger = Rc::new(Ledger::new(&options, &times));
         let link = if options.postgres {
             postgres::prepare(&agent, &ledger, &mut workers).await?
         } else {
@@ -144,7 +148,8 @@ pub(crate) async fn run(options: Queue) -> Result<()> {
 
 impl Ledger {
     fn new(options: &Rc<Queue>, times: &Rc<RefCell<Times>>) -> Self {
-        let (options, times) = (Rc::clone(options), Rc::clone(times));
+        let options = Rc::clone(options);
+        let times = Rc::clone(times);
         Self { options, times, messages: RefCell::default(), finished: Cell::new(0), progress: Notify::new() }
     }
 

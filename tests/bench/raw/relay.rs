@@ -18,7 +18,8 @@ pub(crate) fn run(relay: &Relay) -> Result<()> {
     let listener = TcpListener::bind(&relay.listen)?;
     std::fs::write(&relay.ready_file, format!("{}\n", listener.local_addr()?))?;
     loop {
-        let (mut subscriber, mut publisher) = (accept(&listener, &config)?, accept(&listener, &config)?);
+        let mut subscriber = accept(&listener, &config)?;
+        let mut publisher = accept(&listener, &config)?;
         // After an error, the next pair is accepted.
         if let Err(error) = copy(&mut publisher, &mut subscriber) {
             eprintln!("{error:#}");

@@ -29,7 +29,8 @@ pub(crate) fn run(request: &Request) -> Result<()> {
 
     let (release, held) = mpsc::channel::<()>();
     let (report, times) = std::thread::scope(|scope| {
-        let (responder, answer) = (&mut responder, &answer);
+        let responder = &mut responder;
+        let answer = &answer;
         let answering = scope.spawn(move || {
             let answered = respond(responder, answer, WARM_UP + request.count);
             // The CPU time of ended threads is not counted.

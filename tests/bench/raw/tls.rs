@@ -41,7 +41,8 @@ impl Wide {
 impl Read for Wide {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         if !self.holds_bytes() {
-            (self.at, self.filled) = (0, 0);
+            self.at = 0;
+            self.filled = 0;
             self.filled = self.tcp.read(&mut self.buffer)?;
         }
         let bytes = out.len().min(self.filled - self.at);

@@ -123,7 +123,8 @@ fn check_pieces(data: &[u8], limits: &NatsLimits, whole: &[Step<'_>]) {
     let hash = data.iter().fold(data.len(), |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(*byte)));
     let piece = 1 + data.len() / 32 + hash % (1 + data.len() / 2);
     let mut whole = whole.iter();
-    let (mut begin, mut arrived) = (0, 0);
+    let mut begin = 0;
+    let mut arrived = 0;
     while arrived < data.len() {
         arrived = data.len().min(arrived + piece);
         while let Some((step, bytes)) = next(&data[begin..arrived], limits) {

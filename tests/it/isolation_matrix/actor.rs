@@ -150,7 +150,9 @@ impl Actor {
         for (cell, _) in &self.cells {
             if let Operation::Request(request) = cell.operation {
                 let fill = |text: &str| text.replace('~', self.role.tenant).replace('#', &cell.number.to_string());
-                let (name, reply, filter) = (fill(request.0), fill(request.1), fill(request.2));
+                let name = fill(request.0);
+                let reply = fill(request.1);
+                let filter = fill(request.2);
                 let accepted = self.entry.subscribe(cell.number, &filter, None).await;
                 self.outcomes.insert(cell.number, Outcome { accepted, ..Outcome::default() });
                 self.entry.publish(Class::Live, &name, &reply, &cell.canary()).await;
@@ -165,7 +167,8 @@ impl Actor {
         let answer = format!("answer.{}.{}", self.index, self.ends);
         for (place, names) in self.places().collect::<Vec<_>>() {
             assert!(self.entry.subscribe(ANSWERS, &format!("{place}{answer}"), None).await, "{place}");
-            let (name, reply) = (format!("{place}ask"), format!("{names}{answer}"));
+            let name = format!("{place}ask");
+            let reply = format!("{names}{answer}");
             self.entry.publish(Class::Live, &name, &reply, EVERYBODY).await;
             self.await_all(ANSWERS, &format!("answer {EVERYBODY} ")).await;
         }

@@ -64,7 +64,8 @@ impl Entry {
                 Err(_) => false,
             },
             Self::Nats(nats) => {
-                let (sid, group) = (number.to_string(), group.unwrap_or_default());
+                let sid = number.to_string();
+                let group = group.unwrap_or_default();
                 let mut out = BytesMut::new();
                 encode_sub_into(&mut out, filter.as_bytes(), group.as_bytes(), sid.as_bytes()).unwrap();
                 nats.send(&out).await;
@@ -114,7 +115,8 @@ impl Entry {
             Self::Nats(nats) => {
                 let headers = format!("NATS/1.0\r\nGlocal-Class: {class}\r\n\r\n");
                 let mut out = BytesMut::new();
-                let (name, reply) = (name.as_bytes(), reply.as_bytes());
+                let name = name.as_bytes();
+                let reply = reply.as_bytes();
                 encode_hpub_into(&mut out, name, reply, headers.as_bytes(), payload.as_bytes()).unwrap();
                 nats.send(&out).await;
             }
@@ -156,7 +158,9 @@ impl Nats {
         let tcp = tokio::net::TcpStream::connect(at).await.unwrap();
         tcp.set_nodelay(true).unwrap();
         let stream = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls)).connect(server_name(), tcp).await;
-        let (frames, buffer, heard) = (BytesMut::new(), BytesMut::new(), BTreeMap::new());
+        let frames = BytesMut::new();
+        let buffer = BytesMut::new();
+        let heard = BTreeMap::new();
         let stream = Box::new(stream.unwrap());
         let mut nats = Self { stream, is_web, frames, buffer, heard, refused: false, pongs: 0 };
         if is_web {

@@ -61,7 +61,9 @@ impl Stage {
             let guards = if brokers.is_empty() && !guards_off.is_empty() { &guards[..] } else { &[] };
             brokers.push(Process::start_with(&fabric, node, &NATS_TLS_FIRST, guards));
         }
-        let (watchers, actors, responders) = (Vec::new(), Vec::new(), JoinSet::new());
+        let watchers = Vec::new();
+        let actors = Vec::new();
+        let responders = JoinSet::new();
         let mut stage = Self { fabric, brokers, configurations, watchers, actors, responders, mark: 0 };
         stage.connect().await;
         stage
@@ -191,7 +193,8 @@ impl Stage {
         let end = format!("mark {}", self.mark);
         let mut canaries = BTreeSet::new();
         for (hops, watcher) in self.watchers.iter_mut().enumerate() {
-            let (mut missing, canary) = (marks, format!("canary {hops} "));
+            let mut missing = marks;
+            let canary = format!("canary {hops} ");
             while missing > 0 {
                 let message = message(&mut watcher.all).await;
                 let payload = String::from_utf8_lossy(message.payload());

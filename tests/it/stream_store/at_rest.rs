@@ -56,13 +56,15 @@ async fn without_its_master_key_the_home_stores_nothing() {
 
 async fn refusal(guard: &str, reason: &str, spoil: fn(&Path) -> std::io::Result<()>) {
     let fabric = single();
-    let (file, copy) = (state_dir(&fabric).join("stream-key"), fabric.path().join("copy"));
+    let file = state_dir(&fabric).join("stream-key");
+    let copy = fabric.path().join("copy");
     Queue::create(&fabric, &Process::start(&fabric, REGION_A), "alice").await.put(0).await.unwrap();
     fs::copy(&file, &copy).unwrap();
     spoil(&file).unwrap();
     let node = Process::start(&fabric, REGION_A);
     readiness(&node, 503, reason).await;
-    let (alice, bob) = (Queue::connect(&fabric, &node, "alice").await, Queue::connect(&fabric, &node, "bob").await);
+    let alice = Queue::connect(&fabric, &node, "alice").await;
+    let bob = Queue::connect(&fabric, &node, "bob").await;
     assert_eq!((code(alice.usage().await), code(bob.create_stream().await)), (UNAVAILABLE, UNAVAILABLE));
     assert_eq!(code(alice.put(1).await), UNAVAILABLE);
     unstored_traffic_continues(&fabric, &node).await;

@@ -17,10 +17,13 @@ async fn refused(fabric: &Fabric, node: &str, arguments: &str, reason: &str) {
 async fn keys_are_rotated_and_backups_made_under_load() {
     let fabric = single();
     let node = Process::start(&fabric, REGION_A);
-    let (alice, key_file) = (Queue::create(&fabric, &node, "alice").await, state_dir(&fabric).join("stream-key"));
+    let alice = Queue::create(&fabric, &node, "alice").await;
+    let key_file = state_dir(&fabric).join("stream-key");
     Queue::create(&fabric, &node, "bob").await.put(7).await.unwrap();
     alice.put_all(0..200).await;
-    let (stored, is_over, new_key) = (Cell::new(200), Cell::new(false), "5".repeat(64));
+    let stored = Cell::new(200);
+    let is_over = Cell::new(false);
+    let new_key = "5".repeat(64);
     let load = async {
         while !is_over.get() {
             stored.set(alice.put(stored.get()).await.unwrap());
@@ -69,14 +72,16 @@ async fn keys_are_rotated_and_backups_made_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_home_moves_with_its_messages_leases_and_ids() {
-    let (fabric, home) = (Fabric::new(), |node| format!("id = \"tenantA\"\nhome = \"{node}\""));
+    let fabric = Fabric::new();
+    let home = |node| format!("id = \"tenantA\"\nhome = \"{node}\"");
     fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &home(REGION_A)));
     let global = Process::start(&fabric, GLOBAL);
     let [mut old, new] = [REGION_A, REGION_B].map(|node| {
         fabric.point(node, global.at.bridge);
         Process::start(&fabric, node)
     });
-    let (alice, anna) = (Queue::create(&fabric, &old, "alice").await, Queue::connect(&fabric, &new, "anna").await);
+    let alice = Queue::create(&fabric, &old, "alice").await;
+    let anna = Queue::connect(&fabric, &new, "anna").await;
     alice.put_all(0..10).await;
     let (_, leased) = alice.take(1).await.unwrap().remove(0);
     operate(&fabric, REGION_A, "export tenantA moved --key-file move.key --close").await.unwrap();

@@ -43,7 +43,8 @@ struct Load {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_is_lost_when_the_home_is_killed() {
     let kills: u64 = std::env::var("GLOCAL_KILLS").map_or(8, |kills| kills.parse().unwrap());
-    let (fabric, ledger) = (single(), Arc::new(Mutex::new(Ledger::default())));
+    let fabric = single();
+    let ledger = Arc::new(Mutex::new(Ledger::default()));
     Queue::create(&fabric, &Process::start(&fabric, REGION_A), "alice").await.set_lease(300).await;
     for round in 0..=kills {
         let mut node = Process::start(&fabric, REGION_A);
@@ -53,7 +54,8 @@ async fn no_answer_is_lost_when_the_home_is_killed() {
         if round == kills {
             return load.conclude(kills).await;
         }
-        let (mut tasks, goal) = (JoinSet::new(), ledger.lock().unwrap().acknowledged + 10);
+        let mut tasks = JoinSet::new();
+        let goal = ledger.lock().unwrap().acknowledged + 10;
         for number in 0..36 {
             let load = load.clone();
             tasks.spawn(async move {

@@ -17,11 +17,13 @@ use crate::support::{PATIENCE, eventually};
 
 /// Starts the broker with `faults.c`. The switches are in the fabric's directory.
 pub(super) fn start_with_faults(fabric: &Fabric, guards_off: &str) -> Process {
-    let (library, source) = (fabric.path().join("faults.so"), "tests/it/stream_store/faults.c");
+    let library = fabric.path().join("faults.so");
+    let source = "tests/it/stream_store/faults.c";
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(crate::tidy::root().join(source));
     assert!(library.exists() || compiler.status().expect("a C compiler").success());
-    let (library, switches) = (library.to_str().unwrap(), fabric.path().to_str().unwrap());
+    let library = library.to_str().unwrap();
+    let switches = fabric.path().to_str().unwrap();
     let env = [("LD_PRELOAD", library), ("FAULTS_DIR", switches), ("GLOCAL_GUARDS_OFF", guards_off)];
     Process::start_with(fabric, REGION_A, &[], &env[..if guards_off.is_empty() { 2 } else { 3 }])
 }
@@ -74,7 +76,8 @@ async fn a_full_disk_refuses_only_new_messages() {
     let fabric = single();
     let disk = SmallDisk::mount(&fabric);
     let node = Process::start(&fabric, REGION_A);
-    let (alice, bob) = (Queue::create(&fabric, &node, "alice").await, Queue::create(&fabric, &node, "bob").await);
+    let alice = Queue::create(&fabric, &node, "alice").await;
+    let bob = Queue::create(&fabric, &node, "bob").await;
     alice.put_all(0..200).await;
     bob.put_all(0..200).await;
     alice.0.api("STREAM.CREATE.large", json!({ "name": "large" })).await.unwrap();
@@ -123,8 +126,10 @@ async fn deleted_messages_make_room_on_a_disk_that_streams_have_filled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_is_never_confirmed_and_the_home_recovers() {
     let fabric = single();
-    let (node, fail) = (start_with_faults(&fabric, ""), fabric.path().join("fail"));
-    let (alice, bob) = (Queue::create(&fabric, &node, "alice").await, Queue::create(&fabric, &node, "bob").await);
+    let node = start_with_faults(&fabric, "");
+    let fail = fabric.path().join("fail");
+    let alice = Queue::create(&fabric, &node, "alice").await;
+    let bob = Queue::create(&fabric, &node, "bob").await;
     alice.put_all(0..4).await;
     bob.put_all(0..4).await;
     let (_, leased) = alice.take(1).await.unwrap().remove(0);
@@ -150,13 +155,16 @@ async fn a_failed_sync_is_never_confirmed_and_the_home_recovers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_of_ten_seconds_is_answered_late_and_new_messages_are_refused() {
     let fabric = single();
-    let (node, stall) = (start_with_faults(&fabric, ""), fabric.path().join("stall"));
-    let (alice, bob) = (Queue::create(&fabric, &node, "alice").await, Queue::create(&fabric, &node, "bob").await);
+    let node = start_with_faults(&fabric, "");
+    let stall = fabric.path().join("stall");
+    let alice = Queue::create(&fabric, &node, "alice").await;
+    let bob = Queue::create(&fabric, &node, "bob").await;
     let patient = Queue(fabric.client(&node.at, "alice").await.streams(3 * PATIENCE));
     File::create(&stall).unwrap();
     let slow = tokio::spawn(async move { patient.put(0).await });
     eventually("the commit", async || fabric.path().join("stalled").exists().then_some(())).await;
-    let (began, mut pace) = (Instant::now(), tokio::time::interval(Duration::from_secs(1)));
+    let began = Instant::now();
+    let mut pace = tokio::time::interval(Duration::from_secs(1));
     while began.elapsed() < Duration::from_secs(10) {
         pace.tick().await;
         unstored_traffic_continues(&fabric, &node).await;
@@ -199,7 +207,8 @@ async fn jumps_of_the_wall_clock_end_no_lease_and_leave_no_clock_ahead() {
         let replies = leases.iter().map(|(_, pulled)| pulled.message.reply().unwrap());
         replies.map(|reply| reply.split('.').nth(place).unwrap().parse().unwrap()).collect()
     };
-    let (deliveries, times) = (tokens(6), tokens(7));
+    let deliveries = tokens(6);
+    let times = tokens(7);
     assert!(deliveries.is_sorted_by(|a, b| a < b), "{deliveries:?}");
     assert!(times[1..].is_sorted_by(|a, b| a > b), "the clock has followed both jumps back: {times:?}");
     assert!(Duration::from_nanos(times[1] - times[0]).as_secs() >= 6 * 3600, "the broker has seen the jump");

@@ -139,7 +139,8 @@ impl Hostile {
         });
         let (mut receive, mut buffer) = asks;
         tokio::spawn(async move { while next(&mut receive, &mut buffer).await.is_some() {} });
-        let (heard, said) = (Lanes::default(), Said::default());
+        let heard = Lanes::default();
+        let said = Said::default();
         let listener = (control.clone(), reads);
         tokio::spawn(listen(connection.clone(), Arc::clone(&heard), Arc::clone(&said), listener));
         let stream = connection.open_uni().await.ok()?;
@@ -210,7 +211,8 @@ pub(crate) async fn connect_for(
     let identity =
         NodeIdentity::from_pem(("leaf", credential.pem.as_bytes()), ("key", credential.key_pem.as_bytes()), now)
             .unwrap();
-    let (peer, tenant) = (fixtures::node(peer), fixtures::tenant(tenant));
+    let peer = fixtures::node(peer);
+    let tenant = fixtures::tenant(tenant);
     dial(tenant_client_config(&prepared.trust, peer, tenant, &identity).unwrap(), at).await
 }
 
@@ -288,8 +290,10 @@ async fn listen(
     (answers, reads): (tokio::sync::mpsc::Sender<Bytes>, Arc<AtomicBool>),
 ) {
     while let Ok(mut stream) = connection.accept_uni().await {
-        let (heard, said) = (Arc::clone(&heard), Arc::clone(&said));
-        let (answers, reads) = (answers.clone(), Arc::clone(&reads));
+        let heard = Arc::clone(&heard);
+        let said = Arc::clone(&said);
+        let answers = answers.clone();
+        let reads = Arc::clone(&reads);
         tokio::spawn(async move {
             let mut slices = SliceReader::new();
             let mut lanes = BTreeMap::new();

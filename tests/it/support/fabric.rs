@@ -256,7 +256,8 @@ impl Fabric {
     ) -> Credential {
         let dir = self.path().join("regions").join(region);
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
-        let (ca_pem, ca_key) = (read("ca.pem"), rcgen::KeyPair::from_pem(&read("ca.key")).unwrap());
+        let ca_pem = read("ca.pem");
+        let ca_key = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
         let issuer = rcgen::Issuer::from_ca_cert_pem(&ca_pem, ca_key).unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -342,7 +343,8 @@ impl Credential {
 
 impl From<Forged> for Credential {
     fn from(forged: Forged) -> Self {
-        let (pem, key_pem) = (forged.chain_pem(), forged.key_pem().to_owned());
+        let pem = forged.chain_pem();
+        let key_pem = forged.key_pem().to_owned();
         Self { chain: forged.chain, key: forged.key, pem, key_pem }
     }
 }

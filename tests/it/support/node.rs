@@ -150,7 +150,8 @@ impl Local {
     /// Returns the sum of a metric's samples with all of `labels`.
     pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> u64 {
         let at = self.at().ops.unwrap();
-        let (name, labels) = (name.to_owned(), labels.iter().map(|l| (*l).to_owned()).collect::<Vec<_>>());
+        let name = name.to_owned();
+        let labels = labels.iter().map(|l| (*l).to_owned()).collect::<Vec<_>>();
         let ask = move || {
             let labels: Vec<_> = labels.iter().map(String::as_str).collect();
             metric(at, &name, &labels)
@@ -255,7 +256,8 @@ impl Process {
         stderr: Option<Stdio>,
     ) -> Self {
         let dir = fabric.node_dir(node);
-        let (ready, log) = (dir.join("ready.json"), dir.join("log"));
+        let ready = dir.join("ready.json");
+        let log = dir.join("log");
         // A killed broker may have left this file.
         let _ = std::fs::remove_file(&ready);
         let mut command = run_command(&fabric.config(node));

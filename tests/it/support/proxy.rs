@@ -121,7 +121,9 @@ impl Udp {
     }
 
     fn read(self: &Arc<Self>, client: SocketAddr, back: &Arc<UdpSocket>, count: &Arc<AtomicU64>) -> AbortHandle {
-        let (inner, back, count) = (Arc::clone(self), Arc::clone(back), Arc::clone(count));
+        let inner = Arc::clone(self);
+        let back = Arc::clone(back);
+        let count = Arc::clone(count);
         let task = tokio::spawn(async move {
             let mut datagram = vec![0; DATAGRAM_BYTES];
             loop {
@@ -157,20 +159,25 @@ impl TcpProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let budget = Arc::new(AtomicU64::new(budget));
-        let (accepted, carried) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let accepted = Arc::new(AtomicU64::new(0));
+        let carried = Arc::new(AtomicU64::new(0));
         let (resets, _) = tokio::sync::watch::channel(0);
-        let (limit, count, sum, hear) =
-            (Arc::clone(&budget), Arc::clone(&accepted), Arc::clone(&carried), resets.clone());
+        let limit = Arc::clone(&budget);
+        let count = Arc::clone(&accepted);
+        let sum = Arc::clone(&carried);
+        let hear = resets.clone();
         let task = tokio::spawn(async move {
             // The connections end with the proxy.
             let mut connections = JoinSet::new();
             while let Ok((near, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::Relaxed);
                 let left = Arc::new(AtomicU64::new(limit.load(Ordering::Relaxed)));
-                let (sum, mut reset) = (Arc::clone(&sum), hear.subscribe());
+                let sum = Arc::clone(&sum);
+                let mut reset = hear.subscribe();
                 connections.spawn(async move {
                     let Ok(far) = TcpStream::connect(to).await else { return };
-                    let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
+                    let (near_read, near_write) = near.into_split();
+                    let (far_read, far_write) = far.into_split();
                     let up = pass(near_read, far_write, Arc::clone(&left), Arc::clone(&sum));
                     let down = pass(far_read, near_write, left, sum);
                     tokio::select! {

@@ -172,7 +172,8 @@ impl Bundle {
     /// Returns the age of the bundle.
     #[must_use]
     pub const fn state(&self, now: UnixTime) -> BundleState {
-        let (half, expires) = (self.head.half_life().0, self.head.expires.0);
+        let half = self.head.half_life().0;
+        let expires = self.head.expires.0;
         if now.0 >= expires.saturating_add(BUNDLE_GRACE_SECONDS) {
             BundleState::Dead
         } else if now.0 >= expires {
@@ -349,7 +350,8 @@ fn index_issuers(section: &Section) -> Result<Issuers, BundleError> {
     check_count("issuers", section.issuers.len(), ISSUERS_MAX)?;
     let mut issuers = BTreeMap::new();
     for entry in &section.issuers {
-        let (tenant, issuer) = (section.tenant.clone(), entry.key);
+        let tenant = section.tenant.clone();
+        let issuer = entry.key;
         check_count("regions of an issuer", entry.regions.len(), ISSUER_REGIONS_MAX)?;
         if entry.regions.is_empty() {
             return Err(BundleError::IssuerWithoutRegion(tenant, issuer));

@@ -37,7 +37,8 @@ impl Bundle {
         tenant: &str,
         address: impl Fn(&'b ClientAddresses) -> Option<&'b HostPort>,
     ) -> Vec<&'b HostPort> {
-        let (mut seen, mut queue) = (BTreeSet::from([here]), VecDeque::from([here]));
+        let mut seen = BTreeSet::from([here]);
+        let mut queue = VecDeque::from([here]);
         let mut found = Vec::new();
         while let Some(node) = queue.pop_front() {
             for edge in self.edges_of(node).filter(|edge| self.edge_allows(&edge.name, tenant)) {

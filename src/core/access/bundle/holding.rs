@@ -110,7 +110,8 @@ impl Holding {
         let bundle = Arc::new(Bundle::assemble(signed.head.clone(), listed)?);
         let by_digest = pieces.iter().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
         let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-        let (earlier, before) = (Vec::new(), BTreeMap::new());
+        let earlier = Vec::new();
+        let before = BTreeMap::new();
         Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier, before, bundle })
     }
 
@@ -160,7 +161,8 @@ impl Holding {
     /// Returns the tenants whose newer sections have not arrived.
     pub fn awaited(&self) -> impl Iterator<Item = Awaited<'_>> {
         self.earlier.iter().flat_map(|group| {
-            let (until, ended) = (group.until, group.ended);
+            let until = group.until;
+            let ended = group.ended;
             group.pieces.iter().map(move |(tenant, piece)| {
                 let edges = piece.section.edges.as_slice();
                 Awaited { tenant, edges, until, ended }

@@ -65,7 +65,8 @@ impl Section {
         write: bool,
         fits: impl Fn(&RawFilter) -> bool,
     ) -> Result<(), Deny> {
-        let (mut has_allow, mut allowed) = (false, false);
+        let mut has_allow = false;
+        let mut allowed = false;
         for rule in self.rules.iter().filter(|r| r.write == write && applies(r, principal)) {
             match (rule.deny, fits(&rule.filter)) {
                 (true, true) => return Err(Deny::DenyList),

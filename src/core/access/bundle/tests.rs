@@ -163,7 +163,8 @@ fn every_broken_section_names_its_tenant_and_entry() {
         grant("g1", tenant, "read", "a.>")
     }
     let serial = |serial: Vec<u8>| vec![Revocation::Serial { issuer: CA_A, serial }];
-    let (acme_id, owner) = (tenant("acme"), "'acme'".to_owned());
+    let acme_id = tenant("acme");
+    let owner = "'acme'".to_owned();
     for bad in [vec![], vec![0], vec![0, 1], vec![1; 21]] {
         let section = Section { revocations: serial(bad), ..acme() };
         assert_eq!(bundle_of(head(), section).err(), Some(BundleError::Serial(owner.clone())));
@@ -236,14 +237,16 @@ fn nodes_are_admitted_by_the_head() {
 #[test]
 fn dates_of_leaf_and_bundle_count() {
     let bundle = bundle();
-    let (client, broker) = (leaf("acme", Some("ra"), Some("x")), node_leaf("ra/n"));
+    let client = leaf("acme", Some("ra"), Some("x"));
+    let broker = node_leaf("ra/n");
     let early = UnixTime(1_399_999);
     assert_eq!(bundle.admit_client(&client, CA_A, Connection::New, early), Err(Deny::CertNotYetValid));
     assert_eq!(bundle.admit_node(&broker, CA_A, Connection::New, early), Err(Deny::CertNotYetValid));
     let short = |leaf: &LeafName| LeafName { not_after: UnixTime(1_499_999), ..leaf.clone() };
     assert_eq!(bundle.admit_client(&short(&client), CA_A, Connection::New, NOW), Err(Deny::CertExpired));
     assert_eq!(bundle.admit_node(&short(&broker), CA_A, Connection::New, NOW), Err(Deny::CertExpired));
-    let (grace, dead) = (EXPIRES, UnixTime(EXPIRES.0 + BUNDLE_GRACE_SECONDS));
+    let grace = EXPIRES;
+    let dead = UnixTime(EXPIRES.0 + BUNDLE_GRACE_SECONDS);
     assert_eq!(bundle.admit_client(&client, CA_A, Connection::New, grace), Err(Deny::BundleExpired));
     assert_eq!(bundle.admit_node(&broker, CA_A, Connection::New, grace), Err(Deny::BundleExpired));
     assert_eq!(bundle.admit_client(&client, CA_A, Connection::Existing, grace), Ok(Role::Tenant));
@@ -315,7 +318,8 @@ fn anonymous_tenants_are_ordinary_and_have_no_issuer() {
 
 #[test]
 fn clients_get_the_addresses_of_brokers_behind_their_tenants_edges() {
-    let (wide, narrow) = (section("wide", &["g-ra", "g-rb"]), section("narrow", &["g-ra"]));
+    let wide = section("wide", &["g-ra", "g-rb"]);
+    let narrow = section("narrow", &["g-ra"]);
     let mut head = head();
     head.list([(DIGEST, &wide), (DIGEST_2, &narrow)]);
     for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3]) {

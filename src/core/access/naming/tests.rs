@@ -46,7 +46,8 @@ const MODES: [NamingMode; 4] = [NamingMode::Namespaced, NamingMode::Flat, Naming
 
 #[test]
 fn a_flat_fabric_has_the_rules_of_cresco() {
-    let (policy, alice) = (policy(NamingMode::Flat), alice());
+    let policy = policy(NamingMode::Flat);
+    let alice = alice();
     let ok = |name: &str| Ok(format!("T.acme.live.{name}"));
     assert_eq!(write(&policy, &alice, "acme"), ok("acme"));
     assert_eq!(write(&policy, &alice, "acme.orders.new"), ok("acme.orders.new"));
@@ -71,7 +72,8 @@ fn a_flat_fabric_has_the_rules_of_cresco() {
 
 #[test]
 fn transition_maps_flat_names_to_the_namespaced_ones_of_the_caller() {
-    let (policy, alice) = (policy(NamingMode::Transition), alice());
+    let policy = policy(NamingMode::Transition);
+    let alice = alice();
     for name in ["region-a_bob", "inbox.region-a.bob", "T.acme.region-a_bob", "T.acme.live.inbox.region-a.bob"] {
         assert_eq!(write(&policy, &alice, name), Ok("T.acme.live.inbox.region-a.bob".into()), "{name}");
     }
@@ -91,7 +93,8 @@ fn transition_maps_flat_names_to_the_namespaced_ones_of_the_caller() {
 
 #[test]
 fn strict_mode_refuses_the_names_that_transition_maps() {
-    let (policy, alice) = (policy(NamingMode::Strict), alice());
+    let policy = policy(NamingMode::Strict);
+    let alice = alice();
     for flat in ["region-a_bob", "region-a_alice", "beta.public"] {
         assert_eq!(write(&policy, &alice, flat), Err(Deny::FlatName), "{flat}");
     }
@@ -114,7 +117,8 @@ fn a_flat_name_with_two_meanings_is_refused() {
 
 #[test]
 fn a_flat_name_reaches_another_tenant_only_with_a_right() {
-    let (alice, root) = (alice(), principal("root", "region-a", "root", Role::Superuser));
+    let alice = alice();
+    let root = principal("root", "region-a", "root", Role::Superuser);
     for mode in [NamingMode::Flat, NamingMode::Transition] {
         let policy = policy(mode);
         assert_eq!(write(&policy, &alice, "beta.public"), Ok("T.beta.live.beta.public".into()));
@@ -165,14 +169,16 @@ fn names_with_an_owner_cannot_be_shared() {
 
 #[test]
 fn a_responder_cannot_be_sent_to_a_name_that_the_sender_may_not_write() {
-    let (flat, alice) = (policy(NamingMode::Flat), alice());
+    let flat = policy(NamingMode::Flat);
+    let alice = alice();
     let own = Arc::clone(flat.tenants().by_id("acme").unwrap());
     let check = |rule: &Rule, reply: &str| flat.check_reply(&alice, &own, (rule, Class::Live), reply.as_bytes());
     for good in ["region-a_alice", "region-a_bob", "acme.answers", "_INBOX.1", "global.event"] {
         assert_eq!(check(&Rule::Own, good), Ok(()), "{good}");
     }
     assert_eq!(check(&Rule::Own, "orders"), Err(Deny::OutsideTenant));
-    let (root, tenants) = (principal("root", "region-a", "root", Role::Superuser), flat.tenants());
+    let root = principal("root", "region-a", "root", Role::Superuser);
+    let tenants = flat.tenants();
     assert_eq!(write(&flat, &root, "orders"), Ok("T.root.live.orders".into()));
     let of_root = flat.check_reply(&root, tenants.by_id("root").unwrap(), (&Rule::Own, Class::Live), b"orders");
     assert_eq!(of_root, Ok(()), "a superuser may write there");
@@ -186,7 +192,8 @@ fn subscriptions_with_mapped_names_end_with_the_mapping() {
     let alice = alice();
     let flat = policy(NamingMode::Flat);
     let subscribe = |text: &str| flat.translate(&alice, None, text.as_bytes()).unwrap().filter(alice.tenant()).unwrap();
-    let (inbox, orders) = (subscribe("region-a_alice"), subscribe("acme.orders"));
+    let inbox = subscribe("region-a_alice");
+    let orders = subscribe("acme.orders");
     for (mode, result) in [(NamingMode::Transition, Ok(())), (NamingMode::Strict, Err(Deny::FlatName))] {
         let later = policy(mode);
         assert_eq!(later.authorize(&alice, Read(inbox.clone())).map(drop), result);
@@ -212,7 +219,8 @@ proptest! {
     /// A client reads the name that it wrote.
     #[test]
     fn flat_names_stay_the_same(text in "(acme(\\.[a-z_]{1,5}){0,3}|region-a_[a-z]{1,5})") {
-        let (policy, alice) = (policy(NamingMode::Flat), alice());
+let policy = policy(NamingMode::Flat);
+let alice = alice();
         let qualified = write(&policy, &alice, &text).unwrap();
         prop_assert_eq!(Destination::parse(qualified.as_bytes()).unwrap().text(NameForm::Flat), text);
     }

@@ -123,7 +123,8 @@ impl Presences {
             return;
         }
         state.differs = false;
-        let (carried, first) = (state.edge.effective(), state.summed);
+        let carried = state.edge.effective();
+        let first = state.summed;
         state.summed = Some(first + PRESENCE_SUMS_MAX).filter(|next| *next < carried.len()).unwrap_or(0);
         for tenant in carried.iter().skip(first).take(PRESENCE_SUMS_MAX) {
             let record = Record::Sum { digest: self.sum(mesh, tenant) };

@@ -18,7 +18,8 @@ impl Presences {
     /// Announces the tenants for which this end excludes an edge, if that has changed since the last statement.
     pub(in super::super) fn announce_exclusions(&mut self, mesh: &Mesh, edge: EdgeKey) {
         let Some(state) = mesh.live(edge) else { return };
-        let (name, accepted) = (state.edge.name(), state.edge.accepted());
+        let name = state.edge.name();
+        let accepted = state.edge.accepted();
         for (tenant, _) in mesh.carried.iter().filter(|(_, carried)| carried.edges.contains(name)) {
             let excluded = !accepted.contains(*tenant);
             let subject = Subject::Edge(EdgeExclusion { end: mesh.topology.own(), edge: name.clone() });

@@ -107,7 +107,8 @@ fn an_end_accepts_before_it_sends() {
     world.subscriber(2, "tenantB", "x");
     world.renew_all(&[0, 1, 2, 3], &widened());
     world.run();
-    let (both, one) = (TenantSet::from_iter([0, 1].map(TenantKey)), TenantSet::from_iter([TenantKey(0)]));
+    let both = TenantSet::from_iter([0, 1].map(TenantKey));
+    let one = TenantSet::from_iter([TenantKey(0)]);
     // Region-a accepts already, but does not know whether the global does.
     world.nodes[1].edge_change(EdgeKey(0), one, both.clone(), Time(0));
     world.nodes[0].edge_change(EdgeKey(0), both.clone(), both.clone(), Time(0));

@@ -77,9 +77,12 @@ fn statements_of_an_earlier_incarnation_are_void() {
 #[test]
 fn only_an_end_excludes_an_edge_and_a_broker_decides_about_its_own() {
     let mut world = world();
-    let (tenant, other) = (world.key("tenantA"), world.key("tenantB"));
+    let tenant = world.key("tenantA");
+    let other = world.key("tenantB");
     let index = |world: &World, name: &str| world.nodes[1].brokers().index(&node(name)).unwrap();
-    let (global, far, near) = (index(&world, NODES[0]), index(&world, NODES[2]), index(&world, NODES[3]));
+    let global = index(&world, NODES[0]);
+    let far = index(&world, NODES[2]);
+    let near = index(&world, NODES[3]);
     let excluded = |edge: &str| Record::Exclusion { edge: label(edge), seq: 1, excluded: true };
     let at = &mut world.nodes[1];
     let over_ac = EdgeKey(3);

@@ -66,7 +66,8 @@ fn a_void_list_has_no_effect_and_is_removed_in_pieces() {
 #[test]
 fn a_list_that_is_told_anew_never_doubles_or_hides_a_subscriber() {
     let mut world = World::joined();
-    let (tenant, b) = (world.key("tenantA"), world.session("tenantA", Role::Tenant));
+    let tenant = world.key("tenantA");
+    let b = world.session("tenantA", Role::Tenant);
     let filters = 20 * VOID_REMOVED_MAX;
     for sid in 0..u32::try_from(filters).unwrap() {
         world.try_subscribe(2, &b, sid, &format!("f{sid}"), Some("g")).unwrap();
@@ -175,7 +176,8 @@ fn presence_is_one_bit_for_any_number_of_subscribers() {
 #[test]
 fn a_subscriber_that_comes_and_goes_is_announced_once() {
     let mut world = World::joined();
-    let (tenant, b) = (world.key("tenantA"), world.session("tenantA", Role::Tenant));
+    let tenant = world.key("tenantA");
+    let b = world.session("tenantA", Role::Tenant);
     let is_present = |world: &World| world.nodes[0].present(tenant) == [BrokerIndex(2)];
     world.subscribe(2, &b, 0, "x", None);
     assert!(is_present(&world), "told at once");
@@ -210,7 +212,8 @@ fn an_observer_of_all_tenants_is_one_record_with_details_in_each_tenants_lanes()
         assert_eq!(world.nodes[node].topology().observing().collect::<Vec<_>>(), [own]);
         assert!(world.find(node, "tenantA", "any").edges.is_empty(), "nobody publishes there who would ask");
     }
-    let (a, b) = (world.key("tenantA"), world.key("tenantB"));
+    let a = world.key("tenantA");
+    let b = world.key("tenantB");
     world.nodes[2].publish_from(9, a);
     world.nodes[2].publish_from(9, b);
     world.run();

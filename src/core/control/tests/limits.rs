@@ -30,7 +30,8 @@ fn a_full_session_gets_an_error_and_keeps_its_subscriptions() {
 #[test]
 fn a_session_with_many_subscriptions_ends_in_parts() {
     let mut world = World::new();
-    let (port, other) = (world.session("tenantA", Role::Tenant), world.session("tenantA", Role::Tenant));
+    let port = world.session("tenantA", Role::Tenant);
+    let other = world.session("tenantA", Role::Tenant);
     world.subscribe(2, &other, 1, "f0", None);
     let count = 3 * SUBSCRIPTIONS_ENDED_MAX - 1;
     (0..count).for_each(|n| world.subscribe(2, &port, u32::try_from(n).unwrap(), &format!("f{n}"), None));

@@ -463,7 +463,8 @@ impl<M: Clone, R> Outgoing<M, R> {
 impl<M, R> fmt::Display for Outgoing<M, R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (broker, target) in self.targets.iter().filter(|(_, target)| !target.copies.is_empty()) {
-            let (first, copies) = (target.copies.front().map_or(0, |copy| copy.seq), target.copies.len());
+            let first = target.copies.front().map_or(0, |copy| copy.seq);
+            let copies = target.copies.len();
             let Target { incarnation, sent, way, .. } = target;
             write!(
                 f,
@@ -486,7 +487,9 @@ impl Target {
         if self.incarnation == 0 {
             self.incarnation = wanted.incarnation;
         }
-        let (groups, plain, counts) = (wanted.groups.clone(), wanted.plain, wanted.counts);
+        let groups = wanted.groups.clone();
+        let plain = wanted.plain;
+        let counts = wanted.counts;
         self.copies.push_back(Copied {
             seq,
             bytes,

@@ -206,8 +206,9 @@ impl World {
     fn restart(&mut self, target: usize) {
         let far = &mut self.far[target];
         let lanes = std::mem::take(&mut far.lanes);
-        let (incarnation, coming, acks) =
-            (far.incarnation + 1, std::mem::take(&mut far.coming), std::mem::take(&mut far.acks));
+        let incarnation = far.incarnation + 1;
+        let coming = std::mem::take(&mut far.coming);
+        let acks = std::mem::take(&mut far.acks);
         *far = Far { incarnation, coming, acks, lanes, ..Far::new() };
         self.restarted[target] = true;
     }
@@ -216,7 +217,8 @@ impl World {
         let target = usize::from(a) % TARGETS as usize;
         let at = usize::from(b);
         self.now = self.now.plus_micros(700);
-        let (now, by) = (self.now, at % 2);
+        let now = self.now;
+        let by = at % 2;
         let coming = self.far[target].coming.len();
         match kind {
             0..25 => self.publish(u32::from(b)),
@@ -314,9 +316,12 @@ fn send(outgoing: &mut Outgoing<u64, u64>, wanted: &[Wanted], budget: &Budget, n
 
 #[test]
 fn steps_lead_back_to_the_targets_own_previous_message() {
-    let (mut outgoing, budget, now) = (Outgoing::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::default();
+    let budget = budget();
+    let now = Time(5);
     let back = |step: &Option<Step>| step.map(|step| step.back);
-    let (both, one) = ([wanted(0, 0), wanted(1, 0)], [wanted(1, 0)]);
+    let both = [wanted(0, 0), wanted(1, 0)];
+    let one = [wanted(1, 0)];
     assert_eq!(send(&mut outgoing, &both, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(0), Some(0)]);
     assert_eq!(send(&mut outgoing, &one, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(1)]);
     assert_eq!(send(&mut outgoing, &both, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(2), Some(1)]);
@@ -357,7 +362,9 @@ fn a_message_that_never_arrives_is_given_up_alone() {
 
 #[test]
 fn a_full_window_has_no_room_and_opens_with_acknowledgements() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let target = [wanted(0, 0)];
     let room = |outgoing: &Outgoing<u64, u64>, bytes| outgoing.room([BrokerIndex(0)], bytes, &budget);
     assert!(room(&outgoing, 64 << 20), "one message of any size");
@@ -375,7 +382,9 @@ fn a_full_window_has_no_room_and_opens_with_acknowledgements() {
 
 #[test]
 fn stored_messages_are_bounded_over_all_targets_and_the_node() {
-    let (mut outgoing, node, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let node = budget();
+    let now = Time(5);
     let big = 1 << 20;
     for target in 0..u32::try_from(RELIABLE_KEPT_BYTES_MAX / big).unwrap() {
         assert!(outgoing.room([BrokerIndex(target)], big, &node));
@@ -422,7 +431,9 @@ fn the_tenant_that_stores_most_gives_way_first() {
 
 #[test]
 fn time_outs_and_new_paths_retransmit_and_full_lanes_pause() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let due = |outgoing: &mut Outgoing<u64, u64>, now, bridge| {
         let due = outgoing.due(now, &budget, |_| way(bridge));
         due.sendings.iter().map(|sending| (sending.seq, sending.step.back)).collect::<Vec<_>>()
@@ -443,7 +454,9 @@ fn time_outs_and_new_paths_retransmit_and_full_lanes_pause() {
 /// A longer queue on the path delays everything, but loses nothing.
 #[test]
 fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let mut finished = Vec::new();
     let mut acknowledge = |outgoing: &mut Outgoing<u64, u64>, through, now| {
         outgoing.acknowledged(BrokerIndex(0), 1, (through, false), &budget, now, &mut finished).unwrap();
@@ -466,7 +479,9 @@ fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
 
 #[test]
 fn copies_still_in_a_local_lane_are_neither_late_nor_given_up() {
-    let (mut outgoing, budget, start) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let start = Time(5);
     (0..2).for_each(|_| drop(send(&mut outgoing, &[wanted(0, 0)], &budget, start)));
     // The copy is queued a moment after it is sent, and waits for a minute.
     let queued = start.plus_millis(1);
@@ -491,7 +506,9 @@ fn copies_still_in_a_local_lane_are_neither_late_nor_given_up() {
 
 #[test]
 fn a_gap_is_closed_before_the_time_out() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let mut finished = Vec::new();
     send(&mut outgoing, &[wanted(0, 0)], &budget, now);
     outgoing.acknowledged(BrokerIndex(0), 1, (1, false), &budget, now.plus_millis(10), &mut finished).unwrap();
@@ -513,7 +530,9 @@ fn a_gap_is_closed_before_the_time_out() {
 #[test]
 fn a_target_out_of_reach_or_silent_is_given_up_in_the_end() {
     for reachable in [false, true] {
-        let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+        let mut outgoing = Outgoing::<u64, u64>::default();
+        let budget = budget();
+        let now = Time(5);
         let receipt = outgoing.receipt(7, 2);
         outgoing.accept(0, BYTES, &[wanted(0, 0), in_group(0, "g")][..1], receipt, &budget, now);
         assert_eq!(outgoing.release(receipt), None);
@@ -531,7 +550,9 @@ fn a_target_out_of_reach_or_silent_is_given_up_in_the_end() {
 
 #[test]
 fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let group = QueueGroup::parse("g").unwrap();
     assert!(outgoing.restarted(BrokerIndex(0), 9, &budget).is_empty(), "no target yet");
     let receipt = outgoing.receipt(7, 1);
@@ -561,7 +582,9 @@ fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
 
 #[test]
 fn a_message_without_targets_is_not_kept() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let receipt = outgoing.receipt(7, 0);
     let (seq, steps) = outgoing.accept(0, BYTES, &[], receipt, &budget, now);
     assert_eq!((seq, steps.len(), outgoing.is_idle(), budget.used()), (1, 0, true, 0));
@@ -572,7 +595,9 @@ fn a_message_without_targets_is_not_kept() {
 
 #[test]
 fn early_messages_of_an_ended_incarnation_are_not_kept() {
-    let (mut incoming, budget, now) = (Incoming::<u64>::default(), budget(), Time(5));
+    let mut incoming = Incoming::<u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let place = |incarnation, seq, back| Place { origin: BrokerIndex(1), incarnation, seq, back, bytes: BYTES };
     let offer = |incoming: &mut Incoming<u64>, place: &Place| {
         let verdict = incoming.offer(place, Deliverer(1), &budget, now, &mut Vec::new());

@@ -79,10 +79,12 @@ impl Pulled {
     /// Begins a new stream. Returns the request for it.
     pub(crate) fn ask(&mut self, stream: u64, now: Time) -> Pull {
         self.stream = stream;
-        (self.next, self.acked) = (0, 0);
+        self.next = 0;
+        self.acked = 0;
         self.complete = false;
         self.ended.extend(self.staging.take());
-        (self.asked, self.since) = (now, now);
+        self.asked = now;
+        self.since = now;
         self.patience_ms = if self.patience_ms == 0 { INTEREST_RETRY_MS } else { self.patience_ms * 2 };
         self.patience_ms = self.patience_ms.min(INTEREST_RETRY_MS_MAX);
         // The origin can confirm only a list without large groups. The sum of any other one must not fit.
@@ -119,7 +121,8 @@ impl Pulled {
             }
         }
         self.next = update.number + 1;
-        (self.since, self.renewing) = (now, false);
+        self.since = now;
+        self.renewing = false;
         let is_awaited = update.changes.iter().any(Change::is_of_home);
         let more = update.changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
@@ -143,7 +146,8 @@ impl Pulled {
         let _ = list.reserve(0);
         if let Some(sum) = update.complete {
             if list.sum() == sum {
-                (self.complete, self.patience_ms) = (true, 0);
+                self.complete = true;
+                self.patience_ms = 0;
                 let old = self.staging.take().map(|new| std::mem::replace(&mut self.list, new));
                 self.ended.extend(old);
             } else {
@@ -175,7 +179,8 @@ impl Pulled {
         }
         let renews = self.complete && !self.renewing && now >= self.since.plus_millis(INTEREST_RENEW_MS);
         renews.then(|| {
-            (self.since, self.renewing) = (now, true);
+            self.since = now;
+            self.renewing = true;
             self.answer()
         })
     }
@@ -188,9 +193,11 @@ impl Pulled {
     /// Marks the list as incomplete, since changes may be missing. A new stream is due then.
     pub(crate) fn doubt(&mut self) {
         self.ended.extend(self.staging.take());
-        (self.complete, self.renewing) = (false, false);
+        self.complete = false;
+        self.renewing = false;
         // Messages of a stream that has ended are not acknowledged.
-        (self.stream, self.acked) = (0, self.next);
+        self.stream = 0;
+        self.acked = self.next;
     }
 
     fn answer(&mut self) -> Pull {

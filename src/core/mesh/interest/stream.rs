@@ -237,7 +237,8 @@ impl Streams {
         }
         if self.streams.is_empty() {
             self.first += self.log.len() as u64;
-            (self.log, self.log_bytes) = (VecDeque::new(), 0);
+            self.log = VecDeque::new();
+            self.log_bytes = 0;
         }
     }
 
@@ -288,7 +289,8 @@ fn next(
         // The stream lags so far behind that the log no longer has its next change.
         stream.restart(head);
     }
-    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut bytes = 0;
     let skip = usize::try_from(stream.change - first).unwrap_or(usize::MAX);
     for change in log.iter().skip(skip) {
         if bytes > INTEREST_UPDATE_BYTES_MAX {

@@ -71,7 +71,8 @@ fn sums_distinguish_lists() {
         interests.iter().for_each(|i| assert_eq!(list.insert(i.clone(), Members::ONE), None));
         list.sum()
     };
-    let (a, b) = (interest("a"), interest("b"));
+    let a = interest("a");
+    let b = interest("b");
     assert_eq!(sum(&[a.clone(), b.clone()]), sum(&[b.clone(), a.clone()]), "whatever the order");
     let queue = |name: &str| Interest { queue: Some(QueueGroup::parse(name).unwrap()), ..a.clone() };
     let observer = Interest { observer: true, ..a.clone() };
@@ -154,7 +155,8 @@ impl Pair {
         let taken = self.pulled.take(update, self.now, FILTERS_MAX);
         assert!(taken.changes.len() <= 2 * told, "a message is as much work as its own changes, not as the whole list");
         for Change { add, interest, members } in taken.changes {
-            let (list, wish) = (self.held.entry(taken.list).or_default(), (interest, members));
+            let list = self.held.entry(taken.list).or_default();
+            let wish = (interest, members);
             assert!(if add { list.insert(wish) } else { list.remove(&wish) }, "every change is one");
         }
         self.pulls.extend(taken.answer);
@@ -260,7 +262,8 @@ fn a_list_that_is_told_anew_replaces_the_old_one_at_once_when_it_is_complete() {
     (0..4_000).for_each(|n| pair.change(true, &format!("old{n}")));
     pair.run_until_idle();
     // The origin has another list, as after a restart, and does not know the stream.
-    (pair.local, pair.streams) = (Local::default(), Streams::default());
+    pair.local = Local::default();
+    pair.streams = Streams::default();
     (0..5_000).for_each(|n| pair.change(true, &format!("new{n}")));
     pair.pulled.doubt();
     pair.pass(INTEREST_RETRY_MS);
@@ -400,7 +403,8 @@ fn renewals_of_a_lease_cost_few_messages() {
 
 #[test]
 fn too_many_pullers_are_turned_away_and_the_old_ones_stay() {
-    let (mut streams, local) = (Streams::default(), Local::default());
+    let mut streams = Streams::default();
+    let local = Local::default();
     let pull = Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
     let mut ask =
         |puller: u32, stream| streams.pull(BrokerIndex(puller), Pull { stream, ..pull }, &local, Time::default(), 2);
@@ -440,7 +444,8 @@ fn a_list_takes_no_more_than_its_tenants_memory() {
     let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
     let mut pulled = Pulled::new(0, Some(pool.open(TenantKey(0))));
     pulled.ask(1, Time::default());
-    let (mut number, mut overfull) = (0, false);
+    let mut number = 0;
+    let mut overfull = false;
     while !overfull {
         let change = |n| added(&format!("{number:0>900}.{n}"));
         let start = (number == 0).then_some(Start::Anew);

@@ -15,7 +15,8 @@ fn ways(hops: &[Option<Hop>]) -> Vec<Option<(u32, u32)>> {
 
 #[test]
 fn the_cheaper_way_is_taken_and_ties_go_by_the_edges_name() {
-    let (b, c) = (edge(0, "b"), edge(1, "a"));
+    let b = edge(0, "b");
+    let c = edge(1, "a");
     // 0 is this node: 0-1 (b), 0-2 (a), 1-3, 2-3.
     let links = |far| [link(0, 1, 1, Some(&b)), link(0, 2, 1, Some(&c)), link(1, 3, 1, None), link(2, 3, far, None)];
     assert_eq!(ways(&compute(4, BrokerIndex(0), &links(1))), [None, Some((0, 1)), Some((1, 1)), Some((1, 2))]);
@@ -25,14 +26,16 @@ fn the_cheaper_way_is_taken_and_ties_go_by_the_edges_name() {
 
 #[test]
 fn of_parallel_edges_the_cheaper_one_is_taken() {
-    let (slow, fast) = (edge(0, "a"), edge(1, "b"));
+    let slow = edge(0, "a");
+    let fast = edge(1, "b");
     let links = [link(0, 1, 9, Some(&slow)), link(0, 1, 2, Some(&fast))];
     assert_eq!(ways(&compute(2, BrokerIndex(0), &links)), [None, Some((1, 2))]);
 }
 
 #[test]
 fn brokers_behind_an_edge_are_found_without_paths_through_this_node() {
-    let (left, right) = (edge(0, "left"), edge(1, "right"));
+    let left = edge(0, "left");
+    let right = edge(1, "right");
     // 1 - 0 - 2 - 3, where 0 is this node.
     let links = [link(0, 1, 1, Some(&left)), link(0, 2, 1, Some(&right)), link(2, 3, 1, None)];
     let behind = behind(4, BrokerIndex(0), &links);

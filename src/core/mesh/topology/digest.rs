@@ -42,11 +42,13 @@ impl Topology {
             Some((Item::Key(*broker), bucket(&name), hash(&name, &[key.incarnation])))
         });
         let states = self.edges.iter().enumerate().filter_map(|(place, edge)| {
-            let (name, order) = (edge.name.as_str(), order(edge)?);
+            let name = edge.name.as_str();
+            let order = order(edge)?;
             Some((Item::State(place), bucket(name), hash(name, &order)))
         });
         let observers = self.observers.iter().map(|(broker, record)| {
-            let (name, (incarnation, seq)) = (format!("{} observes", record.node), record.order());
+            let name = format!("{} observes", record.node);
+            let (incarnation, seq) = record.order();
             (Item::Observer(*broker), bucket(&name), hash(&name, &[incarnation, seq]))
         });
         keys.chain(states).chain(observers)

@@ -99,12 +99,14 @@ mod tests {
     #[test]
     fn two_that_share_a_key_climb_no_faster_than_the_pause() {
         let mut incarnations = Incarnations::default();
-        let (mut own, mut begun) = (1, 0);
+        let mut own = 1;
+        let mut begun = 0;
         for millis in 0..10 * INCARNATION_PAUSE_MS {
             incarnations.note_later(own + 1);
             if let NextIncarnation::Begin(next) = incarnations.next(own, 0, Time::from_millis(millis)) {
                 incarnations.begun(Time::from_millis(millis));
-                (own, begun) = (next, begun + 1);
+                own = next;
+                begun += 1;
             }
         }
         assert_eq!(begun, 10);
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn an_incarnation_far_ahead_ends_if_a_neighbour_and_the_clock_agree() {
-        let (mut incarnations, noon) = (Incarnations::default(), INCARNATION_AHEAD_MS_MAX);
+        let mut incarnations = Incarnations::default();
+        let noon = INCARNATION_AHEAD_MS_MAX;
         let own = noon + INCARNATION_AHEAD_MS_MAX + 1;
         assert_eq!(incarnations.next(own, noon, Time(0)), NextIncarnation::Stay, "the clock may have gone back");
         incarnations.refuse(own);

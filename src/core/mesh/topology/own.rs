@@ -110,7 +110,8 @@ impl Topology {
         let agreed = own.proposed.max(epoch);
         own.epoch = Some(agreed);
         own.proposed = agreed;
-        let (end, place) = (own.end, own.place);
+        let end = own.end;
+        let place = own.place;
         if end == 1
             && let Some(consent) = self.consent(place, agreed, LinkStatement::Up)
             && let Some(own) = self.own_edges.get_mut(&key)
@@ -124,7 +125,8 @@ impl Topology {
         let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.epoch == Some(epoch)) else {
             return Ok(());
         };
-        let (place, cost) = (own.place, own.cost());
+        let place = own.place;
+        let cost = own.cost();
         let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision: 0, cost }) else { return Ok(()) };
         let state = LinkState::Up { epoch, revision: 0, cost, ends: [ours, theirs] };
         let Some(edge) = self.edges.get(place) else { return Ok(()) };
@@ -170,7 +172,8 @@ impl Topology {
         let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.rtts.len() >= LINK_RTTS / 2) else {
             return;
         };
-        let (place, announced) = (own.place, own.cost_announced);
+        let place = own.place;
+        let announced = own.cost_announced;
         let cost = own.cost();
         let state = self.edges.get(place).and_then(|edge| edge.state.clone());
         let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
@@ -203,7 +206,9 @@ impl Topology {
         }
         let Some(proposed) = self.next_epoch(key) else { return };
         if let Some(own) = self.own_edges.get_mut(&key) {
-            (own.proposed, own.epoch, own.disagrees) = (proposed, Some(proposed), false);
+            own.proposed = proposed;
+            own.epoch = Some(proposed);
+            own.disagrees = false;
             let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric };
             own.messages.push(LinkMessage::Neighbour(message));
         }

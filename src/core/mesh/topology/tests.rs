@@ -51,7 +51,8 @@ impl Mesh {
     fn start(&mut self, n: usize) {
         self.incarnations[n] += 10;
         let index = BrokerIndex(u32::try_from(n).unwrap());
-        let (serial, revoked) = (self.serials[n], Arc::clone(&self.revoked[n]));
+        let serial = self.serials[n];
+        let revoked = Arc::clone(&self.revoked[n]);
         let crypto = FakeLinkCrypto::new(&self.head.nodes[n].node, self.incarnations[n]);
         let crypto = Box::new(FakeLinkCrypto { serial, revoked, ..crypto });
         let mut node = Topology::new(&self.head, index, self.incarnations[n], Arc::clone(&self.brokers), crypto);

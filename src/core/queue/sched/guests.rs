@@ -178,7 +178,8 @@ mod tests {
 
     /// Reads `bytes`, and returns the number of bytes of each of three tenants.
     fn read(lanes: &mut SessionLanes, bytes: usize, drops: &mut Drops) -> [usize; 3] {
-        let (mut parts, mut counts) = (Vec::new(), [0; 3]);
+        let mut parts = Vec::new();
+        let mut counts = [0; 3];
         lanes.fill(bytes, NOW, &mut parts, drops);
         parts.iter().for_each(|part| counts[usize::from(part[0])] += part.len());
         counts
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_one_tenant_drops_only_its_own_messages_and_keeps_to_its_turns() {
-        let (mut lanes, mut drops) = (lanes(), Drops::new());
+        let mut lanes = lanes();
+        let mut drops = Drops::new();
         let mut flood_lost = 0;
         for round in 0..4_000 {
             if let Pushed::DroppedOldest { frames, .. } = lanes.push_of(TenantKey(1), Class::Live, frame(1, 1_000), NOW)
@@ -211,14 +213,16 @@ mod tests {
 
     #[test]
     fn backlogged_tenants_get_equal_parts_and_frames_stay_whole() {
-        let (mut lanes, mut drops) = (lanes(), Drops::new());
+        let mut lanes = lanes();
+        let mut drops = Drops::new();
         for tenant in 0..3 {
             for _ in 0..10 {
                 let pushed = lanes.push_of(TenantKey(u32::from(tenant)), Class::Bulk, frame(tenant, 30_000), NOW);
                 assert_eq!(pushed, Pushed::Queued);
             }
         }
-        let (mut all, mut parts) = ([0; 3], Vec::new());
+        let mut all = [0; 3];
+        let mut parts = Vec::new();
         while all.iter().sum::<usize>() < 450_000 {
             parts.clear();
             lanes.fill(7_000, NOW, &mut parts, &mut drops);

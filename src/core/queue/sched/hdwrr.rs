@@ -213,7 +213,8 @@ impl Hdwrr {
         let Some(flow) = self.flows.get_mut(&tenant) else { return Pushed::DroppedNewest };
         let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
         if class == Class::Live {
-            let (before, max) = (flow.lanes.lane(class).held(), self.config.classes.lane_max(class));
+            let before = flow.lanes.lane(class).held();
+            let max = self.config.classes.lane_max(class);
             flow.patience.pushed(before, frame.held(), max, now);
         }
         let pushed = flow.lanes.push(&self.config.classes, class, frame, pressure, now);
@@ -266,7 +267,8 @@ impl Hdwrr {
             let slice = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops);
             let spent = slice.map_or(0, |slice| i64::try_from(slice.bytes).unwrap_or(i64::MAX));
             if slice.is_some_and(|slice| slice.class == Class::Live) {
-                let (held, max) = (flow.lanes.lane(Class::Live).held(), self.config.classes.lane_max(Class::Live));
+                let held = flow.lanes.lane(Class::Live).held();
+                let max = self.config.classes.lane_max(Class::Live);
                 flow.patience.read(held, max, now);
             }
             if flow.is_capped

@@ -163,7 +163,8 @@ impl Lane {
         out: &mut Vec<Bytes>,
         aged: &mut Lost,
     ) -> (usize, u64) {
-        let (mut taken, mut messages) = (0, 0);
+        let mut taken = 0;
+        let mut messages = 0;
         while let Some(mut frame) = self.next_frame(taken < cut.begin_below, ages, now, aged) {
             taken += frame.split_to(cut.end_at.saturating_sub(taken), out);
             if !frame.is_empty() {

@@ -116,7 +116,8 @@ impl SendWindow {
         if elapsed < round_micros {
             return;
         }
-        let (rate, limited) = (per_second(round.bytes, elapsed), round.limited);
+        let rate = per_second(round.bytes, elapsed);
+        let limited = round.limited;
         self.round = Some(Round { since: now, ..Round::default() });
         self.on_round(rate, limited, now);
     }
@@ -134,7 +135,8 @@ impl SendWindow {
             return;
         }
         if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
-            (self.full_rate, self.full_rounds) = (self.rate.value(), 0);
+            self.full_rate = self.rate.value();
+            self.full_rounds = 0;
         } else {
             self.full_rounds += 1;
         }

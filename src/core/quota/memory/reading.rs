@@ -50,7 +50,9 @@ impl Reading {
 
     /// Asks for a buffer of `bytes` in place of the current one.
     pub fn ask(&mut self, bytes: usize, now: Time) -> Room {
-        let (account, pool, held) = (&self.account, &self.account.pool, self.held);
+        let account = &self.account;
+        let pool = &self.account.pool;
+        let held = self.held;
         let in_all = pool.used();
         let most_of_all = pool.unreserved() / READING_NODE_PARTS;
         let most = account.budget(in_all) / READING_TENANT_PARTS;
@@ -60,7 +62,8 @@ impl Reading {
         if account.usage.reading.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok() {
             pool.usage.reading.fetch_add(bytes, Ordering::Relaxed);
             pool.usage.reading.fetch_sub(held, Ordering::Relaxed);
-            (self.held, self.short) = (bytes, None);
+            self.held = bytes;
+            self.short = None;
             self.charge.set_held(bytes);
             return Room::Given;
         }

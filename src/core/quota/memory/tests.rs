@@ -36,7 +36,8 @@ fn whole_steps_are_charged_and_all_of_it_is_given_back() {
 #[test]
 fn a_tenant_that_holds_too_much_leaves_its_sessions_their_parts() {
     let pool = pool(100, 10);
-    let (noisy, calm) = (account(&pool), account(&pool));
+    let noisy = account(&pool);
+    let calm = account(&pool);
     let mut hog = charge(&noisy, 8 * STEP);
     let second = charge(&noisy, 2 * STEP);
     assert_eq!((noisy.room(), noisy.keep()), (ALL, ALL), "as much as it may is not too much");
@@ -54,7 +55,8 @@ fn a_tenant_that_holds_too_much_leaves_its_sessions_their_parts() {
 #[test]
 fn the_largest_account_of_a_scarce_pool_gives_way_first() {
     let pool = pool(80, 60);
-    let (noisy, calm) = (account(&pool), account(&pool));
+    let noisy = account(&pool);
+    let calm = account(&pool);
     let mut hog = charge(&noisy, 60 * STEP);
     let _calm = charge(&calm, 10 * STEP);
     assert_eq!((noisy.room(), calm.room()), (ALL, ALL), "seven eighths are not scarce");
@@ -69,7 +71,8 @@ fn the_largest_account_of_a_scarce_pool_gives_way_first() {
 #[test]
 fn the_lesser_bound_of_node_and_section_counts() {
     let pool = pool(100, 10);
-    let (own, other) = (account(&pool), account(&pool));
+    let own = account(&pool);
+    let other = account(&pool);
     let mut held = charge(&own, 6 * STEP);
     let _others = charge(&other, 6 * STEP);
     own.set_own(Some(5 * STEP as u64));

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_session_waits_for_its_own_rate_and_is_granted_then() {
-        let (mut session, tenant) = (SessionCommands::new(Time(0)), TenantCommands::default());
+        let mut session = SessionCommands::new(Time(0));
+        let tenant = TenantCommands::default();
         let (count, until) = spend(&mut session, &tenant, Time(0));
         assert_eq!((count, until), (SESSION_COMMANDS_BURST, Time(1_000_000 / SESSION_COMMANDS_PER_S)));
         assert!(count >= 2 * SESSION_SUBSCRIPTIONS_MAX as u64, "a full session that reconnects does not wait");

@@ -125,7 +125,8 @@ impl Ingress {
         let mut buckets = self.buckets.lock();
         buckets.renew(now);
         buckets.refund(demand.class, held.unused());
-        let (leaves, request) = (demand.waits, demand.tokens);
+        let leaves = demand.waits;
+        let request = demand.tokens;
         let by_all = buckets.all.wait_micros(request, leaves, now);
         let by_class = demand.class.of_mut(&mut buckets.classes).wait_micros(request, false, now);
         let wait = by_all.max(by_class).max(demand.own_micros);

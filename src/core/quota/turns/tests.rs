@@ -113,7 +113,8 @@ proptest! {
             }
             let (end, _, _, key, length) = running.pop_first().unwrap();
             now = end;
-            let (at, weight) = (key as usize, weights[key as usize]);
+let at = key as usize;
+let weight = weights[key as usize];
             turns.finish(tenant(key), (tenant(key), weight), length, Some(key));
             turns.release();
             taken[at] += length as f64 / f64::from(weight);

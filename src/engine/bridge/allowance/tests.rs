@@ -28,7 +28,8 @@ fn tell(to: &mut Allowance, frames: Vec<AllowedUpdate>) -> Option<AllowedApplied
 #[test]
 fn tenants_are_sent_only_after_the_other_end_accepts_them_in_any_order_of_updates() {
     assert_eq!(keys(&agreed(&[1, 2], &[1, 3]).accepts()), [1], "only one is allowed by both");
-    let (mut a, mut b) = (agreed(&[1], &[1]), agreed(&[1], &[1]));
+    let mut a = agreed(&[1], &[1]);
+    let mut b = agreed(&[1], &[1]);
     let from_a = a.change(own(&[1, 2]), (1, 2), 2);
     assert_eq!((keys(&a.sends()), keys(&a.accepts())), (vec![1], vec![1]), "b is not known to allow it");
     let answer = tell(&mut b, from_a).unwrap();

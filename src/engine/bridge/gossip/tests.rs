@@ -91,7 +91,8 @@ fn run(a: &mut End, b: &mut End, heads: &[SignedHead], pieces: &[Piece]) {
     a.look();
     b.look();
     loop {
-        let (from_a, from_b) = (a.next(), b.next());
+        let from_a = a.next();
+        let from_b = b.next();
         if from_a.is_none() && from_b.is_none() {
             return;
         }

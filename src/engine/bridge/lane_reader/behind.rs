@@ -75,8 +75,10 @@ impl Behind {
 
     /// Drops the data frames in the older half of the queue. Dropping many at once keeps the cost of each one small.
     fn drop_older_half(&mut self) -> u64 {
-        let (count, half) = (self.frames.len(), self.bytes / 2);
-        let (mut passed, mut kept) = (0, 0);
+        let count = self.frames.len();
+        let half = self.bytes / 2;
+        let mut passed = 0;
+        let mut kept = 0;
         self.frames.retain(|frame| {
             passed += cost(frame);
             let stays = passed > half || !is_data(frame);

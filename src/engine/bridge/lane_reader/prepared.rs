@@ -56,7 +56,8 @@ impl Lane {
     /// `None` if the frame must be decoded; nothing has been sent then.
     pub(super) fn take_prepared(&mut self, bytes: &[u8], turn: &mut Turn<'_>) -> Option<usize> {
         let Turn { incoming, tenant, now, .. } = *turn;
-        let (shared, batch) = (&incoming.shared, &mut turn.arrivals.batch);
+        let shared = &incoming.shared;
+        let batch = &mut turn.arrivals.batch;
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
         let place = self.ways.place((relay.fixed, relay.middle))?;
         let way = self.ways.get(place)?;

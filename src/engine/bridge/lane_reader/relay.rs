@@ -199,13 +199,16 @@ impl Lane {
             return None;
         }
         let known = self.senders.get_mut(&fields.sender?)?;
-        let (last_seq, info) = (known.last_seq, &known.info);
+        let last_seq = known.last_seq;
+        let info = &known.info;
         let (sender, delivered, received) = known.sender.get_or_insert_with(|| {
             let sender = Sender::remote(incoming.shared.numbers.sender(), origin, info.clone());
             let delivered = incoming.shared.delivered.of(tenant.key(), origin, incarnation, info.session);
             (sender, delivered, tenant.loss_reports().of(origin, incarnation))
         });
-        let (sender, delivered, received) = (Arc::clone(sender), Arc::clone(delivered), Arc::clone(received));
+        let sender = Arc::clone(sender);
+        let delivered = Arc::clone(delivered);
+        let received = Arc::clone(received);
         (sender.origin() == origin).then_some(Source { sender, incarnation, last_seq, delivered, received })
     }
 
@@ -219,7 +222,8 @@ impl Lane {
         turn: &mut Turn<'_>,
     ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
         let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;
-        let (shared, batch) = (&incoming.shared, &mut turn.arrivals.batch);
+        let shared = &incoming.shared;
+        let batch = &mut turn.arrivals.batch;
         let routes = Arc::clone(message.tenant.table().routes());
         let targets = self.targets(incoming, frame, message, &routes)?;
         batch.begin();
@@ -270,7 +274,8 @@ impl Lane {
         routes: &Routes,
     ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
         let counters = message.tenant.counters().class(self.class);
-        let (shared, fields) = (&incoming.shared, frame.ext.fields());
+        let shared = &incoming.shared;
+        let fields = frame.ext.fields();
         let mut list: SmallVec<[Addressed; 2]> = SmallVec::new();
         let mut backs = fields.steps.into_iter().flat_map(|steps| steps.iter());
         let mut incarnations = fields.incarnations.into_iter().flat_map(|incarnations| incarnations.iter());
@@ -326,7 +331,8 @@ impl Lane {
         });
         let Some(found) = given else {
             let sender = Arc::clone(message.sender);
-            let (frame, incarnation) = (frame.clone(), message.incarnation);
+            let frame = frame.clone();
+            let incarnation = message.incarnation;
             self.owed = Some(Owed::Delivery(Box::new(Delivery { frame, sender, incarnation, turn, local })));
             return;
         };

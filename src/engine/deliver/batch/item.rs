@@ -41,8 +41,12 @@ pub(super) struct Frame {
 impl Item<()> {
     /// Returns an entry for frames in shared memory instead of the target's own chunk.
     pub(super) fn shared(class: Class, tenant: &Arc<Tenant>, frame: QueuedFrame) -> Self {
-        let (tenant, tail, frames) = (Arc::clone(tenant), Some(frame.bytes), frame.frames);
-        let (handles, admitted, joins) = ((), false, None);
+        let tenant = Arc::clone(tenant);
+        let tail = Some(frame.bytes);
+        let frames = frame.frames;
+        let handles = ();
+        let admitted = false;
+        let joins = None;
         Self { class, bytes: 0, tail, ttl_ms: None, tenant, handles, admitted, joins, seq: 0, frames }
     }
 }
@@ -92,6 +96,7 @@ pub(super) fn append<H>(
         last.frames += 1;
         return;
     }
-    let (tenant, handles) = (Arc::clone(tenant), handles());
+    let tenant = Arc::clone(tenant);
+    let handles = handles();
     items.push(Item { class, bytes, tail, ttl_ms, tenant, handles, admitted, joins, seq, frames: 1 });
 }

@@ -101,7 +101,8 @@ impl Prepared {
             for subs in subs.chunks(encoder.frame_subs_max()) {
                 let named: SmallVec<[&Arc<Subscription>; 4]> = subs.iter().collect();
                 let delivery = encoder::Delivery { port, form: *form, subs: &named, message: pattern };
-                let (template, is_wanted) = (encoder.template(&delivery)?, subs.iter().any(|sub| !sub.is_observer()));
+                let template = encoder.template(&delivery)?;
+                let is_wanted = subs.iter().any(|sub| !sub.is_observer());
                 prepared.sessions.push(SessionCopy { template, subs: subs.into(), is_wanted });
             }
         }
@@ -143,7 +144,8 @@ impl Prepared {
         observers: &[BrokerIndex],
         pattern: &Message<'_>,
     ) -> Option<()> {
-        let (version, link) = (edge.version(), shared.link(edge.key())?);
+        let version = edge.version();
+        let link = shared.link(edge.key())?;
         if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN {
             return None;
         }
@@ -258,7 +260,8 @@ impl Batch {
             // Work of `scatter`, which gives each session all messages of its group at once.
             self.work.add_many(groups.iter().map(|group| group.subs.len()).sum(), WORK_PREPARED_COPY);
             let written = groups.iter().map(|_| (BytesMut::with_capacity(self.expected), Vec::new())).collect();
-            let (groups, tenant) = (Arc::clone(groups), Arc::clone(message.tenant));
+            let groups = Arc::clone(groups);
+            let tenant = Arc::clone(message.tenant);
             Open { groups, tenant, class: message.class, written }
         });
         self.expected = 0;
@@ -295,11 +298,13 @@ impl Batch {
 /// Divides frames in a row into queue entries of at most [`RUN_BYTES_MAX`] bytes. Only a larger frame exceeds that.
 fn runs(mut chunk: Bytes, sizes: &[usize]) -> Vec<QueuedFrame> {
     let mut runs = Vec::new();
-    let (mut bytes, mut frames) = (0, 0);
+    let mut bytes = 0;
+    let mut frames = 0;
     for size in sizes {
         if frames > 0 && bytes + size > RUN_BYTES_MAX {
             runs.push(QueuedFrame::new(chunk.split_to(bytes)).with_frames(frames));
-            (bytes, frames) = (0, 0);
+            bytes = 0;
+            frames = 0;
         }
         bytes += size;
         frames += 1;

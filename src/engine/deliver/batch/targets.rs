@@ -22,7 +22,8 @@ pub(super) struct Target<T, H> {
 
 impl<T, H> Target<T, H> {
     fn new(to: &Arc<T>, expected: usize) -> Self {
-        let (chunk, items) = (BytesMut::with_capacity(expected), Vec::new());
+        let chunk = BytesMut::with_capacity(expected);
+        let items = Vec::new();
         Self { to: Arc::clone(to), chunk, items, reserved: [0; 2], free: [0; 2] }
     }
 
@@ -33,7 +34,8 @@ impl<T, H> Target<T, H> {
 
     /// Returns the elements of `reserved` and `free` for a reliable class.
     pub(super) const fn reliable(&mut self, class: Class) -> (&mut usize, &mut usize) {
-        let ([ctrl_reserved, bulk_reserved], [ctrl_free, bulk_free]) = (&mut self.reserved, &mut self.free);
+        let [ctrl_reserved, bulk_reserved] = &mut self.reserved;
+        let [ctrl_free, bulk_free] = &mut self.free;
         match class {
             Class::Bulk => (bulk_reserved, bulk_free),
             _ => (ctrl_reserved, ctrl_free),

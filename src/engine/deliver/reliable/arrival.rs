@@ -34,7 +34,9 @@ pub(crate) struct Arrived<'a, 'm> {
 /// Processes a message for this broker. `found` are its subscribers. Returns false if the message is malformed.
 pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time, batch: &mut Batch) -> bool {
     let Arrived { shared, message, groups, step, deliverer, turn } = *arrived;
-    let (tenant, class, origin) = (message.tenant, message.destination.class(), message.sender.origin());
+    let tenant = message.tenant;
+    let class = message.destination.class();
+    let origin = message.sender.origin();
     let counters = tenant.counters().class(class);
     let flow = Arc::clone(shared.reliable.flows(tenant.key()).of(class));
     if message.incarnation > shared.reliable.incarnation(origin) {
@@ -124,7 +126,8 @@ pub(super) fn deliver_stored(
     let key = (message.sender.origin(), message.incarnation);
     let delivery = deliveries.entry(key).or_insert_with(|| StoredDelivery::new(tenant, &flow.lists));
     if delivery.seq != seq {
-        (delivery.seq, delivery.local) = (seq, LocalDelivery::default());
+        delivery.seq = seq;
+        delivery.local = LocalDelivery::default();
     }
     let StoredDelivery { matches, local, .. } = delivery;
     let found = if local.pieces > 0 {
@@ -190,7 +193,8 @@ fn deliver(
 /// Reports to the origin that a queue group has no member here, so that it chooses another broker.
 fn without_member(shared: &Shared, message: &Message<'_>, group: &QueueGroup, now: Time) {
     let class = message.destination.class().code();
-    let (incarnation, seq) = (message.incarnation, message.seq);
+    let incarnation = message.incarnation;
+    let seq = message.seq;
     let body = Memberless { class, incarnation, seq, group: group.as_str().to_owned() };
     routed::send(shared, message.tenant, message.sender.origin(), &body.into(), now);
 }

@@ -107,7 +107,8 @@ impl Retransmitter<'_> {
         }
         drop(latest);
         for (target, group) in instead {
-            let (groups, step) = (Groups::from_iter([group]), TargetGroups::plain(target).step);
+            let groups = Groups::from_iter([group]);
+            let step = TargetGroups::plain(target).step;
             let sending = Sending { seq: body.seq, target, groups, step, message: Arc::clone(&stored) };
             self.send(class, &sending);
         }

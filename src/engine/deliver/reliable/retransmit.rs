@@ -58,7 +58,9 @@ pub(super) struct Retransmitter<'r> {
 
 impl Retransmitter<'_> {
     fn send_due(&mut self, flow: &Flow) {
-        let (shared, tenant, now) = (self.shared, self.tenant, self.now);
+        let shared = self.shared;
+        let tenant = self.tenant;
+        let now = self.now;
         let orphans = std::mem::take(&mut *flow.orphans.lock());
         for (broker, orphan) in orphans {
             self.adopt(flow, broker, orphan);
@@ -88,7 +90,8 @@ impl Retransmitter<'_> {
 
     /// Collects stored messages that can be delivered now: they had no room before, or their reader has ended.
     fn wake_kept(&mut self, flow: &Arc<Flow>) {
-        let (tenant, now) = (self.tenant, self.now);
+        let tenant = self.tenant;
+        let now = self.now;
         let mut incoming = flow.incoming.lock();
         let mut ended = Vec::new();
         incoming.give_up(now, &flow.budget, &mut ended);
@@ -127,14 +130,16 @@ impl Retransmitter<'_> {
     }
 
     fn on_delivered(&mut self, (from, incarnation): (BrokerIndex, u64), body: &Delivered) {
-        let (shared, tenant) = (self.shared, self.tenant);
+        let shared = self.shared;
+        let tenant = self.tenant;
         let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
         let counters = tenant.counters().class(flow.class);
         if incarnation > shared.reliable.incarnation(from) || !flow.outgoing.lock().is_target(from) {
             return counters.dropped(DropReason::BadTarget, 1);
         }
         restarted(shared, tenant.key(), &flow, (from, incarnation), 0);
-        let (mut finished, through) = (Vec::new(), (body.through, body.gap));
+        let mut finished = Vec::new();
+        let through = (body.through, body.gap);
         let acknowledged =
             flow.outgoing.lock().acknowledged(from, incarnation, through, &flow.budget, self.now, &mut finished);
         match acknowledged {
@@ -166,7 +171,8 @@ impl Retransmitter<'_> {
     /// queue group another member is chosen.
     fn adopt(&mut self, flow: &Flow, broker: BrokerIndex, orphan: Orphan<Arc<StoredMessage>>) {
         let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
-        let (tenant, budget) = (self.tenant, &flow.budget);
+        let tenant = self.tenant;
+        let budget = &flow.budget;
         let lose = || {
             tenant.counters().class(flow.class).dropped(DropReason::TargetGone, 1);
             flow.outgoing.lock().missed(receipt);
@@ -331,8 +337,12 @@ pub(crate) fn on_routed(
         Control::Unsendable(body) => {
             let target = NodeId::parse(&body.target).ok().and_then(|node| shared.brokers().index(&node));
             if let Some((flow, target)) = retransmitter.own_flow(body.class, body.incarnation).zip(target) {
-                let (tenant, never, origin) = (Arc::clone(tenant), SmallVec::from_iter([target]), shared.own);
-                let (class, incarnation, seq) = (flow.class, body.incarnation, body.seq);
+                let tenant = Arc::clone(tenant);
+                let never = SmallVec::from_iter([target]);
+                let origin = shared.own;
+                let class = flow.class;
+                let incarnation = body.incarnation;
+                let seq = body.seq;
                 refuse(shared, Refused { tenant, class, origin, incarnation, seq, never }, now);
             }
         }
@@ -367,7 +377,8 @@ pub(super) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
     }
     let name = message.destination.raw().as_str().as_bytes();
     let Some(headers) = encoder::of(&requester.port).no_responders(name) else {
-        let (subject, reply) = (clip(name, QUALIFIED_BYTES_MAX), clip(message.reply, QUALIFIED_BYTES_MAX));
+        let subject = clip(name, QUALIFIED_BYTES_MAX);
+        let reply = clip(message.reply, QUALIFIED_BYTES_MAX);
         return encoder::answer(&requester.port, &NoResponders { seq: requester.number, subject, reply }.into());
     };
     let Ok(raw) = RawName::parse(message.reply) else { return };

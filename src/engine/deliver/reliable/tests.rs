@@ -92,10 +92,12 @@ impl Line {
     /// Transfers at least `bytes` bytes that are queued for one bridge, and ends with the slice. Returns their number.
     fn carry_bytes(&mut self, at: usize, bytes: usize) -> usize {
         let way = &mut self.ways[at];
-        let (link, shared) = (self.nodes[way.from].link(way.edge), Arc::clone(&self.nodes[way.from].shared));
+        let link = self.nodes[way.from].link(way.edge);
+        let shared = Arc::clone(&self.nodes[way.from].shared);
         let writes = link.inbox().with(|lanes| way.writer.fill(&link, lanes, &shared, self.now, bytes));
         let arrived = writes.into_iter().filter(|_| !self.cut);
-        let (node, readers) = (&mut self.nodes[way.to], &mut way.readers);
+        let node = &mut self.nodes[way.to];
+        let readers = &mut way.readers;
         node.now = self.now;
         let mut moved = 0;
         for write in arrived {
@@ -154,7 +156,8 @@ impl Line {
     /// Returns a line with a publisher in region-a and a subscriber to `x.>` in region-b.
     fn subscribed() -> (Self, Client, Client) {
         let mut line = Self::new();
-        let (alice, mut far) = (line.publisher("alice"), line.client(B, "far"));
+        let alice = line.publisher("alice");
+        let mut far = line.client(B, "far");
         line.say(B, &mut far, subscribe(1, "x.>"));
         (line, alice, far)
     }
@@ -173,7 +176,8 @@ impl Line {
     /// Passes a routed frame of the broker `from`, in the given incarnation, to region-a.
     fn routed(&self, (from, incarnation): (usize, u64), control: Control) {
         let node = &self.nodes[A];
-        let (tenant, from) = (node.tenant("tenantA"), self.nodes[from].shared.own);
+        let tenant = node.tenant("tenantA");
+        let from = self.nodes[from].shared.own;
         let mut batch = Batch::default();
         assert!(on_routed(&node.shared, &tenant, (from, incarnation), control, self.now, &mut batch).is_none());
         flush(&mut batch, &node.shared, self.now);
@@ -200,7 +204,9 @@ fn acks(got: &[Got]) -> Vec<(u64, u32)> {
 fn an_acknowledgement_says_that_every_broker_has_it() {
     for class in [Class::Ctrl, Class::Bulk] {
         let mut line = Line::new();
-        let (mut alice, mut near, mut far) = (line.publisher("alice"), line.client(G, "near"), line.client(B, "far"));
+        let mut alice = line.publisher("alice");
+        let mut near = line.client(G, "near");
+        let mut far = line.client(B, "far");
         assert_eq!(acks(&line.publish(&mut alice, class, 1, b"nobody")), [(1, 0)], "no target at all");
         line.say(B, &mut far, subscribe(1, "x.>"));
         line.say(G, &mut near, subscribe(1, "x.>"));
@@ -313,11 +319,14 @@ fn a_full_window_stops_its_publisher_alone_and_refuses_in_the_end() {
 #[test]
 fn a_session_that_does_not_read_delays_acknowledgements_but_no_other_session() {
     let mut line = Line::new();
-    let (mut alice, mut slow, mut quick) = (line.publisher("alice"), line.client(B, "slow"), line.client(B, "quick"));
+    let mut alice = line.publisher("alice");
+    let mut slow = line.client(B, "slow");
+    let mut quick = line.client(B, "quick");
     line.say(B, &mut slow, subscribe(1, "x.>"));
     line.say(B, &mut quick, subscribe(1, "other"));
     let big = vec![b'm'; 60 * 1024];
-    let (mut number, mut acked) = (0, 0);
+    let mut number = 0;
+    let mut acked = 0;
     while !alice.effects.waits {
         number += 1;
         line.publish(&mut alice, Class::Ctrl, number, &big);
@@ -351,7 +360,9 @@ fn a_session_that_does_not_read_delays_acknowledgements_but_no_other_session() {
 #[test]
 fn a_group_that_lost_its_member_is_served_by_another_one() {
     let mut line = Line::new();
-    let (mut alice, mut near, mut far) = (line.publisher("alice"), line.client(G, "near"), line.client(B, "far"));
+    let mut alice = line.publisher("alice");
+    let mut near = line.client(G, "near");
+    let mut far = line.client(B, "far");
     line.say(G, &mut near, in_group(1, "x.>", "w"));
     line.say(B, &mut far, in_group(1, "x.>", "w"));
     // The nearest member leaves. The origin does not know this when it publishes.
@@ -367,7 +378,8 @@ fn a_group_that_lost_its_member_is_served_by_another_one() {
 #[test]
 fn a_request_without_a_member_gets_no_responders() {
     let mut line = Line::new();
-    let (mut alice, mut near) = (line.publisher("alice"), line.client(G, "near"));
+    let mut alice = line.publisher("alice");
+    let mut near = line.client(G, "near");
     line.say(G, &mut near, in_group(1, "x.>", "w"));
     near.feed(&mut line.nodes[G], &encode(&Unsubscribe { sid: 1, max: None }.into())).unwrap();
     alice.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(9), "x.y", "_INBOX.q.1", b"job"));
@@ -381,7 +393,9 @@ fn a_request_without_a_member_gets_no_responders() {
 #[test]
 fn a_restarted_target_gets_no_copies_for_its_earlier_incarnation() {
     let mut line = Line::new();
-    let (mut alice, mut plain, mut member) = (line.publisher("alice"), line.client(B, "p"), line.client(B, "m"));
+    let mut alice = line.publisher("alice");
+    let mut plain = line.client(B, "p");
+    let mut member = line.client(B, "m");
     let mut other = line.client(G, "other");
     line.say(B, &mut plain, subscribe(1, "x.>"));
     line.say(B, &mut member, in_group(1, "x.>", "w"));

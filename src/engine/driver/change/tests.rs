@@ -56,7 +56,8 @@ fn only(tenant: &str, change: impl Fn(&mut Section)) -> impl Fn(&mut Section) {
 
 fn queue(node: &Node, tenant: &str, bytes: &'static [u8]) {
     let key = node.tenant(tenant).key();
-    let (frame, brokers) = (QueuedFrame::new(Bytes::from_static(bytes)), node.shared.brokers());
+    let frame = QueuedFrame::new(Bytes::from_static(bytes));
+    let brokers = node.shared.brokers();
     let link = node.link(0);
     let pushed =
         link.inbox().push_batch(|lanes| lanes.push(key, Class::Bulk, frame, &Handles::default(), &brokers, NOW));
@@ -168,7 +169,8 @@ fn of_bulk(reader: &crate::testing::Client) -> usize {
                 assert_eq!(lanes.push(class, frame, NOW), glocal_core::queue::sched::Pushed::Queued);
             }
         }
-        let (mut out, mut drops) = (Vec::new(), glocal_core::queue::sched::Drops::new());
+        let mut out = Vec::new();
+        let mut drops = glocal_core::queue::sched::Drops::new();
         assert_eq!(lanes.fill(27 * 1200, NOW, &mut out, &mut drops), 27 * 1200);
         lanes.clear_classes(&mut drops);
         out.iter().flat_map(|part| part.iter()).filter(|byte| **byte == b'b').count()
@@ -183,7 +185,8 @@ fn the_classes_of_a_session_have_the_weights_of_its_tenant() {
         client.say(node, subscribe(1, "news"));
         client
     };
-    let (old, other) = (session(&mut node, "tenantA"), session(&mut node, "tenantB"));
+    let old = session(&mut node, "tenantA");
+    let other = session(&mut node, "tenantB");
     let is_near = |bytes: usize, share: (usize, usize)| (27 * 1200 * share.0 / share.1).abs_diff(bytes) <= 3 * 1200;
     let by_default = (1, 5);
     assert!(is_near(of_bulk(&old), by_default), "live 4, bulk 1");
@@ -202,7 +205,8 @@ fn weights_and_caps_follow_the_bundle_with_queued_messages() {
     let mut node = Node::new(1);
     node.up(0, 0);
     let link = node.link(0);
-    let (capped, other) = (node.tenant("tenantA").key(), node.tenant("tenantB").key());
+    let capped = node.tenant("tenantA").key();
+    let other = node.tenant("tenantB").key();
     let terms = EdgeTerms { class_weights: [1, 2, 3, 4], bytes_per_s: Some(8_192), ..EdgeTerms::DEFAULT };
     renew(&mut node, 2, |section| {
         section.weight = 7;

@@ -34,7 +34,8 @@ impl Encoder for Native {
     }
 
     fn template(&self, delivery: &Delivery<'_, '_>) -> Option<Template> {
-        let (mut ext, destination) = (ExtBuilder::new(), &delivery.message.destination);
+        let mut ext = ExtBuilder::new();
+        let destination = &delivery.message.destination;
         write_ext(&mut ext, delivery);
         let name = destination.text(delivery.form);
         DataTemplate::new(head(delivery.message), ext.bytes().ok()?, name.as_bytes()).ok().map(Template::Data)

@@ -25,9 +25,13 @@ impl Encoder for Nats {
     }
 
     fn encode(&self, delivery: &Delivery<'_, '_>, chunk: &mut BytesMut, scratch: &mut Scratch) -> Option<Encoded> {
-        let (message, start) = (delivery.message, chunk.len());
-        let (reply, payload, sid) = (message.reply, message.payload, delivery.subs.first()?.tag());
-        let (subject, headers) = (subject(delivery), if self.headers { message.headers } else { b"" });
+        let message = delivery.message;
+        let start = chunk.len();
+        let reply = message.reply;
+        let payload = message.payload;
+        let sid = delivery.subs.first()?.tag();
+        let subject = subject(delivery);
+        let headers = if self.headers { message.headers } else { b"" };
         let subject = subject.as_bytes();
         let tail = if payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
             encode_msg_prefix_into(chunk, subject, sid, reply, headers.len(), payload.len()).ok()?;

@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn every_publish_is_counted_once_where_it_belongs() {
         let node = Node::new(0);
-        let (a, b) = (node.tenant("tenantA"), node.tenant("tenantB"));
+        let a = node.tenant("tenantA");
+        let b = node.tenant("tenantB");
         let counted = |tenant: &Tenant, class| {
             let counters = tenant.counters().class(class);
             (counters.published.value(), counters.published_bytes.value(), counters.unmatched.value())

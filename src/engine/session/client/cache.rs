@@ -83,7 +83,8 @@ impl From<Deny> for Unrouted {
 impl Route {
     fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
         let Write(destination) = permit.object();
-        let (rule, name) = (permit.rule().clone(), OwnedName::from(destination.raw()));
+        let rule = permit.rule().clone();
+        let name = OwnedName::from(destination.raw());
         let tenant = Arc::clone(if matches!(rule, Rule::Grant(_)) { tenant.granted() } else { tenant });
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| home.group == HomeGroup::Serves || !(found.responders || found.far_responders));
@@ -238,7 +239,10 @@ mod tests {
         }
         let filter = glocal_core::name::Filter::qualify(port.principal().tenant(), b"b").unwrap();
         let permit = node.shared.policy().authorize(port.principal(), glocal_core::policy::Read(filter)).unwrap();
-        let (sid, tag, queue, port) = (1, Box::default(), None, Arc::clone(&port));
+        let sid = 1;
+        let tag = Box::default();
+        let queue = None;
+        let port = Arc::clone(&port);
         node.driver.apply(crate::driver::Command::Subscribe { port, sid, tag, permit, queue, local_only: false });
         node.driver.commit(NOW);
         assert!(fresh(&node, Class::Live, "b") && !fresh(&node, Class::Live, "b"), "another generation");

@@ -66,7 +66,8 @@ impl Identity {
     pub(super) fn log_allowance(&self, access: Access, name: &[u8], rule: &Rule, effects: &mut Effects) {
         // Access across tenants is always logged, all other access only if the operator wants it.
         if self.shared.log_allow() || rule.is_observer() {
-            let (access, name) = (access.as_str(), Escaped(name));
+            let access = access.as_str();
+            let name = Escaped(name);
             effects.allowances.push(format!("ALLOW {access} '{name}' for {} : {rule}", self.principal));
         }
     }

@@ -136,7 +136,8 @@ pub(crate) fn publish(
             begun.reached.further = further;
             break;
         }
-        (begun.part, begun.is_admitted) = (begun.part + 1, false);
+        begun.part += 1;
+        begun.is_admitted = false;
         begun.local.pieces = 0;
         if batch.work.is_spent() {
             return Err(Stop::Paused);
@@ -191,7 +192,8 @@ fn publish_home(
     let own = Publisher { port: own.port, number: own.number.filter(|_| reached.pending) };
     batch.begin();
     reliable::publish(shared, routes, message, chosen, (awaited, &own, is_grant.then_some(1)), now, batch);
-    (reached.targets, reached.responders) = (1, true);
+    reached.targets = 1;
+    reached.responders = true;
     Ok(true)
 }
 
@@ -205,7 +207,8 @@ fn publish_part(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Stop> {
-    let (found, is_reliable) = (&route.found, route.class.is_reliable());
+    let found = &route.found;
+    let is_reliable = route.class.is_reliable();
     if !begun.is_admitted && !found.groups.is_empty() {
         begun.choose(found, own.port, &mut batch.work);
     }
@@ -310,7 +313,8 @@ fn admit<'p: 'm, 'm>(
 /// Adds the brokers with plain subscribers to the targets of a message.
 fn choose_plain(found: &Match, chosen: &mut Targets<'_>) {
     let plain = |broker: &BrokerIndex| {
-        let (target, observes) = (TargetGroups::plain(*broker), found.observers.contains(broker));
+        let target = TargetGroups::plain(*broker);
+        let observes = found.observers.contains(broker);
         Chosen { target, plain: true, observes, is_counted: false }
     };
     if !found.edges.is_empty() || !found.missed.is_empty() {

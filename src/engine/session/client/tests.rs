@@ -122,11 +122,13 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
     let identity = Identity::new(Arc::clone(&node.shared), alice(), None);
     let ports: Vec<_> = clients.iter().map(|client| Arc::clone(client.port())).collect();
     let subscribe = |client: &Client, filter: usize, sid: u32, group: bool, effects: &mut Effects| {
-        let (filter, group) = (FILTERS[filter].as_bytes(), group.then_some("g"));
+        let filter = FILTERS[filter].as_bytes();
+        let group = group.then_some("g");
         client.subscribe(&identity, filter, group, sid, sid.to_string().as_bytes(), false, effects).unwrap();
     };
     let mut effects = Effects::default();
-    let (mut told, mut got) = (Vec::new(), vec![Vec::new(); ports.len()]);
+    let mut told = Vec::new();
+    let mut got = vec![Vec::new(); ports.len()];
     let read = |got: &mut Vec<Vec<u8>>| {
         ports.iter().zip(got).for_each(|(port, got)| got.extend(take(port)));
     };
@@ -143,7 +145,8 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
                 for _ in 0..*times {
                     number = number.wrapping_add(1);
                     let payload = vec![number; *bytes];
-                    let (name, ttl_ms) = (NAMES[*name].as_bytes(), ttl.then_some(1_000));
+                    let name = NAMES[*name].as_bytes();
+                    let ttl_ms = ttl.then_some(1_000);
                     let outgoing =
                         Outgoing { name, class: Some(*class), payload: &payload, ttl_ms, ..Outgoing::default() };
                     told.push(publish(&mut clients[PUBLISHER], &identity, &outgoing, &mut effects));
@@ -161,7 +164,8 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
                 clients[READERS..].iter().for_each(|client| subscribe(client, *filter, sid, false, &mut effects));
             }
             Step::Change { session, filter, change } => {
-                let (client, sid) = (&clients[*session], u32::try_from(*filter).unwrap());
+                let client = &clients[*session];
+                let sid = u32::try_from(*filter).unwrap();
                 let session = client.port().id();
                 match change {
                     Change::Subscribe => subscribe(client, *filter, sid + 100, false, &mut effects),
@@ -251,7 +255,8 @@ fn messages_of_two_publishers_in_one_batch_keep_their_order() {
     let mut node = Node::new(1);
     let open = || open(&node, &alice(), Dialect::Native, true);
     let group: Vec<_> = (0..GROUP_SESSIONS).map(|_| open().1).collect();
-    let ((identity, mut one), (_, mut other)) = (open(), open());
+    let (identity, mut one) = open();
+    let (_, mut other) = open();
     let mut effects = Effects::default();
     for client in &group {
         client.subscribe(&identity, b"b", None, 7, b"", false, &mut effects).unwrap();
@@ -278,7 +283,8 @@ fn messages_of_two_publishers_in_one_batch_keep_their_order() {
 fn observers_are_in_no_fanout_group_and_not_counted() {
     let mut node = Node::new(1);
     let open = |principal| open(&node, principal, Dialect::Native, true);
-    let (alice, root) = (alice(), principal("cresco-system", "r", Role::Superuser));
+    let alice = alice();
+    let root = principal("cresco-system", "r", Role::Superuser);
     let readers: Vec<_> = (0..GROUP_SESSIONS).flat_map(|_| [open(&alice), open(&root)]).collect();
     let (identity, mut publisher) = open(&alice);
     let mut effects = Effects::default();

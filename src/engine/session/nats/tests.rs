@@ -68,7 +68,8 @@ fn other_brokers_are_named_after_the_first_pong() {
     let mut node = Node::new(1);
     for (protocol, told) in [(1, true), (0, false)] {
         let mut a = Nats::open(&node, "tenantA", "alice", true);
-        (a.session.info.connect_urls, a.session.has_broker_urls) = (vec!["b:4222".to_owned()], false);
+        a.session.info.connect_urls = vec!["b:4222".to_owned()];
+        a.session.has_broker_urls = false;
         let mut greeting = BytesMut::new();
         a.session.greet(&mut greeting);
         assert!(!greeting.windows(12).any(|part| part == b"connect_urls"));
@@ -330,7 +331,7 @@ fn advisories_are_delivered_only_to_filters_that_name_them() {
     let mut a = Nats::quiet(&mut node, "tenantA", "alice");
     a.say(&mut node, "SUB $ADV.> 1\r\nSUB advisory.> 2\r\n");
     let carol = principal("tenantA", "carol", Role::Tenant);
-    let _ = advisor.report(&carol, 1, &crate::session::advisory::Event::Connect, NOW);
+    let _ = advisor.report(&carol, 1, &crate::session::event::Event::Connect, NOW);
     let got = a.read();
     assert!(got.contains("MSG $ADV.connect.region-a.carol 1 "), "{got}");
     assert!(got.contains("MSG advisory.connect.region-a.carol 2 "), "{got}");

@@ -36,7 +36,8 @@ struct Bridge {
 
 impl Bridge {
     fn new() -> Self {
-        let (mut from, mut to) = (Node::new(1), Node::new(0));
+        let mut from = Node::new(1);
+        let mut to = Node::new(0);
         from.up(0, 0);
         to.up(0, 0);
         let own = from.shared.own;
@@ -96,7 +97,8 @@ impl Bridge {
     }
 
     fn fill(&mut self, max_bytes: usize) -> Vec<StreamWrite> {
-        let (link, shared) = (self.from.link(0), Arc::clone(&self.from.shared));
+        let link = self.from.link(0);
+        let shared = Arc::clone(&self.from.shared);
         link.inbox().with(|lanes| self.writer.fill(&link, lanes, &shared, NOW, max_bytes))
     }
 
@@ -287,10 +289,12 @@ fn a_lane_that_announced_too_much_forgets_and_goes_on() {
 #[test]
 fn lanes_that_announce_much_together_begin_afresh_one_by_one() {
     let node = Node::new(1);
-    let (tenant, brokers) = (node.tenant("tenantA").key(), node.shared.brokers());
+    let tenant = node.tenant("tenantA").key();
+    let brokers = node.shared.brokers();
     let mut lanes = EdgeLanes::new(HdwrrConfig::default());
     let principal = principal("tenantA", "a", Role::Tenant);
-    let (mut most, mut out) = (0, Vec::new());
+    let mut most = 0;
+    let mut out = Vec::new();
     for n in 0..3 * 60_000 {
         let sender = Sender::local(n, node.shared.own, u64::from(n), &principal);
         let handles = Handles { sender: Some(sender), ..Handles::default() };
@@ -332,7 +336,8 @@ fn small_frames_are_joined_and_large_payloads_shared() {
 #[test]
 fn messages_queued_during_the_pause_of_a_shaped_edge_are_due_at_its_end() {
     let mut bridge = Bridge::new();
-    let (link, shared) = (bridge.from.link(0), Arc::clone(&bridge.from.shared));
+    let link = bridge.from.link(0);
+    let shared = Arc::clone(&bridge.from.shared);
     link.inbox().with(|lanes| lanes.sched_mut().set_shaper(Some(TokenBucket::new(10_000, 100, NOW))));
     let next =
         |writer: &mut LaneWriter, now| link.inbox().with(|lanes| writer.next(&link, lanes, &shared, now, usize::MAX));
@@ -349,7 +354,8 @@ fn messages_queued_during_the_pause_of_a_shaped_edge_are_due_at_its_end() {
 #[test]
 fn a_shaped_edge_pays_for_packets_and_heads_as_well() {
     let mut bridge = Bridge::new();
-    let (link, shared) = (bridge.from.link(0), Arc::clone(&bridge.from.shared));
+    let link = bridge.from.link(0);
+    let shared = Arc::clone(&bridge.from.shared);
     let rate = 1_000_000;
     link.inbox().with(|lanes| lanes.sched_mut().set_shaper(Some(TokenBucket::new(rate, 1, NOW))));
     for _ in 0..50 {
@@ -368,8 +374,10 @@ fn a_shaped_edge_pays_for_packets_and_heads_as_well() {
 
 /// Returns the tenants that a write opens lanes for, and the lanes of its slices.
 fn slices_of(write: &StreamWrite) -> (Vec<String>, Vec<u32>) {
-    let (mut reader, mut bytes) = (SliceReader::new(), Bytes::from(write.parts.concat()));
-    let (mut opened, mut lanes) = (Vec::new(), Vec::new());
+    let mut reader = SliceReader::new();
+    let mut bytes = Bytes::from(write.parts.concat());
+    let mut opened = Vec::new();
+    let mut lanes = Vec::new();
     while let Some(event) = reader.next_event(&mut bytes).unwrap() {
         match event {
             SliceEvent::Open { lane, tenant, .. } => {

@@ -88,7 +88,8 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
     }
     if let Some(leaf) = spared {
         let start = if hits_none { "hits no known certificate:" } else { "does not hit all certificates of the name:" };
-        let (path, valid) = (leaf.path.display(), date(leaf.name.not_before));
+        let path = leaf.path.display();
+        let valid = date(leaf.name.not_before);
         doubts.push(format!("{start} {path} is valid from {valid}; to revoke it, set a later time in before"));
     } else if hits_none {
         let hint = nearest(planned, leaves).map_or_else(

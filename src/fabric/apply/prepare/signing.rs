@@ -208,7 +208,9 @@ impl Work<'_> {
         files: [PathBuf; 2],
         what: &str,
     ) -> Result<Option<(CertificateDer<'static>, Option<KeyPair>)>, ApplyError> {
-        let (fabric, now, roots) = (&self.plan.fabric, self.now, root.roots()?);
+        let fabric = &self.plan.fabric;
+        let now = self.now;
+        let roots = root.roots()?;
         let [path, _] = files.clone();
         let pair = self.pair(
             files,
@@ -278,7 +280,8 @@ impl Work<'_> {
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
         if let Some(bytes) = existing.as_ref().filter(|bytes| **bytes != narrowed) {
             let Some((_, bundle)) = self.envelope(&path, bytes, root)? else { return Ok(()) };
-            let (held, ours) = (bundle.head(), decode_head(&envelope.head).map_err(BundleFileError::from)?);
+            let held = bundle.head();
+            let ours = decode_head(&envelope.head).map_err(BundleFileError::from)?;
             if (held.epoch, held.version) >= (ours.epoch, ours.version) && *held != ours {
                 let text = format!(
                     "is version {0}, which bundle/bundle.glocal does not replace; apply with --above {0}",

@@ -79,7 +79,8 @@ fn an_apply_names_the_changes_that_an_edited_file_keeps_out() {
 #[test]
 fn an_old_copy_of_a_bundle_admits_new_leaves_only_if_it_has_a_re_signer() {
     let fabric = Fabric::new();
-    let (chain, later) = (fabric.chain("agents/tenantA/alice@region-a.pem"), UnixTime(now().0 + 40 * pki::DAY_SECONDS));
+    let chain = fabric.chain("agents/tenantA/alice@region-a.pem");
+    let later = UnixTime(now().0 + 40 * pki::DAY_SECONDS);
     let answer =
         || crate::explain::explain_renewed(&chain, &fabric.roots(), &fabric.envelope("bundle/bundle.glocal"), later);
     assert!(answer().is_admitted());

@@ -187,7 +187,9 @@ mod tests {
     #[test]
     fn info_in_clear_is_passed_over_and_tls_is_not() {
         let pass_all = |parts: &[&[u8]]| {
-            let (mut info, mut read, mut past) = (BytesMut::new(), BytesMut::new(), false);
+            let mut info = BytesMut::new();
+            let mut read = BytesMut::new();
+            let mut past = false;
             for part in parts {
                 assert!(!past);
                 read.extend_from_slice(part);

@@ -74,6 +74,7 @@ async fn admit(
         AttachRefusal::Certificate
     })?;
     let go = place.point.admit(tenant, attach.number).await?;
-    let (connection, number) = (connection.clone(), attach.number);
+    let connection = connection.clone();
+    let number = attach.number;
     Ok((Attached { connection, chain, under_tenant, tenant, id, number }, go))
 }

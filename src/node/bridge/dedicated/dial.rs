@@ -103,7 +103,8 @@ async fn exchange_hello(
 /// the tenant's certificate, if one is configured.
 async fn connect_for(place: &Place, id: &TenantId) -> Result<quinn::Connection, Ended> {
     let Place { context, link, point, .. } = place;
-    let (config, trust) = (context.config(), context.trust());
+    let config = context.config();
+    let trust = context.trust();
     let configured = config.edges.iter().find(|edge| edge.name == *link.edge().name());
     let certificate = configured.and_then(|edge| edge.certificate_of(id));
     let leaf = match certificate.map(|certificate| trust.tenant_leaf(certificate, unix_now())).transpose() {

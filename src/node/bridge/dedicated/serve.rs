@@ -50,7 +50,8 @@ pub(super) struct Place {
 /// The reason for the refusal.
 pub(super) fn check_certificate(place: &Place, chain: &PeerChain, tenant: &TenantId) -> Result<bool, Ended> {
     let usage = if place.point.dialled { Usage::Server } else { Usage::Client };
-    let (trust, now) = (place.context.trust(), unix_now());
+    let trust = place.context.trust();
+    let now = unix_now();
     let refused = |reason: glocal_core::deny::Deny| Ended::new(Failure::Refused, reason.template());
     let is_own = place.point.key.is_some() && chain.leaf_key() == place.point.key;
     let principal = if is_own {
@@ -70,9 +71,12 @@ pub(super) fn check_certificate(place: &Place, chain: &PeerChain, tenant: &Tenan
 /// Carries the tenant's lanes until something ends the connection. After that, no data of this connection is read or sent.
 pub(super) async fn serve(place: &Place, attached: Attached, mut control: ControlStream, go: Go) -> Ended {
     let Attached { connection, tenant, number, .. } = &attached;
-    let (tenant, number) = (*tenant, *number);
+    let tenant = *tenant;
+    let number = *number;
     let Place { context, status, link, point } = place;
-    let (shared, edge, peer) = (Arc::clone(&context.shared), Arc::clone(link.edge()), Arc::clone(&point.peer));
+    let shared = Arc::clone(&context.shared);
+    let edge = Arc::clone(link.edge());
+    let peer = Arc::clone(&point.peer);
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
     // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
@@ -114,7 +118,8 @@ pub(super) fn note(place: &Place, tenant: TenantKey, id: &TenantId, ended: &Ende
         context.counters.bridge_faults.add(1);
     }
     if is_new {
-        let (edge, peer) = (link.edge().name(), link.edge().peer());
+        let edge = link.edge().name();
+        let peer = link.edge().peer();
         tracing::warn!(%edge, %peer, tenant = %id, state = ended.failure.code(),
             "connection of a tenant down: {}", ended.detail);
     }
@@ -124,8 +129,11 @@ pub(super) fn note(place: &Place, tenant: TenantKey, id: &TenantId, ended: &Ende
 fn open(place: &Place, attached: &Attached, go: &Go) -> mpsc::Receiver<Batch> {
     let Place { context, status, link, point } = place;
     let Attached { connection, under_tenant, tenant, id, .. } = attached;
-    let (since, remote, under_tenant) = (context.clock.now(), connection.remote_address().to_string(), *under_tenant);
-    let (edge, peer) = (link.edge().name(), link.edge().peer());
+    let since = context.clock.now();
+    let remote = connection.remote_address().to_string();
+    let under_tenant = *under_tenant;
+    let edge = link.edge().name();
+    let peer = link.edge().peer();
     tracing::info!(%edge, %peer, tenant = %id, %remote, under_tenant, "connection of a tenant up");
     status.tenant_ups.add(1);
     status.tenant(*tenant, |state| {

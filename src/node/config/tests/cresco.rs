@@ -214,7 +214,9 @@ fn misspelled_keys_are_errors() {
     for key in KEYS {
         let letters: Vec<char> = key.name.chars().collect();
         for at in 0..letters.len() {
-            let (mut missing, mut other, mut swapped) = (letters.clone(), letters.clone(), letters.clone());
+            let mut missing = letters.clone();
+            let mut other = letters.clone();
+            let mut swapped = letters.clone();
             missing.remove(at);
             other[at] = 'x';
             swapped.swap(at, (at + 1).min(letters.len() - 1));

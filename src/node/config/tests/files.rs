@@ -45,7 +45,8 @@ fn both_forms_of_crescos_defaults_are_equal() {
         let loaded = Config::load(&file, &[], []).unwrap_or_else(|errors| panic!("{errors}"));
         (format!("{:?}", Config { file: PathBuf::new(), ..loaded.config }), loaded.notes)
     };
-    let ((toml, _), (pairs, notes)) = (load("cresco-compat.toml"), load("cresco-compat.ini"));
+    let (toml, _) = load("cresco-compat.toml");
+    let (pairs, notes) = load("cresco-compat.ini");
     assert_eq!(toml, pairs);
     assert_eq!(notes.iter().filter(|note| !note.warning).count(), 2, "{notes:?}");
 }

@@ -8,8 +8,10 @@ fn port(overrides: &[(&str, &str)], env: &[(&str, &str)], file: &str) -> u16 {
 
 #[test]
 fn the_strongest_source_wins() {
-    let (d, g, c, f) =
-        (("broker_port", "1"), ("GLOCAL_BROKER_PORT", "2"), ("CRESCO_BROKER_PORT", "3"), "broker_port = 4\n");
+    let d = ("broker_port", "1");
+    let g = ("GLOCAL_BROKER_PORT", "2");
+    let c = ("CRESCO_BROKER_PORT", "3");
+    let f = "broker_port = 4\n";
     assert_eq!(port(&[d], &[g, c], f), 1);
     assert_eq!(port(&[], &[c, g], f), 2);
     assert_eq!(port(&[], &[c], f), 3);

@@ -38,7 +38,8 @@ fn a_connection_that_ends_panics_or_is_dropped_gives_its_place_back() {
     assert!(catch_unwind(AssertUnwindSafe(|| poll(&mut failing))).is_err());
     assert!(has_place(&turns), "after one that has panicked");
     drop(failing);
-    let (mut first, mut second) = (Box::pin(turns.run(async {})), Box::pin(turns.run(pending::<()>())));
+    let mut first = Box::pin(turns.run(async {}));
+    let mut second = Box::pin(turns.run(pending::<()>()));
     assert!(poll(&mut first).is_pending() && poll(&mut second).is_pending());
     drop(second);
     assert!(poll(&mut first).is_ready() && has_place(&turns), "after one that was dropped while it waited");
@@ -75,7 +76,8 @@ fn shares(connections: [usize; 2], weights: [u32; 2]) -> [usize; 2] {
         let mut tasks = tokio::task::JoinSet::new();
         for ((name, count), connections) in ["one", "two"].into_iter().zip(&counts).zip(connections) {
             for _ in 0..connections {
-                let (tenant, count) = (Arc::clone(tenants.by_id(name).unwrap()), Arc::clone(count));
+                let tenant = Arc::clone(tenants.by_id(name).unwrap());
+                let count = Arc::clone(count);
                 let total = Arc::clone(&total);
                 tasks.spawn(turns.run(async move {
                     pay_as(&tenant);

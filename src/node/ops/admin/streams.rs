@@ -111,7 +111,8 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         }
         Action::Import | Action::Replace => {
             let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
-            let (generation, replaces) = (generation.ok_or_else(|| refused(elsewhere))?, action == Action::Replace);
+            let generation = generation.ok_or_else(|| refused(elsewhere))?;
+            let replaces = action == Action::Replace;
             let import = move |store: &Sealed, tenant: &TenantId| {
                 store.import(tenant, Import { generation, replaces, key: key.as_ref() }, &mut socket)
             };

@@ -127,7 +127,8 @@ impl Desk {
             match next_frame(&self.input, &FrameLimits::open(self.context.shared.max_payload_bytes)).ok()? {
                 Next::Control { frame_bytes, .. } => self.input.advance(frame_bytes),
                 Next::Data { frame, frame_bytes } => {
-                    let (reply, payload) = (Bytes::copy_from_slice(frame.reply), Bytes::copy_from_slice(frame.payload));
+                    let reply = Bytes::copy_from_slice(frame.reply);
+                    let payload = Bytes::copy_from_slice(frame.payload);
                     let request = Request { class: frame.class, reply, payload };
                     self.input.advance(frame_bytes);
                     return Some(request);

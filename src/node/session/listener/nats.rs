@@ -45,7 +45,8 @@ pub(crate) async fn serve(
     let acceptor = TlsAcceptor::from(tls);
     let listening = Arc::new(listening);
     accept(context, listener, handshakes, |context, stream, place| {
-        let (acceptor, listening) = (acceptor.clone(), Arc::clone(&listening));
+        let acceptor = acceptor.clone();
+        let listening = Arc::clone(&listening);
         async move {
             match carrier {
                 Carrier::Tcp => handshake(context, acceptor, listening, stream, place).await,
@@ -71,7 +72,8 @@ async fn handshake(
     let Some(tls_first) = completed(&context, &place, begun) else { return };
     let client = tls_handshake(&context, &acceptor, stream, &place, patience, None).await;
     let Some((stream, chain, principal)) = client else { return };
-    let (shared, now) = (Arc::clone(&context.shared), context.clock.now());
+    let shared = Arc::clone(&context.shared);
+    let now = context.clock.now();
     let info = with_connect_urls(&context, info, &principal, Carrier::Tcp);
     let machine = NatsSession::new(shared, principal, info, tls_first, Some(remote));
     session::run(context, stream, machine, chain, place, now, 0).await;
@@ -84,7 +86,8 @@ pub(super) fn with_connect_urls(
     principal: &Principal,
     carrier: Carrier,
 ) -> ServerInfo {
-    let (trust, tenant) = (context.trust(), principal.tenant().as_str());
+    let trust = context.trust();
+    let tenant = principal.tenant().as_str();
     let addresses = trust.bundle().addresses_elsewhere(&context.shared.node, tenant, |clients| match carrier {
         Carrier::Tcp => clients.nats.as_ref(),
         Carrier::WebSocket => clients.nats_ws.as_ref(),

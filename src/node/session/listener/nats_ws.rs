@@ -42,7 +42,8 @@ pub(super) async fn handshake(
     let Some(()) = completed(&context, &place, place.step(patience, upgrade).await) else { return };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = with_connect_urls(&context, info, &principal, Carrier::WebSocket);
-    let (shared, now) = (Arc::clone(&context.shared), context.clock.now());
+    let shared = Arc::clone(&context.shared);
+    let now = context.clock.now();
     let machine = NatsSession::new(shared, principal, info, true, Some(remote));
     session::run(context, Frames::new(stream), machine, chain, place, now, 0).await;
 }

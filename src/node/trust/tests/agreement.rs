@@ -38,8 +38,10 @@ impl Judges {
 #[test]
 fn a_broker_and_the_tool_agree_on_every_chain() {
     let fabric = Fabric::with_root(&valid(authority_params("demo root"), -60, 43_200));
-    let (foreign, now) = (Fabric::new(), unix_now());
-    let (honest, revoked) = (fabric.agent("acme", "region-a", "x"), fabric.agent("acme", "region-a", "y"));
+    let foreign = Fabric::new();
+    let now = unix_now();
+    let honest = fabric.agent("acme", "region-a", "x");
+    let revoked = fabric.agent("acme", "region-a", "y");
     let judges = Judges::new(&fabric, fabric.roots(), |_, sections| {
         let serial = leaf_name(&revoked.chain[0]).unwrap().serial;
         sections[0].revocations.push(Revocation::Serial { issuer: authority_key(&fabric.region_a), serial });
@@ -80,7 +82,8 @@ fn a_broker_and_the_tool_agree_on_every_chain() {
 
 #[test]
 fn a_root_that_the_bundle_does_not_list_counts_for_neither() {
-    let (fabric, other) = (Fabric::new(), Fabric::new());
+    let fabric = Fabric::new();
+    let other = Fabric::new();
     let roots = fabric.root.pem() + &other.root.pem();
     let roots = roots_from_pem(roots.as_bytes(), unix_now()).unwrap();
     let judges = Judges::new(&fabric, roots, |_, sections| {

@@ -50,7 +50,8 @@ fn only_the_name_of_the_broker_can_change_unnoticed() {
     let fabric = Fabric::new();
     let name = "region-a/a1";
     let envelope = glocal_wire::bundle::Envelope { node: Some(name.into()), ..fabric.envelope(|_, _| ()) };
-    let (good, roots) = (envelope.encode().unwrap(), fabric.roots());
+    let good = envelope.encode().unwrap();
+    let roots = fabric.roots();
     let is_unnoticed = |at: &usize| {
         let mut bad = good.clone();
         bad[*at] ^= 1;

@@ -14,7 +14,8 @@ fn error(certificate: &str, key: &str) -> String {
 #[test]
 fn every_error_names_its_file() {
     let fabric = Fabric::new();
-    let (good, other) = (fabric.broker("region-a/a1"), fabric.broker("global/g1"));
+    let good = fabric.broker("region-a/a1");
+    let other = fabric.broker("global/g1");
     assert_eq!(error("", &good.key_pem), "n.pem: holds no certificate in PEM form");
     assert_eq!(error(&good.key_pem, &good.key_pem), "n.pem: holds no certificate in PEM form");
     assert_eq!(error(&good.chain_pem, ""), "n.key: holds no private key in PEM form");

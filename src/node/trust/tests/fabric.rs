@@ -40,7 +40,8 @@ fn chain(file: &Path) -> Vec<CertificateDer<'static>> {
 #[test]
 fn an_applied_plan_makes_brokers_that_know_each_other() {
     let applied = Applied::new();
-    let (global, region_a) = (applied.trust("global-broker-g"), applied.trust("region-a-broker-a"));
+    let global = applied.trust("global-broker-g");
+    let region_a = applied.trust("region-a-broker-a");
     let region_b = applied.trust("region-b-broker-b");
     for (here, there) in [(&global, &region_a), (&region_a, &global), (&global, &region_b), (&region_b, &global)] {
         for usage in [Usage::Client, Usage::Server] {

@@ -53,7 +53,8 @@ fn outgoing(from: &mut dyn FnMut(&mut dyn std::io::Write) -> std::io::Result<usi
 fn handshake(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> Outcome {
     let mut client = ClientConnection::new(client.clone(), "localhost".try_into().unwrap()).unwrap();
     let mut server = ServerConnection::new(server.clone()).unwrap();
-    let (mut client_error, mut server_error) = (None, None);
+    let mut client_error = None;
+    let mut server_error = None;
     loop {
         let to_server = outgoing(&mut |out| if client.wants_write() { client.write_tls(out) } else { Ok(0) });
         let mut unread = to_server.as_slice();
@@ -257,7 +258,8 @@ async fn bridge_up(server: quinn::ServerConfig, client: quinn::ClientConfig) -> 
 #[tokio::test]
 async fn bridges_come_up_between_neighbours_only() {
     let fabric = Fabric::new();
-    let (global, region_a) = (fabric.trust("global/g1", plain()), fabric.trust("region-a/a1", plain()));
+    let global = fabric.trust("global/g1", plain());
+    let region_a = fabric.trust("region-a/a1", plain());
     let region_b = fabric.trust("region-b/b1", plain());
     let to = |trust: &Arc<Trust>, peer: &str| bridge_client_config(&live(trust), node(peer)).unwrap();
     assert!(bridge_up(bridge_server(&global), to(&region_a, "global/g1")).await);
@@ -304,7 +306,8 @@ async fn clients_cannot_open_bridges() {
         tokio::time::timeout(Duration::from_secs(20), both).await.expect("no answer")
     };
     let refused = |reason| (Err(Some((Side::Local, reason))), Err(Some((Side::Peer, reason))));
-    let (agent, broker) = (fabric.agent("acme", "global", "x"), fabric.broker("region-a/a1"));
+    let agent = fabric.agent("acme", "global", "x");
+    let broker = fabric.broker("region-a/a1");
     let outcome = dial(bridge_server(&global), quic(&agent, ALPN_BRIDGE)).await;
     assert_eq!(outcome, refused(Deny::ClientOnBridgePort));
     assert_eq!(global.refusals().count(Deny::ClientOnBridgePort), 1);

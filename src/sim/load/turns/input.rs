@@ -157,7 +157,8 @@ impl Op {
     }
 
     fn text(&self, pattern: &str, at: usize) -> String {
-        let (mut bits, wild) = (at, if self.verb == Verb::Sub { "*" } else { "b" });
+        let mut bits = at;
+        let wild = if self.verb == Verb::Sub { "*" } else { "b" };
         let mut text = String::new();
         for letter in pattern.chars() {
             match letter {
@@ -191,7 +192,8 @@ impl Op {
     }
 
     fn write_native(&self, at: usize, out: &mut BytesMut) {
-        let (name, queue) = (self.text(&self.name, at), self.option("queue"));
+        let name = self.text(&self.name, at);
+        let queue = self.option("queue");
         let sid = self.sid(at).parse().unwrap_or(u32::MAX);
         let control: Control = match self.verb {
             Verb::Sub => {
@@ -205,7 +207,8 @@ impl Op {
                 let class = Class::from_name(self.option("class"));
                 let head = DataHead { seq: self.number("number"), ..DataHead::new(DataKind::Publish, class) };
                 let reply = self.text(self.option("reply"), at);
-                let (headers, payload) = (vec![b'h'; self.number("headers").unwrap_or(0)], self.payload());
+                let headers = vec![b'h'; self.number("headers").unwrap_or(0)];
+                let payload = self.payload();
                 // Operations that cannot be encoded are left out.
                 let _ = head.encode_into(out, &[], name.as_bytes(), reply.as_bytes(), &headers, &payload);
                 return;
@@ -217,21 +220,24 @@ impl Op {
     }
 
     fn write_nats(&self, at: usize, out: &mut BytesMut) {
-        let (name, payload) = (self.text(&self.name, at), self.payload());
+        let name = self.text(&self.name, at);
+        let payload = self.payload();
         let line = match self.verb {
             Verb::Sub => format!("SUB {name} {} {}", self.text(self.option("queue"), at), self.sid(at)),
             Verb::Unsub => format!("UNSUB {} {}", self.sid(at), self.option("max")),
             Verb::Ping => "PING".to_owned(),
             Verb::Pong => "PONG".to_owned(),
             Verb::Hello => {
-                let (is_loud, echo) = (!self.option("class").is_empty(), self.option("local").is_empty());
+                let is_loud = !self.option("class").is_empty();
+                let echo = self.option("local").is_empty();
                 format!(
                     "CONNECT {{\"verbose\":{is_loud},\"pedantic\":{is_loud},\"echo\":{echo},\"headers\":true,\
                      \"no_responders\":true}}"
                 )
             }
             Verb::Pub => {
-                let (class, reply) = (self.option("class"), self.text(self.option("reply"), at));
+                let class = self.option("class");
+                let reply = self.text(self.option("reply"), at);
                 let count: usize = self.number("headers").unwrap_or(0);
                 if count == 0 && class.is_empty() {
                     format!("PUB {name} {reply} {}", payload.len())
@@ -318,7 +324,8 @@ impl Input {
     pub fn mutated(&self, random: &mut Random) -> Self {
         let mut new = self.clone();
         for _ in 0..random.between(1, 3) {
-            let (at, kind) = (random.below(new.steps.len()), random.below(9));
+            let at = random.below(new.steps.len());
+            let kind = random.below(9);
             let other = new.steps.get(random.below(new.steps.len())).cloned();
             match kind {
                 7 if new.steps.len() < 6 => new.steps.push(Step::random(random, &[])),

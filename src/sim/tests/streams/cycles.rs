@@ -29,7 +29,8 @@ fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
 
 #[test]
 fn a_flood_delays_other_tenants_by_at_most_one_commit() {
-    let (alone, large) = (longest_wait(None), "x".repeat(500_000));
+    let alone = longest_wait(None);
+    let large = "x".repeat(500_000);
     for flood in [("q.a", &large[..256]), ("q.a", &large), ("$JS.API.STREAM.INFO.Q", ""), (NEXT, "100")] {
         let beside = longest_wait(Some(flood));
         println!("{} of {} bytes: {beside} commits, {alone} without the flood", flood.0, flood.1.len());
@@ -60,9 +61,11 @@ fn busy_tenants_share_the_commits_by_weight() {
 #[test]
 fn an_acknowledgement_without_reply_subject_is_stored_within_100_ms() {
     let mut world = World::new(1, 1, &json!({}));
-    let (pull, publish) = (world.send(FIRST, NEXT, "", ""), world.send(FIRST, "q.a", "", "job"));
+    let pull = world.send(FIRST, NEXT, "", "");
+    let publish = world.send(FIRST, "q.a", "", "job");
     world.pass(20);
-    let (delivery, confirmation) = (world.take(pull).unwrap(), world.take(publish).unwrap());
+    let delivery = world.take(pull).unwrap();
+    let confirmation = world.take(publish).unwrap();
     assert_eq!(delivery.commits, confirmation.commits, "one commit stores and leases the message");
     let acknowledgement = Operation { reply: None, ..world.operation(&delivery.answer.reply, "", "") };
     world.home.offer(FIRST, acknowledgement);

@@ -72,7 +72,8 @@ impl Clients {
             _ if self.held.is_empty() => {}
             _ => {
                 let words = ["+ACK", "+ACK", "+ACK", "+WPI", "-NAK", r#"-NAK {"delay":200000000}"#];
-                let (index, word) = (world.random.below(self.held.len()), *world.random.pick(&words).unwrap());
+                let index = world.random.below(self.held.len());
+                let word = *world.random.pick(&words).unwrap();
                 let held =
                     if world.random.chance(80) { self.held.swap_remove(index) } else { self.held[index].clone() };
                 self.acknowledge(world, &held, word);
@@ -200,7 +201,9 @@ fn run(seed: u64) -> Vec<Job> {
 fn streams_keep_their_guarantees_for_many_seeds() {
     let seeds = std::env::var("GLOCAL_STREAM_SEEDS").unwrap_or_else(|_| "0..20".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
-    let (mut acknowledged, mut dead, mut refused) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut dead = 0;
+    let mut refused = 0;
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let replay = format!("GLOCAL_STREAM_SEEDS={seed}..{} cargo test -p glocal-sim streams_keep", seed + 1);
         for job in std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("replay: {replay}")) {

@@ -132,7 +132,8 @@ fn conditions_hold_or_nothing_is_stored() {
     let mut home = Home::new();
     for (name, direct) in [("S", false), ("D", true)] {
         home.create(name, json!({ "subjects": [format!("{name}.>")], "allow_direct": direct }));
-        let (a, b) = (format!("{name}.a"), format!("{name}.b"));
+        let a = format!("{name}.a");
+        let b = format!("{name}.b");
         let mut check = |subject: &str, header: &str, number: u64| {
             let answer = home.publish_with(subject, header, "x");
             assert_eq!(answer["error"]["err_code"].as_u64().unwrap_or(0), number, "{header}: {answer}");

@@ -128,7 +128,8 @@ fn on_a_full_disk_nothing_new_is_stored_and_the_queue_still_drains() {
 fn flood(home: &mut Home, count: usize, subject: impl Fn(usize) -> String, payload: &'static str) {
     for number in 0..count {
         let reply = Some(Address { inbox: Arc::from("_INBOX.flood"), origin: 1, token: 2 });
-        let (subject, rights) = (subject(number).into(), Arc::new(All));
+        let subject = subject(number).into();
+        let rights = Arc::new(All);
         let operation = Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, rights };
         loop {
             match home.keeper.step(Some(&operation), home.now()) {
@@ -233,7 +234,8 @@ fn nonsense() -> impl Strategy<Value = (String, String, String)> {
 proptest! {
     #[test]
     fn no_request_causes_a_panic_or_inconsistent_rows(operations in prop::collection::vec(nonsense(), 1..40)) {
-        let (mut home, mut reply) = (Home { is_cold: true, ..Home::new() }, "$JS.ACK.S.c.0.1.0.0.0".to_owned());
+let mut home = Home { is_cold: true, ..Home::new() };
+let mut reply = "$JS.ACK.S.c.0.1.0.0.0".to_owned();
         home.create("S", json!({ "subjects": ["s.*"], "allow_msg_schedules": true, "first_seq": 62 }));
         for (subject, headers, payload) in operations {
             let answers = home.send(if subject.is_empty() { &reply } else { &subject }, &headers, &payload);

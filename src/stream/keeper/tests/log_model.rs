@@ -40,7 +40,8 @@ fn run(changes: Vec<Change>, is_cold: bool) {
     let mut config = json!({ "name": "S", "subjects": ["s.*"], "allow_rollup_hdrs": true });
     home.create("S", config.clone());
     home.ask("CONSUMER.CREATE.S.c", &json!({ "config": { "durable_name": "c", "filter_subject": "s.1" } }));
-    let (mut list, mut limits) = (Vec::new(), (0, 0));
+    let mut list = Vec::new();
+    let mut limits = (0, 0);
     let trim = |list: &mut Vec<_>, (all, each)| {
         for (subject, keep) in [(Some(0), each), (Some(1), each), (Some(2), each), (None, all)] {
             keep_newest(list, subject, if keep == 0 { usize::MAX } else { keep });

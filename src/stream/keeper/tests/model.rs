@@ -99,9 +99,11 @@ impl Model {
 pub(super) fn check_rows(home: &Home) {
     let rows =
         |kind, first, last| home.rows.range(Key::new(kind, first, 0, 0)..Key::new(kind, last, u64::MAX, u64::MAX));
-    let (mut messages, mut bytes) = (0, 0);
+    let mut messages = 0;
+    let mut bytes = 0;
     for (key, value) in rows(Kind::State, 0, u32::MAX) {
-        let (state, of) = (StateRow::decode(value).unwrap(), |kind| rows(kind, key.stream, key.stream));
+        let state = StateRow::decode(value).unwrap();
+        let of = |kind| rows(kind, key.stream, key.stream);
         let all: Vec<_> = of(Kind::Index).flat_map(|(_, value)| decode_block(value).unwrap()).collect();
         let sizes = of(Kind::Message).map(|(key, value)| (key.a, Stored::decode(value).unwrap().size()));
         assert!(sizes.eq(all.iter().map(|entry| (entry.seq, entry.bytes))), "index and messages differ");
@@ -117,7 +119,8 @@ pub(super) fn check_rows(home: &Home) {
             assert_eq!(recorded, live.iter().filter(|entry| entry.seq < state.unrecorded).count() as u64);
             assert_eq!(state.subjects, of(Kind::Subject).count() as u64);
         }
-        (messages, bytes) = (messages + state.messages, bytes + state.bytes);
+        messages = messages + state.messages;
+        bytes = bytes + state.bytes;
         for ((key, position), (_, row)) in of(Kind::Position).zip(of(Kind::Consumer)) {
             let position = PositionRow::decode(position).unwrap();
             let filters = serde_json::from_slice::<ConsumerRow>(row).unwrap().config.filters().unwrap();

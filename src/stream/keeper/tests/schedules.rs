@@ -29,7 +29,8 @@ fn a_schedule_is_published_once_unless_it_is_replaced_or_deleted() {
     home.pass(2999);
     assert!(home.pull("S", "w", 9).is_empty());
     home.restart();
-    (home.keeper.quota.bytes, home.fails) = (0, Some(true));
+    home.keeper.quota.bytes = 0;
+    home.fails = Some(true);
     home.pass(5000);
     let messages = home.pull("S", "w", 9);
     assert_eq!(payloads(&messages), ["first", "second"]);

@@ -29,7 +29,9 @@ fn written(encode: impl FnOnce(&mut BytesMut) -> Result<(), NatsEncodeError>) ->
 #[test]
 fn messages_have_their_lines() {
     let msg = |reply: &'static str, headers: &'static str, payload: &'static str| {
-        let (reply, headers, payload) = (reply.as_bytes(), headers.as_bytes(), payload.as_bytes());
+        let reply = reply.as_bytes();
+        let headers = headers.as_bytes();
+        let payload = payload.as_bytes();
         written(|out| encode_msg_into(out, b"a.b", b"0", reply, headers, payload))
     };
     assert_eq!(msg("", "", "hello"), "MSG a.b 0 5\r\nhello\r\n");
@@ -151,7 +153,11 @@ proptest! {
     ) {
         let mut out = BytesMut::new();
         encode_msg_into(&mut out, &subject, &sid, &reply, &headers, &payload).unwrap();
-        let (subject, sid, reply, headers, payload) = (&*subject, &*sid, &*reply, &*headers, &*payload);
+let subject = &*subject;
+let sid = &*sid;
+let reply = &*reply;
+let headers = &*headers;
+let payload = &*payload;
         prop_assert_eq!(read(&out), ServerOp::Msg { subject, sid, reply, headers, payload });
         let mut split = BytesMut::new();
         encode_msg_prefix_into(&mut split, subject, sid, reply, headers.len(), payload.len()).unwrap();
@@ -162,7 +168,8 @@ proptest! {
     fn a_template_writes_the_same_bytes_as_the_encoder(
         subject in argument(), sid in argument(), headers in bytes(60), payload in bytes(200),
     ) {
-        let (mut written, mut encoded) = (BytesMut::new(), BytesMut::new());
+let mut written = BytesMut::new();
+let mut encoded = BytesMut::new();
         let bytes = MsgTemplate::new(&subject, &sid).unwrap().write_into(&mut written, &headers, &payload);
         encode_msg_into(&mut encoded, &subject, &sid, b"", &headers, &payload).unwrap();
         prop_assert_eq!(bytes, written.len());

@@ -50,11 +50,14 @@ pub(crate) async fn create_streams(options: CreateStreams) -> Result<()> {
         (format!("STREAM.CREATE.{name}"), config.to_string())
     };
     let requests: Rc<[_]> = (0..options.streams).map(create).collect();
-    let (mut tenants, mut creators, mut streams) = (options.tenants.numbers(), JoinSet::new(), 0);
+    let mut tenants = options.tenants.numbers();
+    let mut creators = JoinSet::new();
+    let mut streams = 0;
     let measured = Measured::begin("nats", &[]);
     loop {
         for tenant in tenants.by_ref().take(CREATORS_MAX - creators.len()) {
-            let (agent, requests) = (authority.agent(tenant)?, Rc::clone(&requests));
+            let agent = authority.agent(tenant)?;
+            let requests = Rc::clone(&requests);
             creators.spawn_local(async move {
                 let mut link = connect(&agent, INBOX).await?;
                 ask(&mut link, &requests).await?;
@@ -84,7 +87,8 @@ pub(super) async fn prepare(agent: &Agent, ledger: &Rc<Ledger>, workers: &mut Jo
 /// Publishes all messages and waits for their answers, which arrive in order.
 pub(super) async fn publish(link: &mut Link, ledger: &Ledger) -> Result<()> {
     let began = Instant::now();
-    let (mut answered, mut is_publishing) = (0, true);
+    let mut answered = 0;
+    let mut is_publishing = true;
     while is_publishing || answered < ledger.published() {
         let answers = receive(link, |_, payload, _| {
             let answer = str::from_utf8(payload)?;
@@ -101,7 +105,8 @@ pub(super) async fn publish(link: &mut Link, ledger: &Ledger) -> Result<()> {
         is_publishing &= due.is_some();
         for number in due.unwrap_or_default() {
             let payload = ledger.payload(number);
-            let (subject, size) = (number % ledger.options.subjects, payload.len());
+            let subject = number % ledger.options.subjects;
+            let size = payload.len();
             if ledger.options.ids {
                 let head = format!("NATS/1.0\r\nNats-Msg-Id: {number}\r\n\r\n");
                 write!(link.output, "HPUB jobs.{subject} {INBOX} {} {}\r\n{head}", head.len(), head.len() + size)?;
@@ -124,14 +129,16 @@ pub(super) async fn remove(link: &mut Link) -> Result<u64> {
 /// Pulls and acknowledges. Of the messages that arrive together, only the last acknowledgement asks for an answer.
 async fn work(mut link: Link, inbox: String, ledger: Rc<Ledger>) -> Result<()> {
     let request = format!(r#"{{"batch":{}}}"#, ledger.options.batch);
-    let (mut expected, mut unanswered) = (0, VecDeque::<Vec<usize>>::new());
+    let mut expected = 0;
+    let mut unanswered = VecDeque::<Vec<usize>>::new();
     loop {
         if expected == 0 {
             let subject = b"$JS.API.CONSUMER.MSG.NEXT.JOBS.workers";
             encode_pub_into(&mut link.output, subject, inbox.as_bytes(), request.as_bytes())?;
             expected = ledger.options.batch;
         }
-        let (mut arrived, mut last_reply) = (Vec::new(), Vec::new());
+        let mut arrived = Vec::new();
+        let mut last_reply = Vec::new();
         receive(&mut link, |reply, payload, output| {
             if reply.is_empty() {
                 let numbers = unanswered.pop_front().context("an answer without an acknowledgement")?;
@@ -167,7 +174,8 @@ pub(super) async fn ask<T: AsRef<str>>(link: &mut Link, requests: &[(T, T)]) -> 
         let subject = format!("$JS.API.{}", request.as_ref());
         encode_pub_into(&mut link.output, subject.as_bytes(), INBOX.as_bytes(), body.as_ref().as_bytes())?;
     }
-    let (mut answered, mut last) = (0, Value::Null);
+    let mut answered = 0;
+    let mut last = Value::Null;
     while answered < requests.len() {
         receive(link, |_, payload, _| {
             (answered, last) = (answered + 1, serde_json::from_slice(payload)?);

@@ -62,7 +62,8 @@ pub(super) async fn remove(link: &mut Link) -> Result<u64> {
 }
 
 async fn work(mut link: Link, ledger: Rc<Ledger>) -> Result<()> {
-    let (mut ids, mut numbers) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut numbers = Vec::new();
     loop {
         let finish = if ids.is_empty() { String::new() } else { format!("EXECUTE finish ('{{{}}}');", ids.join(",")) };
         let rows = query(&mut link, &format!("{finish} EXECUTE pull")).await?;

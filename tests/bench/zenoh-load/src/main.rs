@@ -135,7 +135,8 @@ fn open(options: &Options, server: &str) -> Result<Session> {
 
 fn pair(options: &Options) -> Result<()> {
     let at = options.subscribe_at.as_deref().unwrap_or(&options.server);
-    let (far, near) = (open(options, at)?, open(options, &options.server)?);
+let far = open(options, at)?;
+let near = open(options, &options.server)?;
     let received = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&received);
     let _subscriber = far
@@ -161,14 +162,17 @@ fn pair(options: &Options) -> Result<()> {
     received.store(0, Ordering::Release);
     let window = (WINDOW_BYTES / (options.size as u64 + 32)).clamp(BURST, WINDOW_MESSAGES);
     let measured = Measured::begin("zenoh", &options.brokers);
-    let (mut sent, mut seen, mut moved) = (0, 0, Instant::now());
+let mut sent = 0;
+let mut seen = 0;
+let mut moved = Instant::now();
     loop {
         let now = received.load(Ordering::Acquire);
         if now >= options.count {
             break;
         }
         if now != seen {
-            (seen, moved) = (now, Instant::now());
+seen = now;
+moved = Instant::now();
         }
         ensure!(moved.elapsed() < SILENCE, "nothing has arrived for {SILENCE:?}: {now} of {sent}");
         if sent == options.count || sent + BURST > now + window {
@@ -185,7 +189,8 @@ fn pair(options: &Options) -> Result<()> {
 
 fn request(options: &Options) -> Result<()> {
     let at = options.subscribe_at.as_deref().unwrap_or(&options.server);
-    let (far, near) = (open(options, at)?, open(options, &options.server)?);
+let far = open(options, at)?;
+let near = open(options, &options.server)?;
     let payload = ZBytes::from(vec![b'x'; options.size]);
     let answer = payload.clone();
     let _queryable = far

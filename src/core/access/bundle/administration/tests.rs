@@ -58,7 +58,9 @@ fn only_a_named_administrator_of_the_tenant_is_heard_and_only_in_time() {
 fn a_change_replaces_the_tenants_part_and_nothing_else() {
     let old = revoked("bob", 5);
     let bundle = bundle(|acme| {
-        (acme.weight, acme.administrators.revision, acme.revocations) = (7, 4, vec![old.clone()]);
+        acme.weight = 7;
+        acme.administrators.revision = 4;
+        acme.revocations = vec![old.clone()];
         acme.rules = vec![rule(true, true, "old")];
         acme.streams = Some(crate::access::bundle::StreamTerms::new(node("r/n")));
     });

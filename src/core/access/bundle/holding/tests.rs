@@ -30,7 +30,8 @@ fn heads_are_ordered_and_two_of_one_version_are_distinguished() {
     let held = holding(5, &[]);
     let of = |version: u64, digest: u8, epoch: u64, fabric: &str| {
         let mut head = signed(version, &[]).head;
-        (head.epoch, head.fabric) = (epoch, label(fabric));
+        head.epoch = epoch;
+        head.fabric = label(fabric);
         held.standing(&head, &{
             let mut bytes = [0; 32];
             bytes[0] = digest;
@@ -58,7 +59,8 @@ fn awaited(held: &Holding) -> Vec<(&str, i64, bool)> {
 
 #[test]
 fn a_tenant_stays_on_the_mesh_until_its_new_section_arrives_and_for_a_day_at_most() {
-    let (old, new) = (piece("acme", &["e1"], 1), piece("acme", &["e2"], 2));
+    let old = piece("acme", &["e1"], 1);
+    let new = piece("acme", &["e2"], 2);
     let steady = piece("beta", &["e1"], 1);
     let held = holding(1, &[old, steady.clone()]);
     let next = with_head(&held, 2, &[new.clone(), steady], NOW);
@@ -90,7 +92,8 @@ fn a_tenant_that_the_head_has_no_more_ends_at_once() {
 
 #[test]
 fn the_day_begins_with_the_first_head_that_outdates_a_section() {
-    let (acme, beta) = (piece("acme", &["e1"], 1), piece("beta", &["e1"], 1));
+    let acme = piece("acme", &["e1"], 1);
+    let beta = piece("beta", &["e1"], 1);
     let held = holding(1, &[acme.clone(), beta.clone()]);
     let second = with_head(&held, 2, &[piece("acme", &[], 2), beta], NOW);
     let later = UnixTime(NOW.0 + DAY - 1);
@@ -105,7 +108,8 @@ fn the_day_begins_with_the_first_head_that_outdates_a_section() {
 
 #[test]
 fn a_broker_that_has_all_its_sections_awaits_none() {
-    let (acme, beta) = (piece("acme", &["e1"], 2), piece("beta", &["e2"], 2));
+    let acme = piece("acme", &["e1"], 2);
+    let beta = piece("beta", &["e2"], 2);
     let held = holding(1, &[piece("acme", &["e1"], 1), piece("beta", &["e1"], 1)]);
     let head = || signed(2, &[acme.clone(), beta.clone()]);
     let next = held.renewed(head(), vec![beta.clone()], true, NOW).unwrap();
@@ -120,7 +124,8 @@ fn a_broker_that_has_all_its_sections_awaits_none() {
 
 #[test]
 fn a_file_that_a_resigner_has_overtaken_still_brings_its_sections() {
-    let (acme, beta) = (piece("acme", &["e1"], 2), piece("beta", &["e2"], 2));
+    let acme = piece("acme", &["e1"], 2);
+    let beta = piece("beta", &["e2"], 2);
     let all = [acme.clone(), beta];
     let held = holding(1, &[piece("acme", &["e1"], 1), piece("beta", &["e1"], 1)]);
     let third = with_head(&with_head(&held, 2, &all, NOW), 3, &all, NOW);
@@ -137,10 +142,12 @@ fn a_file_that_a_resigner_has_overtaken_still_brings_its_sections() {
 
 #[test]
 fn awaited_sections_survive_a_restart_with_their_deadline() {
-    let (old, new) = (piece("acme", &["e1"], 1), piece("acme", &["e2"], 2));
+    let old = piece("acme", &["e1"], 1);
+    let new = piece("acme", &["e2"], 2);
     let next = with_head(&holding(1, &[old]), 2, std::slice::from_ref(&new), NOW);
     let again = |at: i64| {
-        let (signed, pieces) = (SignedHead::clone(next.signed()), next.pieces().cloned().collect());
+        let signed = SignedHead::clone(next.signed());
+        let pieces = next.pieces().cloned().collect();
         Holding::new(signed, pieces).unwrap().restored(next.earlier().to_vec(), UnixTime(at)).unwrap()
     };
     assert!(again(NOW.0 + 5).bundle().edge_allows(&label("e1"), "acme"));
@@ -172,7 +179,8 @@ fn heads_that_are_kept_for_awaited_sections_have_a_limit() {
 
 #[test]
 fn sections_cross_the_edges_of_their_old_and_their_new_version_only() {
-    let (old, new) = (piece("acme", &["e1"], 1), piece("acme", &["e2"], 2));
+    let old = piece("acme", &["e1"], 1);
+    let new = piece("acme", &["e2"], 2);
     let other = piece("beta", &["e2"], 1);
     let held = holding(1, &[old, other.clone()]);
     let next = held.renewed(signed(2, &[new.clone(), other]), vec![new.clone()], false, NOW).unwrap();

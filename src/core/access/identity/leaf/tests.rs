@@ -104,8 +104,12 @@ fn a_plain_leaf_is_read() {
 
 #[test]
 fn order_and_grouping_do_not_matter() {
-    let (cn, ou, o) = (attribute(CN, UTF8, b"x"), attribute(OU, UTF8, b"r"), attribute(O, UTF8, b"acme"));
-    let (cn, ou, o) = (|| cn.clone(), || ou.clone(), || o.clone());
+    let cn = attribute(CN, UTF8, b"x");
+    let ou = attribute(OU, UTF8, b"r");
+    let o = attribute(O, UTF8, b"acme");
+    let cn = || cn.clone();
+    let ou = || ou.clone();
+    let o = || o.clone();
     let groupings = [
         vec![rdn(&[cn()]), rdn(&[ou()]), rdn(&[o()])],
         vec![rdn(&[o()]), rdn(&[ou()]), rdn(&[cn()])],

@@ -14,7 +14,8 @@ impl<M, R> Outgoing<M, R> {
             let Some((sent, way)) = first.and_then(|copy| copy.sent.zip(target.way)) else { continue };
             // Lanes are first in, first out. A copy enters its lane a moment after it is sent.
             if since(way).is_some_and(|since| since <= sent.plus_millis(RELIABLE_TICK_MS)) {
-                (target.progressed, target.last_acknowledgement) = (now, now);
+                target.progressed = now;
+                target.last_acknowledgement = now;
             }
         }
     }

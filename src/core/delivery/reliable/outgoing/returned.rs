@@ -37,7 +37,10 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Removes and returns all copies for one target.
     pub(super) fn give_up(&mut self, broker: BrokerIndex, budget: &Budget) -> Vec<Orphan<M>> {
         let Some(target) = self.targets.get_mut(&broker) else { return Vec::new() };
-        (target.sent, target.bytes, target.flight, target.missing) = (0, 0, 0, false);
+        target.sent = 0;
+        target.bytes = 0;
+        target.flight = 0;
+        target.missing = false;
         let copies = std::mem::take(&mut target.copies);
         copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
     }
@@ -71,7 +74,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         let found = copy.groups.iter().position(|g| g == group)?;
         let groups = SmallVec::from_iter([copy.groups.remove(found)]);
         let message = self.unacknowledged.get(&seq)?;
-        let (receipt, bytes) = (message.receipt, message.bytes);
+        let receipt = message.receipt;
+        let bytes = message.bytes;
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.copies = waiting.copies.saturating_add(1);
         }

@@ -4,7 +4,9 @@ use super::*;
 
 #[test]
 fn acknowledgements_that_cannot_be_change_nothing() {
-    let (mut outgoing, budget, now) = (Outgoing::<u64, u64>::default(), budget(), Time(5));
+    let mut outgoing = Outgoing::<u64, u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let mut finished = Vec::new();
     let mut said = |outgoing: &mut Outgoing<u64, u64>, broker, incarnation, through| {
         outgoing.acknowledged(BrokerIndex(broker), incarnation, (through, true), &budget, now, &mut finished)
@@ -31,7 +33,9 @@ fn place(origin: u32, incarnation: u64, seq: u64, back: u32) -> Place {
 
 #[test]
 fn numbers_and_steps_that_do_not_fit_are_refused() {
-    let (mut incoming, budget, now) = (Incoming::<u64>::default(), budget(), Time(5));
+    let mut incoming = Incoming::<u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let mut offer = |seq, back| incoming.offer(&place(1, 1, seq, back), Deliverer(0), &budget, now, &mut Vec::new());
     for (seq, back) in [(0, 0), (u64::MAX, 0), (1, 1), (5, 5), (5, u32::MAX)] {
         assert_eq!(offer(seq, back), Verdict::Malformed, "{seq} {back}");
@@ -44,7 +48,8 @@ fn numbers_and_steps_that_do_not_fit_are_refused() {
 fn early_messages_are_bounded_in_bytes_and_number() {
     let now = Time(5);
     for (bytes, most) in [(64 * 1024, RELIABLE_EARLY_BYTES_MAX / (64 * 1024)), (1, RELIABLE_EARLY_MESSAGES_MAX)] {
-        let (mut incoming, budget) = (Incoming::<u64>::default(), budget());
+        let mut incoming = Incoming::<u64>::default();
+        let budget = budget();
         let mut held = 0;
         for seq in 2..100_000 {
             let place = Place { bytes, ..place(1, 1, seq, 1) };
@@ -63,7 +68,8 @@ fn early_messages_are_bounded_in_bytes_and_number() {
         assert_eq!((verdict, ended.len(), budget.used()), (Verdict::Deliver, most, 0));
         assert_eq!(incoming.offer(&place(1, 1, 9, 0), Deliverer(0), &budget, now, &mut ended), Verdict::Stale);
     }
-    let (mut incoming, none) = (Incoming::<u64>::default(), budget_of(MEMORY_STEP_BYTES));
+    let mut incoming = Incoming::<u64>::default();
+    let none = budget_of(MEMORY_STEP_BYTES);
     none.take(2 * MEMORY_STEP_BYTES);
     let verdict = incoming.offer(&place(1, 1, 2, 1), Deliverer(0), &none, now, &mut Vec::new());
     assert_eq!(verdict, Verdict::Full, "the node's own bound");
@@ -71,7 +77,9 @@ fn early_messages_are_bounded_in_bytes_and_number() {
 
 #[test]
 fn messages_that_wait_for_a_lost_origin_are_given_up() {
-    let (mut incoming, budget, now) = (Incoming::<u64>::default(), budget(), Time(5));
+    let mut incoming = Incoming::<u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let keep = |incoming: &mut Incoming<u64>, origin| {
         let place = place(origin, 3, 2, 1);
         assert_eq!(incoming.offer(&place, Deliverer(0), &budget, now, &mut Vec::new()), Verdict::Early);
@@ -94,7 +102,9 @@ fn messages_that_wait_for_a_lost_origin_are_given_up() {
 
 #[test]
 fn a_flood_of_origins_is_bounded_and_idle_ones_make_room() {
-    let (mut incoming, budget, now) = (Incoming::<u64>::default(), budget(), Time(5));
+    let mut incoming = Incoming::<u64>::default();
+    let budget = budget();
+    let now = Time(5);
     let mut offer = |origin, now| incoming.offer(&place(origin, 1, 1, 0), Deliverer(0), &budget, now, &mut Vec::new());
     for origin in 0..u32::try_from(RELIABLE_FLOWS_MAX).unwrap() {
         assert_eq!(offer(origin, now), Verdict::Deliver);
@@ -106,8 +116,11 @@ fn a_flood_of_origins_is_bounded_and_idle_ones_make_room() {
 
 #[test]
 fn two_bringers_never_deliver_at_once() {
-    let (mut incoming, budget, now) = (Incoming::<u64>::default(), budget(), Time(5));
-    let (one, two) = (Deliverer(1), Deliverer(2));
+    let mut incoming = Incoming::<u64>::default();
+    let budget = budget();
+    let now = Time(5);
+    let one = Deliverer(1);
+    let two = Deliverer(2);
     assert_eq!(incoming.offer(&place(1, 1, 1, 0), one, &budget, now, &mut Vec::new()), Verdict::Deliver);
     incoming.delivered(BrokerIndex(1), 1, one, &budget, now);
     let second = place(1, 1, 2, 1);

@@ -21,11 +21,13 @@ pub(super) struct Sums {
 impl Sums {
     /// Applies the changes of a tenant's lanes since the last call, and charges its memory.
     pub(super) fn update(&mut self, tenant: TenantKey, flow: &mut Flow, pool: Option<&Arc<Pool>>) {
-        let (bytes, held) = (flow.lanes.bytes(), flow.lanes.held());
+        let bytes = flow.lanes.bytes();
+        let held = flow.lanes.held();
         self.bytes = self.bytes - flow.bytes + bytes;
         self.held = self.held - flow.held + held;
         let was_active = flow.is_active();
-        (flow.bytes, flow.held) = (bytes, held);
+        flow.bytes = bytes;
+        flow.held = held;
         flow.charge(tenant, pool);
         self.active = self.active + usize::from(flow.is_active()) - usize::from(was_active);
         let rank = Fattest::rank(held * GRANTED_SHARE_DIVISOR as usize, flow.part);

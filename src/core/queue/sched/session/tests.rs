@@ -46,7 +46,8 @@ fn unread_messages_of_observers_are_dropped_without_a_time_limit() {
 fn room_that_was_asked_for_is_kept_and_a_refusal_starts_the_clock() {
     let mut lanes = SessionLanes::new(ClassConfig::new(1024));
     let frame = || QueuedFrame::new(Bytes::from_static(&[0; 512])).admitted(true);
-    let (start, all) = (Time::from_millis(7), usize::MAX);
+    let start = Time::from_millis(7);
+    let all = usize::MAX;
     assert_eq!(lanes.ask(Class::Bulk, 4096, 0, start), all, "an empty lane takes any one");
     assert_eq!(lanes.ask(Class::Bulk, 512, 640, start), 1024 - 640, "not beside what is still to come");
     assert!((0..3).all(|_| lanes.push(Class::Bulk, frame(), start) == Pushed::Queued), "over the limit, as promised");
@@ -88,7 +89,8 @@ fn fill_up(lanes: &mut SessionLanes, class: Class, frames: u32) -> u32 {
 }
 
 fn read_all(lanes: &mut SessionLanes) -> Vec<u32> {
-    let (mut parts, mut drops) = (Vec::new(), Drops::new());
+    let mut parts = Vec::new();
+    let mut drops = Drops::new();
     lanes.fill(usize::MAX, NOW, &mut parts, &mut drops);
     parts.iter().map(|part| u32::from_le_bytes(part[..4].try_into().unwrap())).collect()
 }
@@ -121,7 +123,8 @@ fn lanes_are_charged_until_their_messages_are_read_or_dropped() {
 #[test]
 fn short_of_memory_each_class_has_its_rule_and_active_readers_lose_nothing() {
     let (_, account) = account(256);
-    let (mut live, mut tele) = (session(&account), session(&account));
+    let mut live = session(&account);
+    let mut tele = session(&account);
     let mut reader = session(&account);
     // Both are far below the limit of a lane, and together above the limit of the tenant.
     fill_up(&mut live, Class::Live, 1000);
@@ -136,7 +139,8 @@ fn short_of_memory_each_class_has_its_rule_and_active_readers_lose_nothing() {
         }
         assert_eq!(read_all(&mut reader).len(), 16);
     }
-    let (kept, refused) = (read_all(&mut live), read_all(&mut tele));
+    let kept = read_all(&mut live);
+    let refused = read_all(&mut tele);
     assert_eq!(kept.last(), Some(&999), "live keeps the newest");
     assert!(kept.len() < 300 && kept.windows(2).all(|two| two[0] + 1 == two[1]), "{kept:?}");
     assert!(refused.iter().copied().eq(0..u32::try_from(refused.len()).unwrap()), "tele keeps the oldest: {refused:?}");
@@ -146,7 +150,8 @@ fn short_of_memory_each_class_has_its_rule_and_active_readers_lose_nothing() {
 #[test]
 fn short_of_memory_publishers_wait_and_only_silent_readers_are_stuck() {
     let (_, account) = account(64);
-    let (mut hog, mut reader) = (session(&account), session(&account));
+    let mut hog = session(&account);
+    let mut reader = session(&account);
     while hog.ask(Class::Ctrl, KIB, 0, NOW) >= KIB {
         assert_eq!(hog.push(Class::Ctrl, frame(0).admitted(true), NOW), Pushed::Queued);
         hog.charge_memory();
@@ -246,7 +251,8 @@ fn answers_above_a_sessions_part_that_are_not_read_end_it_after_five_seconds() {
 
 #[test]
 fn tiny_frames_are_taken_in_parts_that_are_few_enough() {
-    let (mut lanes, mut out) = (SessionLanes::default(), Vec::new());
+    let mut lanes = SessionLanes::default();
+    let mut out = Vec::new();
     for _ in 0..3_000 {
         lanes.push_control(Bytes::from_static(b"PONG")).unwrap();
     }
@@ -265,7 +271,8 @@ fn answers_follow_earlier_messages_and_displaced_messages_are_reported() {
     fill_up(&mut lanes, Class::Live, 8);
     let answer = |number: u32| Bytes::copy_from_slice(&number.to_le_bytes());
     lanes.push_answer(Class::Live, answer(100), NOW).unwrap();
-    let (mut parts, mut drops) = (Vec::new(), Drops::new());
+    let mut parts = Vec::new();
+    let mut drops = Drops::new();
     lanes.fill(usize::MAX, NOW, &mut parts, &mut drops);
     let numbers: Vec<_> = parts.iter().map(|part| u32::from_le_bytes(part[..4].try_into().unwrap())).collect();
     assert_eq!((numbers, drops.frames()), (vec![1, 2, 3, 4, 5, 6, 7, 100], 1));
@@ -304,7 +311,8 @@ fn short_answers_share_frames_and_keep_their_place_among_messages() {
         expected.extend(number.to_le_bytes());
     }
     assert!(lanes.held() < 12_000 + 20 * QUEUED_FRAME_OVERHEAD_BYTES, "{} bytes", lanes.held());
-    let (mut parts, mut drops) = (Vec::new(), Drops::new());
+    let mut parts = Vec::new();
+    let mut drops = Drops::new();
     lanes.fill(usize::MAX, NOW, &mut parts, &mut drops);
     assert!(parts.concat() == expected);
     assert_eq!(lanes.held(), 0);

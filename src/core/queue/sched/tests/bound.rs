@@ -118,7 +118,8 @@ fn a_shaped_edge_keeps_its_rate_and_says_when() {
     for _ in 0..40 {
         push(&mut hdwrr, A, Class::Bulk, 50_000);
     }
-    let (mut now, mut sent) = (ZERO, 0);
+    let mut now = ZERO;
+    let mut sent = 0;
     while now < Time::from_millis(1000) {
         while let Some(slice) = hdwrr.next_slice(now, &mut Vec::new(), &mut Drops::new()) {
             sent += slice.bytes;
@@ -141,7 +142,8 @@ fn a_shaped_edge_comes_back_every_half_millisecond_and_not_for_each_packet() {
     for tenant in 1..=10 {
         fill(&mut hdwrr, TenantKey(tenant), Class::Bulk, 200);
     }
-    let (mut now, mut rests) = (ZERO, 0);
+    let mut now = ZERO;
+    let mut rests = 0;
     while now < Time::from_millis(10) {
         while hdwrr.next_slice(now, &mut Vec::new(), &mut Drops::new()).is_some() {}
         now = hdwrr.ready_at(now).unwrap();

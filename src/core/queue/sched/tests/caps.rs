@@ -22,7 +22,8 @@ fn class_capped(class: Class, bytes_per_s: u64) -> EdgeTerms {
 /// Sends until `until` like a real drainer. Returns the bytes sent for each class of each tenant. `refill` is called
 /// after each slice.
 fn drain(hdwrr: &mut Hdwrr, from: Time, until: Time, mut refill: impl FnMut(&mut Hdwrr, Slice, Time)) -> Sent {
-    let (mut now, mut sent) = (from, Sent::default());
+    let mut now = from;
+    let mut sent = Sent::default();
     while now < until {
         match hdwrr.next_slice(now, &mut Vec::new(), &mut Drops::new()) {
             Some(slice) => {
@@ -80,7 +81,9 @@ fn a_capped_class_leaves_its_tenants_part_to_the_other_classes() {
         push(&mut hdwrr, tenant, class, 60_000);
     }
     let sent = drain(&mut hdwrr, ZERO, Time(10 * SECOND.0), again);
-    let (live, bulk, other) = (sent[&(A, Class::Live)], sent[&(A, Class::Bulk)], sent[&(B, Class::Live)]);
+    let live = sent[&(A, Class::Live)];
+    let bulk = sent[&(A, Class::Bulk)];
+    let other = sent[&(B, Class::Live)];
     assert!((490_000..=520_000).contains(&live), "{sent:?}");
     assert!((live + bulk).abs_diff(other) < other / 50, "the tenant's share is what it was: {sent:?}");
 }
@@ -169,7 +172,8 @@ fn terms_change_with_queued_messages_and_a_change_earns_nothing() {
     hdwrr.set_terms(A, capped(10_000), ZERO);
     push(&mut hdwrr, A, Class::Bulk, 60_000);
     while slice_of(&mut hdwrr).is_some() {}
-    let (left, until) = (hdwrr.backlog_bytes(), hdwrr.wakes_at().unwrap());
+    let left = hdwrr.backlog_bytes();
+    let until = hdwrr.wakes_at().unwrap();
     // The same terms, or another weight, change nothing.
     hdwrr.set_terms(A, capped(10_000), ZERO);
     assert_eq!((hdwrr.wakes_at(), hdwrr.is_empty()), (Some(until), true));

@@ -77,7 +77,8 @@ fn any_order_of_holds_and_releases_brings_every_byte_out_once() {
     let mut random = Random(7);
     for _ in 0..200 {
         let mut hdwrr = gated();
-        let (mut pushed, mut sent) = (0usize, 0usize);
+        let mut pushed = 0usize;
+        let mut sent = 0usize;
         for _ in 0..200 {
             let tenant = [A, B, C][usize::try_from(random.next() % 3).unwrap()];
             match random.next() % 5 {

@@ -38,7 +38,8 @@ fn granted_messages_get_a_tenth_of_the_tenants_part_to_the_byte() {
 #[test]
 fn granted_messages_that_come_one_at_a_time_get_no_more() {
     for size in [60, 119, 120, 121, 1_199, 1_200, 1_201] {
-        let (mut hdwrr, mut sent) = (Hdwrr::default(), [0; 2]);
+        let mut hdwrr = Hdwrr::default();
+        let mut sent = [0; 2];
         for _ in 0..5_000 {
             // The queue empties with each message, so that it could lose its place and its debt.
             if hdwrr.lane_backlog(A.granted(), Class::Live) == 0 {
@@ -96,7 +97,8 @@ fn a_cap_holds_for_own_and_granted_messages_together() {
     let cap = 100_000;
     hdwrr.set_terms(A, EdgeTerms { bytes_per_s: Some(cap), ..EdgeTerms::DEFAULT }, ZERO);
     let mut sent = [0; 2];
-    let (mut now, end) = (ZERO, Time::from_millis(20_000));
+    let mut now = ZERO;
+    let end = Time::from_millis(20_000);
     while now < end {
         for tenant in A.both() {
             while hdwrr.lane_backlog(tenant, Class::Bulk) < 30_000 {
@@ -115,7 +117,8 @@ fn a_cap_holds_for_own_and_granted_messages_together() {
 
 #[test]
 fn one_call_holds_releases_and_purges_both_queues() {
-    let (mut hdwrr, mut drops) = (Hdwrr::default(), Drops::new());
+    let mut hdwrr = Hdwrr::default();
+    let mut drops = Drops::new();
     hdwrr.gate(true);
     A.both().into_iter().for_each(|tenant| push(&mut hdwrr, tenant, Class::Bulk, 5_000));
     assert_eq!((slice_of(&mut hdwrr), hdwrr.tenant_backlog(A)), (None, 10_000));

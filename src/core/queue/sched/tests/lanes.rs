@@ -19,7 +19,8 @@ fn named(name: u8, len: usize) -> QueuedFrame {
 }
 
 fn drain(lanes: &mut ClassLanes, now: Time) -> (Vec<u8>, Drops) {
-    let (mut out, mut drops) = (Vec::new(), Drops::new());
+    let mut out = Vec::new();
+    let mut drops = Drops::new();
     while lanes.pop_slice(1_000_000, now, &mut out, &mut drops).is_some() {}
     (text(&out), drops)
 }
@@ -138,7 +139,8 @@ fn a_slice_holds_several_frames_and_ends_inside_one_without_copying() {
 #[test]
 fn a_session_never_interleaves_frames_and_sends_control_at_the_next_boundary() {
     let mut lanes = SessionLanes::default();
-    let (mut out, mut drops) = (Vec::new(), Drops::new());
+    let mut out = Vec::new();
+    let mut drops = Drops::new();
     assert_eq!(lanes.push(Class::Bulk, named(b'b', 5000), ZERO), Pushed::Queued);
     assert_eq!(lanes.fill(100, ZERO, &mut out, &mut drops), 100);
     assert_eq!(lanes.push(Class::Live, named(b'l', 10), ZERO), Pushed::Queued);
@@ -157,7 +159,8 @@ fn a_session_never_interleaves_frames_and_sends_control_at_the_next_boundary() {
 #[test]
 fn a_write_that_ends_inside_a_control_frame_continues_with_it() {
     let mut lanes = SessionLanes::default();
-    let (mut out, mut drops) = (Vec::new(), Drops::new());
+    let mut out = Vec::new();
+    let mut drops = Drops::new();
     lanes.push_control(Bytes::from_static(b"control")).unwrap();
     assert_eq!(lanes.push(Class::Live, named(b'l', 3), ZERO), Pushed::Queued);
     while lanes.fill(2, ZERO, &mut out, &mut drops) > 0 {}
@@ -167,7 +170,8 @@ fn a_write_that_ends_inside_a_control_frame_continues_with_it() {
 #[test]
 fn a_session_that_ends_can_finish_the_frame_it_is_in() {
     let mut lanes = SessionLanes::default();
-    let (mut out, mut drops) = (Vec::new(), Drops::new());
+    let mut out = Vec::new();
+    let mut drops = Drops::new();
     lanes.push_control(Bytes::from_static(b"control")).unwrap();
     assert_eq!(lanes.push(Class::Live, named(b'l', 3), ZERO), Pushed::Queued);
     assert_eq!(lanes.push(Class::Live, named(b'm', 3), ZERO), Pushed::Queued);

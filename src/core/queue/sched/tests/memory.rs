@@ -20,7 +20,8 @@ struct World {
 fn world(node_steps: usize, tenant_steps: usize) -> World {
     let bounds = MemoryBounds { node_bytes: node_steps * STEP, tenant_bytes: tenant_steps * STEP };
     let pool = Arc::new(Pool::new(bounds));
-    let (a, b) = (pool.open(A), pool.open(B));
+    let a = pool.open(A);
+    let b = pool.open(B);
     let mut hdwrr = Hdwrr::default();
     hdwrr.charge_to(Arc::clone(&pool));
     World { hdwrr, pool, a, b }

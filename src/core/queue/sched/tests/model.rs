@@ -115,7 +115,8 @@ impl World {
         partial.extend(bytes);
         while partial.len() >= 8 {
             let word = |at: usize| u32::from_le_bytes(partial[at..at + 4].try_into().unwrap());
-            let (len, number) = (word(0) as usize, word(4));
+            let len = word(0) as usize;
+            let number = word(4);
             if partial.len() < len {
                 break;
             }

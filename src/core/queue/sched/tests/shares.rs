@@ -14,7 +14,8 @@ fn assert_shares(sent: &[u64], weights: &[u32]) {
     let weight_sum: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
     for (sent, weight) in sent.iter().zip(weights) {
         // |sent / total - weight / sum| <= 1 % of weight / sum, in integers.
-        let (got, due) = (u128::from(*sent) * u128::from(weight_sum), u128::from(total) * u128::from(*weight));
+        let got = u128::from(*sent) * u128::from(weight_sum);
+        let due = u128::from(total) * u128::from(*weight);
         assert!(got.abs_diff(due) * 100 <= due, "{sent} of {total} for weight {weight} of {weight_sum}");
     }
 }
@@ -26,7 +27,8 @@ proptest! {
     fn backlogged_tenants_share_by_weight(weights in prop::collection::vec(1u32..=16, 2..=20), seed: u64) {
         let mut random = Random(seed);
         let mut hdwrr = Hdwrr::default();
-        let (mut out, mut drops) = (Vec::new(), Drops::new());
+let mut out = Vec::new();
+let mut drops = Drops::new();
         let keys: Vec<_> = (0..).map(TenantKey).take(weights.len()).collect();
         for (key, weight) in keys.iter().zip(&weights) {
             hdwrr.set_weight(*key, *weight);
@@ -52,7 +54,8 @@ proptest! {
         let mut random = Random(seed);
         let config = ClassConfig { weights, split_frames, ..ClassConfig::new(1 << 20) };
         let mut lanes = ClassLanes::new(config);
-        let (mut out, mut drops) = (Vec::new(), Drops::new());
+let mut out = Vec::new();
+let mut drops = Drops::new();
         for class in Class::ALL {
             assert_eq!(lanes.push(class, frame(65_536), ZERO), Pushed::Queued);
         }
@@ -239,7 +242,8 @@ fn ten_seconds(tenants: &[(u32, usize)]) -> Vec<u64> {
     hdwrr.set_shaper(Some(TokenBucket::new(rate, rate / 250, ZERO)));
     hdwrr.set_rate(rate);
     let largest = Bytes::from(vec![0; 1 << 20]);
-    let (mut out, mut drops) = (Vec::new(), Drops::new());
+    let mut out = Vec::new();
+    let mut drops = Drops::new();
     let fill = |hdwrr: &mut Hdwrr, key: TenantKey, bytes: usize| {
         while hdwrr.tenant_backlog(key) < 4_096 {
             let frame = QueuedFrame::new(largest.slice(..bytes));

@@ -93,7 +93,8 @@ impl Path {
     }
 
     fn acknowledge(&mut self, seen: &mut Seen) {
-        let (mut bytes, mut rtt_micros) = (0, 0);
+        let mut bytes = 0;
+        let mut rtt_micros = 0;
         while let Some((sent, _)) = self.packets.front().copied().filter(|(_, there)| *there <= self.now) {
             self.packets.pop_front();
             bytes += PACKET;
@@ -140,7 +141,8 @@ fn a_path_is_kept_busy_with_a_queue_of_about_a_millisecond() {
 
 #[test]
 fn the_start_takes_few_round_trips_and_no_long_queue() {
-    let (rate, rtt_micros) = (100 * MBIT, 50_000);
+    let rate = 100 * MBIT;
+    let rtt_micros = 50_000;
     let mut path = Path::new(rate, rtt_micros);
     let mut seen = path.run(1_000);
     assert!(seen.wait() <= 60_000, "at most a path's length is queued: {} us", seen.wait());
@@ -193,7 +195,8 @@ fn a_sender_that_gets_its_processor_now_and_then_does_not_starve_itself() {
 #[test]
 fn bursts_that_do_not_lower_the_rate_are_not_waited_for() {
     let mut path = Path::new(1_000 * MBIT, 100);
-    (path.pause_micros, path.pause_every) = (3_000, 64);
+    path.pause_micros = 3_000;
+    path.pause_every = 64;
     path.run(3_000);
     let mut seen = path.run(10_000);
     assert!(seen.percent(path.rate) >= 60 && seen.wait() <= 1_500, "{} % {} us", seen.percent(path.rate), seen.wait());
@@ -203,7 +206,8 @@ fn bursts_that_do_not_lower_the_rate_are_not_waited_for() {
 fn acknowledgements_that_come_late_in_clumps_do_not_make_the_window_small() {
     // The least round trip is seen between the pauses, and is far shorter than the time for which the window must last.
     let mut path = Path::new(1_000 * MBIT, 100);
-    (path.pause_micros, path.pause_every) = (3_000, 4);
+    path.pause_micros = 3_000;
+    path.pause_every = 4;
     path.run(3_000);
     let mut seen = path.run(10_000);
     assert!(seen.percent(path.rate) >= 70, "{} %", seen.percent(path.rate));

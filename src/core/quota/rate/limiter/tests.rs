@@ -130,7 +130,8 @@ fn waiting_publishes_are_refused_after_five_seconds_and_the_next_at_once() {
 #[test]
 fn waiting_sessions_get_turns_during_floods() {
     let (_, mut all) = limiters(messages(1_000), 3);
-    let (mut sent, mut due) = (0, 0);
+    let mut sent = 0;
+    let mut due = 0;
     for at in (0..10 * SECOND).step_by(100) {
         (0..5).for_each(|_| {
             let _ = publish(&mut all[0], Class::Live, 10, at);
@@ -149,7 +150,8 @@ fn waiting_sessions_get_turns_during_floods() {
 #[test]
 fn a_trickle_passes_a_flood_of_classes_that_wait() {
     let (_, mut all) = limiters(messages(1_000), 2);
-    let (mut due, mut bulk) = (0, 0);
+    let mut due = 0;
+    let mut bulk = 0;
     for at in (0..10 * SECOND).step_by(100) {
         while at >= due {
             match publish(&mut all[0], Class::Bulk, 10, at) {

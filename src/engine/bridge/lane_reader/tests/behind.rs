@@ -63,7 +63,8 @@ fn if_too_much_waits_data_is_dropped_and_announcements_are_not() {
         reader.catch_up(NOW, &mut arrivals).unwrap();
         node.carry_out(&mut arrivals);
     }
-    let (got, dropped) = (messages(&alice.read()), drops(&node, "tenantA", DropReason::Behind));
+    let got = messages(&alice.read());
+    let dropped = drops(&node, "tenantA", DropReason::Behind);
     assert!(dropped > 0);
     assert_eq!(got.len() as u64 + dropped, 2 * MESSAGES, "every message is delivered or counted");
     assert_eq!(got.last().unwrap(), "y=p", "the oldest go first, and the sender behind them was announced");
@@ -121,7 +122,8 @@ fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
         reader.on_chunk(slice(lane, Some((Class::Tele, "tenantA")), &frames).freeze(), NOW, &mut arrivals).unwrap();
     }
     node.carry_out(&mut arrivals);
-    let (mut got, mut most) = (messages(&alice.read()), 0);
+    let mut got = messages(&alice.read());
+    let mut most = 0;
     while reader.is_behind() {
         most = most.max(Arc::strong_count(&port) - unlisted);
         reader.catch_up(NOW, &mut arrivals).unwrap();

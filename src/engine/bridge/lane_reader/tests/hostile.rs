@@ -270,7 +270,9 @@ fn announced_handles_of_all_lanes_are_bounded_and_freed() {
     let (mut node, _, _) = region_a();
     let incoming = node.incoming(0);
     let mut reader = LaneReader::new(Arc::clone(&incoming));
-    let (mut announced, mut handle, mut lane) = (0, 0, 0);
+    let mut announced = 0;
+    let mut handle = 0;
+    let mut lane = 0;
     let fault = loop {
         if handle % 50_000 == 0 {
             lane += 1;
@@ -313,7 +315,8 @@ fn senders_that_are_needed_no_more_are_left_to_the_caller() {
 fn an_edge_with_many_tenants_has_eight_lanes_for_each() {
     let mut node = Node::with_more_tenants(1, BRIDGE_LANES_MAX / 8);
     node.up(0, 0);
-    let (mut reader, lanes) = (node.reader(0), u32::try_from(8 * node.allowed(0).len()).unwrap());
+    let mut reader = node.reader(0);
+    let lanes = u32::try_from(8 * node.allowed(0).len()).unwrap();
     let open = |lane| slice(lane, Some((Class::Live, "tenantA")), b"");
     arrive(&mut node, &mut reader, &(1..=lanes).flat_map(open).collect::<BytesMut>()).unwrap();
     assert_eq!(arrive(&mut node, &mut reader, &open(lanes + 1)), Err(BridgeFault::TooMany("lanes")));
@@ -426,7 +429,8 @@ fn a_dedicated_connection_carries_its_tenant_and_the_bridge_none() {
     for (of, carries) in [("another tenant", true), ("nobody", false)] {
         let mut node = Node::new(0);
         node.up(1, 0);
-        let (one, two) = (node.tenant("tenantA"), node.tenant("tenantB"));
+        let one = node.tenant("tenantA");
+        let two = node.tenant("tenantB");
         assert!(node.allowed(1).contains(one.key()) && node.allowed(1).contains(two.key()), "the edge allows both");
         let carries = if carries { Carries::One(two.key()) } else { Carries::None };
         let edge = Arc::clone(node.link(1).edge());

@@ -8,7 +8,8 @@ const MANY: usize = 20_000;
 
 /// Returns the number of copies of each payload, and the payloads in the order of their first copy.
 fn copies(got: &[Got]) -> (BTreeMap<Vec<u8>, usize>, Vec<Vec<u8>>) {
-    let (mut copies, mut order) = (BTreeMap::new(), Vec::new());
+    let mut copies = BTreeMap::new();
+    let mut order = Vec::new();
     for got in got {
         if let Got::Message { payload, sids, .. } = got {
             let count = copies.entry(payload.clone()).or_default();
@@ -27,7 +28,8 @@ fn a_message_for_many_subscriptions_reaches_each_once_in_several_turns_and_in_or
         // One reader delivers everything. The other one ends after each turn, and the periodic task continues.
         for flushes_max in [usize::MAX, 1] {
             let mut line = Line::new();
-            let (mut alice, mut far) = (line.publisher("alice"), line.client(B, "far"));
+            let mut alice = line.publisher("alice");
+            let mut far = line.client(B, "far");
             line.nodes[B].subscribe_many(&far, (0..MANY).map(|_| "x.*".to_owned()));
             line.carry();
             line.nodes[B].flushes_max = flushes_max;
@@ -36,7 +38,8 @@ fn a_message_for_many_subscriptions_reaches_each_once_in_several_turns_and_in_or
                 alice.send(&mut line.nodes[A], &publish(Some(class), Some(number), "x.y", "", payload.as_bytes()));
             }
             line.carry();
-            let (mut ticks, mut got) = (0, far.read());
+            let mut ticks = 0;
+            let mut got = far.read();
             while copies(&got).0.get(&b"3"[..]) != Some(&MANY) {
                 if flushes_max == 1 {
                     assert!(acks(&alice.read()).len() < 3, "tick {ticks}: acknowledged before it is delivered");
@@ -62,17 +65,21 @@ fn a_message_for_many_subscriptions_reaches_each_once_in_several_turns_and_in_or
 #[test]
 fn without_memory_no_subscribers_are_kept_while_a_lane_is_full() {
     let mut line = Line::new();
-    let (mut alice, mut slow, far) = (line.publisher("alice"), line.client(B, "slow"), line.client(B, "far"));
+    let mut alice = line.publisher("alice");
+    let mut slow = line.client(B, "slow");
+    let far = line.client(B, "far");
     line.say(B, &mut slow, subscribe(1, ">"));
     line.nodes[B].subscribe_many(&far, (0..MANY).map(|_| "x.*".to_owned()));
     line.carry();
     let big = vec![b'm'; 60 * 1024];
-    let (mut bob, mut number) = (line.client(B, "bob"), 0);
+    let mut bob = line.client(B, "bob");
+    let mut number = 0;
     while !bob.effects.waits {
         number += 1;
         bob.send(&mut line.nodes[B], &publish(Some(Class::Ctrl), Some(number), "fill", "", &big));
     }
-    let (mut carol, tenant) = (line.client(B, "carol"), line.nodes[B].tenant("tenantA"));
+    let mut carol = line.client(B, "carol");
+    let tenant = line.nodes[B].tenant("tenantA");
     while tenant.memory().reserve(100) {}
     let reserved = tenant.memory().reserved();
     line.publish(&mut alice, Class::Ctrl, 1, &big);

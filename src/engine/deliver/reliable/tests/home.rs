@@ -51,7 +51,8 @@ impl Line {
 
     /// Changes the subscription of a home, without transferring its interest.
     fn store(&mut self, at: usize, port: &mut Port, names: Option<&str>) {
-        let (node, names) = (&mut self.nodes[at], names.map(filter));
+        let node = &mut self.nodes[at];
+        let names = names.map(filter);
         for command in port.subscribe(&node.shared, names.as_ref().map(std::slice::from_ref)) {
             node.driver.apply(command);
         }
@@ -89,7 +90,9 @@ impl Line {
 
     /// Sends a stored message of `x.y`, without transferring it.
     pub(super) fn deliver(&self, port: &mut Port, to: &Address, payload: &'static [u8]) {
-        let (shown, reply, payload) = (Some("x.y".into()), ACK.to_owned(), Bytes::from_static(payload));
+        let shown = Some("x.y".into());
+        let reply = ACK.to_owned();
+        let payload = Bytes::from_static(payload);
         let answer = Answer { to: to.clone(), shown, reply, headers: Bytes::new(), payload, is_delivery: true };
         self.at_home(|shared, batch| port.send(shared, answer, self.now, batch));
     }
@@ -124,7 +127,8 @@ fn rule(deny: bool, write: bool, names: &str) -> AgentRule {
 fn the_home_gets_one_acknowledged_copy_and_subscribers_get_theirs() {
     for class in Class::ALL {
         let (mut line, _port) = Line::homed();
-        let (mut alice, mut far) = (line.publisher("alice"), line.client(B, "far"));
+        let mut alice = line.publisher("alice");
+        let mut far = line.client(B, "far");
         line.say(B, &mut far, subscribe(1, "x.>"));
         // Later messages of a name could use prepared copies.
         (0..3).for_each(|_| alice.feed(&mut line.nodes[A], &publish(Some(class), None, "x.y", "", b"")).unwrap());
@@ -194,7 +198,8 @@ fn no_responders_means_that_nothing_was_stored() {
 #[test]
 fn only_the_bundles_home_gets_its_messages() {
     let (mut line, _port) = Line::homed();
-    let (mut alice, mut eve) = (line.publisher("alice"), line.client(A, "eve"));
+    let mut alice = line.publisher("alice");
+    let mut eve = line.client(A, "eve");
     let reserved = ["$JS.API.>", "$JS.ACK.S.>", "T.tenantA.*.$JS.FC.x"].map(|names| subscribe(1, names));
     for asked in reserved.into_iter().chain(["$JS", "$JS.UNKNOWN"].map(|group| in_group(1, "x.>", group))) {
         assert_eq!(denied(&line.say(A, &mut eve, asked)), [(0, 1, "home-only".to_owned())]);
@@ -249,7 +254,8 @@ fn the_true_sender_has_the_rights_of_the_rules_in_force() {
 fn an_answer_reaches_only_its_requester_and_needs_no_reply_route() {
     for at in [A, B] {
         let (mut line, mut port) = Line::homed();
-        let ((mut alice, to), mut eve) = (line.puller(at), line.client(at, "eve"));
+        let (mut alice, to) = line.puller(at);
+        let mut eve = line.client(at, "eve");
         line.say(at, &mut eve, subscribe(1, ">"));
         line.deliver(&mut port, &to, b"job");
         assert_eq!(line.undelivered(&mut port, &to), 0);
@@ -312,7 +318,8 @@ fn nats_clients_see_stored_subjects_and_statuses_in_every_naming_mode() {
 fn the_home_learns_when_publishers_know_its_first_stream() {
     let mut line = Line::new();
     line.edit(|section| section.streams = Some(StreamTerms::new(node(NODES[B]))));
-    let (_alice, mut port) = (line.publisher("alice"), line.port(B));
+    let _alice = line.publisher("alice");
+    let mut port = line.port(B);
     let tenant = line.nodes[B].tenant("tenantA").key();
     let is_known = |line: &Line, until| line.nodes[B].driver.control().is_home_known(tenant, until);
     line.store(B, &mut port, Some("x.>"));
@@ -330,7 +337,8 @@ fn a_home_without_its_subjects_gets_only_requests_without_other_responders() {
     for at in [A, B] {
         let (mut line, mut port) = Line::homed();
         line.store(B, &mut port, None);
-        let (mut alice, mut service) = (line.client(at, "alice"), line.client(G, "service"));
+        let mut alice = line.client(at, "alice");
+        let mut service = line.client(G, "service");
         alice.publish(&mut line.nodes[at], "plain", b"");
         line.say(G, &mut service, subscribe(1, "served"));
         alice.publish(&mut line.nodes[at], "plain", b"");
@@ -354,7 +362,8 @@ fn messages_of_the_broker_above_the_maximum_payload_reach_no_edge() {
 #[test]
 fn answers_without_room_wait_for_their_own_broker_within_limits() {
     let (mut line, mut port) = Line::homed();
-    let ((mut slow, to), (mut near, to_near)) = (line.puller(A), line.puller(B));
+    let (mut slow, to) = line.puller(A);
+    let (mut near, to_near) = line.puller(B);
     (0..6).for_each(|_| line.deliver(&mut port, &to, LARGE));
     line.deliver(&mut port, &to, b"last");
     line.deliver(&mut port, &to_near, b"job");
@@ -377,7 +386,8 @@ fn answers_without_room_wait_for_their_own_broker_within_limits() {
 #[test]
 fn a_full_queue_slows_publishers_but_not_requests_and_not_for_ever() {
     let (mut line, _port) = Line::homed();
-    let (mut alice, mut worker) = (line.client(B, "alice"), line.client(B, "worker"));
+    let mut alice = line.client(B, "alice");
+    let mut worker = line.client(B, "worker");
     let fill = |line: &mut Line, alice: &mut Client| {
         (0..1_000).position(|_| alice.publish(&mut line.nodes[B], "x.y", LARGE).is_empty() && alice.effects.waits)
     };
@@ -395,7 +405,8 @@ fn at_the_rate_limit_requests_wait_and_acknowledgements_cost_only_bytes() {
     let (mut line, _port) = Line::homed();
     line.nodes[B]
         .limit("tenantA", RateLimits { messages_per_s: Some(1), bytes_per_s: Some(1_000), ..RateLimits::NONE });
-    let (mut alice, mut worker) = (line.client(B, "alice"), line.client(B, "worker"));
+    let mut alice = line.client(B, "alice");
+    let mut worker = line.client(B, "worker");
     let requests = publish(None, None, "x.y", "_INBOX.a", b"").repeat(2);
     assert!(alice.send(&mut line.nodes[B], &requests).is_empty() && alice.effects.waits);
     (0..10).for_each(|_| drop(worker.publish(&mut line.nodes[B], ACK, b"")));

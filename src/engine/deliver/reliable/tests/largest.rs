@@ -74,8 +74,8 @@ impl Largest {
         let sessions = sessions.enumerate().map(|(number, sids): (_, Vec<usize>)| {
             let mut frames = BytesMut::new();
             for sid in sids {
-                let (number, group) =
-                    (u32::try_from(sid).unwrap(), format!("{sid:0>width$}", width = self.group_bytes));
+                let number = u32::try_from(sid).unwrap();
+                let group = format!("{sid:0>width$}", width = self.group_bytes);
                 let is_plain = sid < self.subs;
                 let wish = if is_plain { subscribe(number, &filter) } else { in_group(number, &filter, &group) };
                 frames.unsplit(encode(&wish));
@@ -91,8 +91,10 @@ impl Largest {
     fn publish(&self, line: &mut Line, client: &mut Client) {
         let head =
             DataHead { seq: Some(1), ttl_ms: Some(60_000), ..DataHead::new(DataKind::Publish, Some(self.class)) };
-        let (mut frame, name) = (BytesMut::new(), name(self.name_bytes, self.tokens));
-        let (reply, headers) = ("r".repeat(self.reply_bytes), vec![b'h'; self.headers_bytes]);
+        let mut frame = BytesMut::new();
+        let name = name(self.name_bytes, self.tokens);
+        let reply = "r".repeat(self.reply_bytes);
+        let headers = vec![b'h'; self.headers_bytes];
         let payload = vec![b'p'; self.payload_bytes];
         head.encode_into(&mut frame, &[], name.as_bytes(), reply.as_bytes(), &headers, &payload).unwrap();
         client.feed(&mut line.nodes[A], &frame).unwrap();

@@ -92,7 +92,8 @@ fn messages_displaced_by_a_query_are_counted_for_the_tenant_and_the_edge() {
         });
         (line.drops(A, Class::Live, lane_full), of_edge)
     };
-    let (mut number, mut waits) = (0, 0);
+    let mut number = 0;
+    let mut waits = 0;
     while lost(&line).0 == 0 {
         let message = publish(Some(Class::Live), Some(number), "x.y", "", b"");
         alice.feed_at(&mut line.nodes[A], &message, line.now).unwrap();

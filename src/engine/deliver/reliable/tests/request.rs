@@ -38,7 +38,9 @@ fn unanswered(got: &[Got]) -> Vec<u64> {
 fn a_request_to_a_lost_member_finds_another_one() {
     for class in CLASSES {
         let mut line = Line::new();
-        let (mut alice, mut near, mut far) = (line.publisher("alice"), line.client(G, "near"), line.client(B, "far"));
+        let mut alice = line.publisher("alice");
+        let mut near = line.client(G, "near");
+        let mut far = line.client(B, "far");
         line.say(G, &mut near, in_group(1, "x.>", "w"));
         line.say(B, &mut far, in_group(1, "x.>", "w"));
         let mut plain = line.client(B, "plain");
@@ -65,7 +67,8 @@ fn a_requester_gets_no_responders_when_no_member_is_left() {
     for class in CLASSES {
         for queue in [Some("w"), None] {
             let mut line = Line::new();
-            let (mut alice, mut near) = (line.publisher("alice"), line.client(G, "near"));
+            let mut alice = line.publisher("alice");
+            let mut near = line.client(G, "near");
             let subscribe = queue.map_or_else(|| subscribe(1, "x.>"), |queue| in_group(1, "x.>", queue));
             line.say(G, &mut near, subscribe);
             line.leave(G, &mut near);
@@ -85,7 +88,9 @@ fn a_requester_gets_no_responders_when_no_member_is_left() {
 #[test]
 fn no_responders_is_not_sent_while_an_answer_is_possible() {
     let mut line = Line::new();
-    let (mut alice, mut near, mut far) = (line.publisher("alice"), line.client(G, "near"), line.client(B, "far"));
+    let mut alice = line.publisher("alice");
+    let mut near = line.client(G, "near");
+    let mut far = line.client(B, "far");
     line.say(G, &mut near, in_group(1, "x.>", "w"));
     line.say(B, &mut far, subscribe(1, "x.>"));
     line.leave(G, &mut near);

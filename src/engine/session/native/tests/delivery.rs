@@ -49,7 +49,8 @@ fn composite_and_foreign_names_are_refused_both_ways() {
 #[test]
 fn a_comma_in_a_raw_name_is_an_ordinary_character() {
     let mut node = Node::new(1);
-    let (mut a, mut b) = (node.client("tenantA", "alice"), node.client("tenantB", "bob"));
+    let mut a = node.client("tenantA", "alice");
+    let mut b = node.client("tenantB", "bob");
     a.say(&mut node, subscribe(1, "x,T.tenantB.live.y"));
     b.say(&mut node, subscribe(1, ">"));
     assert_eq!(messages(&a.publish(&mut node, "x,T.tenantB.live.y", b"1")), ["x,T.tenantB.live.y=1"]);
@@ -88,13 +89,15 @@ fn advisories_and_denied_subjects_are_refused() {
 #[test]
 fn an_acknowledgement_reveals_no_observers_or_other_tenants() {
     let mut node = Node::new(1);
-    let (mut a, mut root) = (node.client("tenantA", "alice"), node.client("cresco-system", "root"));
+    let mut a = node.client("tenantA", "alice");
+    let mut root = node.client("cresco-system", "root");
     root.say(&mut node, subscribe(1, "T.tenantA.>"));
     let got = a.send(&mut node, &publish(Some(Class::Ctrl), Some(1), "x", "", b"p"));
     assert!(matches!(&got[..], [Got::Control(Control::Ack(Ack { seq: 1, targets: 0 }))]), "{got:?}");
     assert_eq!(messages(&root.read()).len(), 1, "it observes all the same");
 
-    let (mut b, mut p) = (node.client("tenantB", "bob"), node.client("private", "alice"));
+    let mut b = node.client("tenantB", "bob");
+    let mut p = node.client("private", "alice");
     for seq in 1..=2 {
         let frame = publish(Some(Class::Ctrl), Some(seq), "T.private.ctrl.intake.x", "intake.answers", b"p");
         let got = b.send(&mut node, &frame);

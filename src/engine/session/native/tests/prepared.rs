@@ -43,7 +43,8 @@ fn step() -> impl Strategy<Value = Step> {
     });
     let own = (0..2_usize).prop_map(|name| Step::Own { name });
     let reader = (0..2_usize).prop_map(|name| Step::Reader { name });
-    let (messages, bytes) = (prop_oneof![Just(5), Just(1_000_000)], prop_oneof![Just(500), Just(1_000_000)]);
+    let messages = prop_oneof![Just(5), Just(1_000_000)];
+    let bytes = prop_oneof![Just(500), Just(1_000_000)];
     let limit = prop_oneof![
         messages.prop_map(|most| RateLimits { messages_per_s: Some(most), ..RateLimits::NONE }),
         bytes.prop_map(|most| RateLimits { bytes_per_s: Some(most), ..RateLimits::NONE }),
@@ -56,8 +57,11 @@ fn step() -> impl Strategy<Value = Step> {
 /// `cut`.
 fn carry_out(steps: &[Step], cut: usize) -> (Vec<Got>, Vec<Got>, Vec<u64>) {
     let (mut node, [mut alice, mut bob]) = clients(["alice", "bob"]);
-    let (mut stream, mut number, mut now) = (BytesMut::new(), 0_u8, NOW);
-    let (mut read, mut told) = (Vec::new(), Vec::new());
+    let mut stream = BytesMut::new();
+    let mut number = 0_u8;
+    let mut now = NOW;
+    let mut read = Vec::new();
+    let mut told = Vec::new();
     for step in steps.iter().chain([&Step::Turn]) {
         match step {
             Step::Publish { name, class, bytes, times, numbered, reply, ttl } => {
@@ -65,7 +69,8 @@ fn carry_out(steps: &[Step], cut: usize) -> (Vec<Got>, Vec<Got>, Vec<u64>) {
                     number = number.wrapping_add(1);
                     let seq = numbered.then_some(u64::from(number));
                     let head = DataHead { seq, ttl_ms: ttl.then_some(9), ..DataHead::new(DataKind::Publish, *class) };
-                    let (name, reply) = (NAMES[*name].as_bytes(), if *reply { &b"r"[..] } else { b"" });
+                    let name = NAMES[*name].as_bytes();
+                    let reply = if *reply { &b"r"[..] } else { b"" };
                     head.encode_into(&mut stream, &[], name, reply, &[], &vec![number; *bytes]).unwrap();
                 }
             }
@@ -126,9 +131,11 @@ fn publishes_of_a_known_name_are_paid_for_each_time() {
 fn each_of_many_names_in_turn_has_its_copy() {
     let (mut node, [mut alice, mut bob]) = clients(["alice", "bob"]);
     bob.say(&mut node, subscribe(1, ">"));
-    let (mut stream, mut expected) = (BytesMut::new(), Vec::new());
+    let mut stream = BytesMut::new();
+    let mut expected = Vec::new();
     for number in 0..100 {
-        let (name, payload) = (format!("n{}", number % 7), "p".repeat(number));
+        let name = format!("n{}", number % 7);
+        let payload = "p".repeat(number);
         stream.unsplit(publish(None, None, &name, "", payload.as_bytes()));
         expected.push(format!("{name}={payload}"));
     }

@@ -23,7 +23,8 @@ fn retries(got: &[Got]) -> Vec<(u64, Option<u32>)> {
 #[test]
 fn publishes_above_the_rate_are_counted_and_refused_with_a_retry_delay() {
     let mut node = Node::new(1);
-    let (mut a, mut b) = (node.client("tenantA", "alice"), node.client("tenantB", "bob"));
+    let mut a = node.client("tenantA", "alice");
+    let mut b = node.client("tenantB", "bob");
     node.limit_messages("tenantA", 10);
     let burst: Vec<u8> = (0..15).flat_map(|n| publish(None, Some(n), "x", "", b"p")).collect();
     let got = a.send(&mut node, &burst);

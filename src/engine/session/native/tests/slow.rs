@@ -59,7 +59,8 @@ fn a_subscriber_that_has_stopped_costs_a_publisher_100_ms_and_other_subscribers_
 #[test]
 fn publishers_do_not_wait_for_subscribers_of_another_tenant() {
     let mut node = Node::new(1);
-    let (mut bob, mut stopped) = (node.client("tenantB", "bob"), node.client("private", "paula"));
+    let mut bob = node.client("tenantB", "bob");
+    let mut stopped = node.client("private", "paula");
     stopped.say(&mut node, subscribe(1, "intake.>"));
     assert_eq!(burst(&mut node, &mut bob, "T.private.live.intake.x", 400, &[]), 0);
     assert!(drops(&node, "private") > 0);

@@ -95,7 +95,8 @@ fn names_that_are_new_are_more_work_than_known_ones() {
         let bytes: Vec<u8> = (0..1_000).flat_map(|n| publish(None, None, &name(n), "", b"")).collect();
         turns(&mut node, &mut a, &bytes, |_, _| ())
     };
-    let (known, new) = (taken(|_| "known".to_owned()), taken(|n| format!("new.{n}")));
+    let known = taken(|_| "known".to_owned());
+    let new = taken(|n| format!("new.{n}"));
     assert!(known <= 2 && new >= 5, "{known} and {new} turns");
 }
 
@@ -124,7 +125,9 @@ fn without_memory_one_list_of_subscribers_exists_at_a_time_and_all_sessions_have
     let unlisted = Arc::strong_count(&port);
     let input = |n: usize| (0..2).flat_map(|at| publish(None, None, "x", "", format!("{n} {at}").as_bytes())).collect();
     let mut left: Vec<Vec<u8>> = (0..PUBLISHERS).map(input).collect();
-    let (mut got, mut most, mut rounds) = (Vec::new(), 0, 0);
+    let mut got = Vec::new();
+    let mut most = 0;
+    let mut rounds = 0;
     while left.iter().any(|left| !left.is_empty()) {
         for (publisher, left) in publishers.iter_mut().zip(&mut left) {
             let is_awake = !publisher.effects.waits || publisher.session.port().unwrap().take_retry();

@@ -49,7 +49,9 @@ fn carry_out(steps: &[Step], options: &str, cut: usize) -> (String, String, Vec<
     let mut alice = Nats::open(&node, "tenantA", "alice", false);
     alice.say(&mut node, &format!("CONNECT {options}\r\n"));
     let mut bob = Nats::quiet(&mut node, "tenantA", "bob");
-    let (mut stream, mut read, mut told) = (String::new(), String::new(), String::new());
+    let mut stream = String::new();
+    let mut read = String::new();
+    let mut told = String::new();
     for step in steps.iter().chain([&Step::Reader { subject: 0 }]) {
         match step {
             Step::Publish { subject, bytes, times } => {

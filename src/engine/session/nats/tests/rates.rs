@@ -25,7 +25,8 @@ fn messages_refused_for_other_reasons_are_charged() {
     let mut a = Nats::connected(&mut node, "tenantA", "alice", r#"{"verbose":false,"pedantic":true,"headers":true}"#);
     node.limit_messages("tenantA", 3);
     let class = "NATS/1.0\r\nGlocal-Class: nonsense\r\n\r\n";
-    let (length, total) = (class.len(), class.len() + 1);
+    let length = class.len();
+    let total = class.len() + 1;
     let unknown = format!("HPUB x {length} {total}\r\n{class}p\r\n");
     let told =
         a.say(&mut node, &format!("PUB x.* 1\r\np\r\n{unknown}PUB T.tenantB.live.x 1\r\np\r\nPUB x.* 1\r\np\r\n"));

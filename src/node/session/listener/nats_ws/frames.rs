@@ -339,7 +339,8 @@ mod tests {
         server.shutdown().await.unwrap();
         let mut bytes = Vec::new();
         client.read_to_end(&mut bytes).await.unwrap();
-        let (mut cursor, mut got) = (Cursor::new(&bytes), Vec::new());
+        let mut cursor = Cursor::new(&bytes);
+        let mut got = Vec::new();
         while let Some((header, length)) = FrameHeader::parse(&mut cursor).unwrap() {
             let at = usize::try_from(cursor.position()).unwrap();
             let length = usize::try_from(length).unwrap();
