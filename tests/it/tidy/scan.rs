@@ -217,32 +217,6 @@ fn end_of_item(bytes: &[u8], at: usize) -> usize {
     bytes.len()
 }
 
-/// Returns every function with a body in masked text: name, start and end.
-pub(crate) fn functions(masked: &str) -> Vec<(String, usize, usize)> {
-    items(masked, "fn")
-}
-
-/// Every item with a body that begins with `keyword`, as [`functions`] returns them.
-pub(crate) fn items(masked: &str, keyword: &str) -> Vec<(String, usize, usize)> {
-    let bytes = masked.as_bytes();
-    let mut found = Vec::new();
-    for at in places(masked, keyword) {
-        let after = at + keyword.len();
-        let Some(gap) = bytes[after..].iter().position(|b| !b.is_ascii_whitespace()) else { continue };
-        let length = word_length(bytes, after + gap);
-        if length == 0 {
-            // Type such as `fn(u8)`.
-            continue;
-        }
-        let name = masked[after + gap..after + gap + length].to_owned();
-        let end = end_of_item(bytes, at);
-        if bytes[end - 1] == b'}' {
-            found.push((name, at, end));
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -270,25 +244,18 @@ mod tests {
         assert_eq!(words, ["a", "d", "g"]);
     }
 
-    #[test]
-    fn functions_end_at_their_own_brace() {
-        let source = "trait T { fn a(x: [u8; 2]); fn b() { if x { y } } }\nconst F: fn(u8) = c;\nfn c() {\n}\n";
-        let found: Vec<(String, usize)> =
-            functions(source).into_iter().map(|(name, from, to)| (name, source[from..to].lines().count())).collect();
-        assert_eq!(found, [("b".to_owned(), 1), ("c".to_owned(), 2)]);
-    }
-
     /// If the scanner replaced too much by blanks, all rules would pass.
     #[test]
     fn the_sources_are_seen() {
         let sources = sources();
         let of = |file: &str| sources.iter().find(|s| s.file == file).unwrap_or_else(|| panic!("no {file}"));
-        let names = |file: &str| functions(&of(file).production).into_iter().map(|(name, ..)| name).collect::<Vec<_>>();
-        assert!(names("src/core/policy.rs").iter().any(|n| n == "authorize"));
-        assert!(names("src/main.rs").iter().any(|n| n == "main"));
-        assert!(names("src/core/policy/tests.rs").is_empty() && names("tests/it/tidy/scan.rs").is_empty());
-        let production: usize = sources.iter().map(|s| functions(&s.production).len()).sum();
-        assert!(production > 500, "{production} functions");
+        let has = |file: &str, word: &str| !places(&of(file).production, word).is_empty();
+        assert!(has("src/core/policy.rs", "authorize"));
+        assert!(has("src/main.rs", "main"));
+        assert!(!has("src/core/policy/tests.rs", "fn"));
+        assert!(!has("tests/it/tidy/scan.rs", "fn"));
+        let functions: usize = sources.iter().map(|source| places(&source.production, "fn").len()).sum();
+        assert!(functions > 1000, "{functions}");
     }
 
     #[test]
