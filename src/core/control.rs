@@ -118,13 +118,11 @@ impl Control {
     }
 
     /// Returns the fabric's brokers.
-    #[must_use]
     pub const fn brokers(&self) -> &Arc<Brokers> {
         self.mesh.topology.brokers()
     }
 
     /// Returns the state of the fabric's edges.
-    #[must_use]
     pub const fn topology(&self) -> &Topology {
         &self.mesh.topology
     }
@@ -135,7 +133,6 @@ impl Control {
     }
 
     /// Returns the interest of all tenants.
-    #[must_use]
     pub const fn interest(&self) -> &Interests {
         &self.interest
     }
@@ -236,7 +233,6 @@ impl Control {
     }
 
     /// Returns the number of subscriptions of all sessions.
-    #[must_use]
     pub fn subscriptions(&self) -> usize {
         self.subscriptions.len()
     }
@@ -501,7 +497,6 @@ impl Control {
     }
 
     /// Returns true if tables have entries of void lists of interest. Then the next [`Self::commit`] is due at once.
-    #[must_use]
     pub fn has_void(&self) -> bool {
         self.mesh.tables.has_void()
     }
@@ -512,7 +507,6 @@ impl Control {
     }
 
     /// Returns true if no request, answer or acknowledgement is outstanding.
-    #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.presence.is_quiet() && self.interest.is_quiet()
     }

@@ -21,7 +21,6 @@ macro_rules! drops {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns the metric label.
-            #[must_use]
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$variant => $code,)* }
             }
@@ -76,7 +75,6 @@ drops! {
 
 impl Drop {
     /// Returns true if no message is lost with the copy: it arrived before, or will be sent again.
-    #[must_use]
     pub const fn is_harmless(self) -> bool {
         matches!(self, Self::Early | Self::Repeat | Self::Unsaid)
     }
@@ -93,7 +91,6 @@ impl Counter {
     }
 
     /// Returns the current value.
-    #[must_use]
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

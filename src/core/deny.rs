@@ -20,19 +20,16 @@ macro_rules! catalogue {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns the stable code, used as metric label and protocol field.
-            #[must_use]
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$variant => $code,)* }
             }
 
             /// Returns the log text, in which `{own}` stands for the caller's own tenant.
-            #[must_use]
             pub const fn template(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
 
             /// Returns the documentation: the meaning of the reason, and advice.
-            #[must_use]
             pub const fn doc(self) -> &'static str {
                 match self { $(Self::$variant => concat!($($doc),+),)* }
             }
@@ -149,7 +146,6 @@ impl Deny {
     }
 
     /// Returns the index into counter arrays.
-    #[must_use]
     pub const fn index(self) -> usize {
         self as usize
     }
@@ -183,7 +179,6 @@ pub enum Access {
 
 impl Access {
     /// Returns `READ` or `WRITE`.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "READ",

@@ -65,13 +65,11 @@ impl Headers {
     }
 
     /// Returns true if there are no headers.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the encoded block; it is empty if there are no headers.
-    #[must_use]
     pub fn encode(&self) -> String {
         if self.0.is_empty() {
             return String::new();

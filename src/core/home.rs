@@ -67,7 +67,6 @@ impl HomeGroup {
     }
 
     /// Returns the queue group.
-    #[must_use]
     pub fn name(self) -> &'static QueueGroup {
         static GROUPS: LazyLock<[QueueGroup; 2]> =
             LazyLock::new(|| HomeGroup::NAMES.map(|(_, name)| QueueGroup::reserved(name)));

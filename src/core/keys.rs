@@ -25,13 +25,11 @@ impl TenantKey {
     }
 
     /// Returns true for a key of granted messages.
-    #[must_use]
     pub const fn is_granted(self) -> bool {
         self.0 & Self::GRANTED != 0
     }
 
     /// Returns both keys of the tenant.
-    #[must_use]
     pub const fn both(self) -> [Self; 2] {
         [self.own(), self.granted()]
     }

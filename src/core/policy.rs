@@ -43,7 +43,6 @@ pub enum Rule {
 
 impl Rule {
     /// Returns true if readers under this rule only observe: they are no responders and join no queue group.
-    #[must_use]
     pub const fn is_observer(&self) -> bool {
         matches!(self, Self::Superuser | Self::Grant(_))
     }
@@ -133,37 +132,31 @@ pub struct Permit<O> {
 
 impl<O> Permit<O> {
     /// Returns the tables that the permit covers.
-    #[must_use]
     pub const fn scope(&self) -> &Scope {
         &self.scope
     }
 
     /// Returns the rule that allowed the operation.
-    #[must_use]
     pub const fn rule(&self) -> &Rule {
         &self.rule
     }
 
     /// Returns the permitted operation.
-    #[must_use]
     pub const fn object(&self) -> &O {
         &self.object
     }
 
     /// Returns the principal that may do it.
-    #[must_use]
     pub const fn principal(&self) -> &Arc<Principal> {
         &self.principal
     }
 
     /// Returns the epoch of the policy that made the permit.
-    #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the tenant that the permit covers; `None` if it covers all.
-    #[must_use]
     pub const fn tenant(&self) -> Option<&Arc<Tenant>> {
         match &self.scope {
             Scope::One(tenant) => Some(tenant),
@@ -209,13 +202,11 @@ impl Policy {
     }
 
     /// Returns the epoch. Cached decisions are valid for one epoch only.
-    #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the tenants of the policy.
-    #[must_use]
     pub const fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants
     }

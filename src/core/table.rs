@@ -48,32 +48,27 @@ pub struct Table {
 
 impl Table {
     /// Returns the generation, which grows by one with every change. Cached matches are valid for one generation.
-    #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
     }
 
     /// Returns true if the tenant's view of the mesh is complete. Only then does an empty match mean that there are no
     /// subscribers.
-    #[must_use]
     pub const fn in_sync(&self) -> bool {
         self.in_sync
     }
 
     /// Returns the brokers that have subscribers whose filters are not known here. They receive every message.
-    #[must_use]
     pub fn unsynced(&self) -> &[BrokerIndex] {
         &self.unsynced
     }
 
     /// Returns the next hops of this tenant.
-    #[must_use]
     pub const fn routes(&self) -> &Arc<Routes> {
         &self.routes
     }
 
     /// Returns the number of distinct filters.
-    #[must_use]
     pub fn filters(&self) -> usize {
         self.trie.len()
     }

@@ -118,7 +118,6 @@ impl Tenant {
     }
 
     /// The node-local number.
-    #[must_use]
     pub const fn key(&self) -> TenantKey {
         self.key
     }
@@ -138,7 +137,6 @@ impl Tenant {
     }
 
     /// Returns the reports about copies without acknowledgement.
-    #[must_use]
     pub const fn loss_reports(&self) -> &LossReports {
         &self.loss_reports
     }
@@ -154,19 +152,16 @@ impl Deref for Tenant {
 
 impl State {
     /// The tenant's id.
-    #[must_use]
     pub const fn id(&self) -> &TenantId {
         &self.id
     }
 
     /// Returns the tenant's section in the bundle in force, or its last one if it has left the bundle.
-    #[must_use]
     pub fn section(&self) -> Guard<Arc<Section>> {
         self.section.load()
     }
 
     /// Returns the current routing table.
-    #[must_use]
     pub fn table(&self) -> Guard<Arc<Table>> {
         self.table.load()
     }
@@ -179,13 +174,11 @@ impl State {
     }
 
     /// Returns the generation of the current table. Cached matches are valid for one generation.
-    #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
     /// The tenant's counters on this node.
-    #[must_use]
     pub const fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -206,38 +199,32 @@ impl State {
     }
 
     /// Returns the rate limiter for publishing.
-    #[must_use]
     pub const fn ingress(&self) -> &Arc<Ingress> {
         &self.ingress
     }
 
     /// Returns the rate limiter for subscriptions and pings.
-    #[must_use]
     pub const fn commands(&self) -> &TenantCommands {
         &self.commands
     }
 
     /// Returns the memory account. It covers sessions, queues of edges, and messages that await acknowledgement.
-    #[must_use]
     pub const fn memory(&self) -> &Arc<Account> {
         &self.memory
     }
 
     /// Returns the queue of its sessions for lists of subscribers that cannot be charged.
-    #[must_use]
     pub const fn claims(&self) -> &Arc<Claims> {
         &self.claims
     }
 
     /// Returns the rate limiters for log lines of its sessions.
-    #[must_use]
     pub fn lines(&self) -> &TenantLines {
         self.sweeps.lines.request();
         self.lines.get_or_init(Box::default)
     }
 
     /// Returns the same limiters, or `None` if there was no log line yet.
-    #[must_use]
     pub fn lines_so_far(&self) -> Option<&TenantLines> {
         self.lines.get().map(|lines| &**lines)
     }
@@ -257,7 +244,6 @@ impl State {
     }
 
     /// Returns the routes of replies to remote requesters.
-    #[must_use]
     pub const fn replies(&self) -> &ReplyRoutes {
         &self.replies
     }
@@ -359,7 +345,6 @@ impl Tenants {
     }
 
     /// Returns the memory pool of all sessions.
-    #[must_use]
     pub const fn memory(&self) -> &Arc<Pool> {
         &self.pool
     }

@@ -21,7 +21,6 @@ impl Time {
     }
 
     /// Returns the whole milliseconds since the start.
-    #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0 / 1000
     }

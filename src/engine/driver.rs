@@ -150,7 +150,6 @@ impl Command {
     }
 
     /// Returns the tenant for which another broker has sent this command. Returns `None` for all other commands.
-    #[must_use]
     pub fn cause(&self) -> Option<TenantKey> {
         match self {
             Self::Record { tenant, .. } => Some(*tenant),
@@ -209,25 +208,21 @@ impl Driver {
     }
 
     /// Returns the control half.
-    #[must_use]
     pub const fn control(&self) -> &Control {
         &self.control
     }
 
     /// Returns the tenants of the fabric that this node knows.
-    #[must_use]
     pub fn tenants(&self) -> Arc<glocal_core::tenant::Tenants> {
         self.shared.tenants()
     }
 
     /// Returns true if this node has no edges.
-    #[must_use]
     pub fn is_alone(&self) -> bool {
         self.shared.links().is_empty()
     }
 
     /// Returns true if records or link-state messages wait for room. Then the driver must be called again soon.
-    #[must_use]
     pub fn is_waiting(&self) -> bool {
         !self.pending.is_empty()
             || self.shared.links().iter().any(|l| self.control.topology().is_waiting(l.edge().key()))

@@ -99,7 +99,6 @@ impl Shared {
     }
 
     /// Returns the current incarnation of this node.
-    #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.incarnation.load(Ordering::Acquire)
     }
@@ -110,13 +109,11 @@ impl Shared {
     }
 
     /// Returns epoch and version of the current bundle.
-    #[must_use]
     pub fn bundle(&self) -> (u64, u64) {
         **self.bundle.load()
     }
 
     /// Returns the current policy.
-    #[must_use]
     pub fn policy(&self) -> Guard<Arc<Policy>> {
         self.policy.policy.load()
     }
@@ -127,7 +124,6 @@ impl Shared {
     }
 
     /// Returns the tenants of the current policy.
-    #[must_use]
     pub fn tenants(&self) -> Arc<Tenants> {
         Arc::clone(self.policy().tenants())
     }
@@ -139,13 +135,11 @@ impl Shared {
     }
 
     /// Returns the brokers of the fabric.
-    #[must_use]
     pub fn brokers(&self) -> Guard<Arc<Brokers>> {
         self.brokers.load()
     }
 
     /// Returns this node's links, indexed by the keys of their edges.
-    #[must_use]
     pub fn links(&self) -> Guard<Arc<Vec<Arc<Link>>>> {
         self.links.load()
     }
@@ -184,7 +178,6 @@ pub struct Numbers {
 
 impl Numbers {
     /// Returns a new session number, from 1 on.
-    #[must_use]
     pub fn session(&self) -> u64 {
         self.session.fetch_add(1, Ordering::Relaxed) + 1
     }

@@ -34,7 +34,6 @@ pub enum Action {
 
 impl Action {
     /// Returns the word for progress lines and JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Made => "made",
@@ -153,7 +152,6 @@ pub struct Applied {
 
 impl Applied {
     /// Returns true if all files were kept.
-    #[must_use]
     pub const fn is_unchanged(&self) -> bool {
         self.made == 0 && self.updated == 0
     }

@@ -38,13 +38,11 @@ pub struct Explanation {
 
 impl Explanation {
     /// Returns true if a broker would admit the certificate.
-    #[must_use]
     pub const fn is_admitted(&self) -> bool {
         self.principal.is_some()
     }
 
     /// Returns the deny reason, if any.
-    #[must_use]
     pub fn deny(&self) -> Option<Deny> {
         self.steps.last().and_then(|step| step.deny)
     }

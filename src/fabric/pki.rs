@@ -205,7 +205,6 @@ impl Ca {
     }
 
     /// Returns the CA's certificate.
-    #[must_use]
     pub const fn der(&self) -> &CertificateDer<'static> {
         &self.der
     }

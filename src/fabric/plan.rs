@@ -92,7 +92,6 @@ pub enum NodeRole {
 
 impl NodeRole {
     /// Returns the word used in plans.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Global => "global",
@@ -129,7 +128,6 @@ pub struct NodePlan {
 
 impl NodePlan {
     /// Returns the name of its directory under `nodes/`.
-    #[must_use]
     pub fn directory(&self) -> String {
         format!("{}-{}", self.id.region(), self.id.agent())
     }

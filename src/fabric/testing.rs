@@ -77,13 +77,11 @@ pub struct Forged {
 
 impl Forged {
     /// Encodes the chain as PEM.
-    #[must_use]
     pub fn chain_pem(&self) -> String {
         self.chain.iter().map(|der| pki::to_pem(der)).collect()
     }
 
     /// Returns the private key as PEM.
-    #[must_use]
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
@@ -116,7 +114,6 @@ impl Forge {
     }
 
     /// Returns the CA's certificate.
-    #[must_use]
     pub const fn ca(&self) -> &CertificateDer<'static> {
         self.ca.der()
     }

@@ -150,7 +150,6 @@ pub enum NodeRole {
 
 impl NodeRole {
     /// Returns the role as text, also for logs and metrics.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Global => "global",
@@ -254,7 +253,6 @@ pub struct Loaded {
 
 impl Config {
     /// Returns the naming mode. `transition` decides before the others.
-    #[must_use]
     pub const fn naming_mode(&self) -> NamingMode {
         match (self.transition, self.tenant_namespacing, self.strict) {
             (true, ..) => NamingMode::Transition,
@@ -285,7 +283,6 @@ impl Config {
     }
 
     /// Returns the files that must exist before a start, each with its key.
-    #[must_use]
     pub fn files(&self) -> Vec<(&'static str, &Path)> {
         let mut files = vec![
             ("fabric_root", self.fabric_root.as_path()),

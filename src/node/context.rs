@@ -96,7 +96,6 @@ impl Changes {
     }
 
     /// Returns a receiver of all later changes. Several changes may arrive as one.
-    #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.0.subscribe()
     }
@@ -141,7 +140,6 @@ impl Gauge {
     }
 
     /// Returns the current value.
-    #[must_use]
     pub fn value(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
@@ -183,13 +181,11 @@ impl Context {
     }
 
     /// Returns the current configuration.
-    #[must_use]
     pub fn config(&self) -> Arc<Config> {
         self.config.now()
     }
 
     /// Returns the current trust epoch.
-    #[must_use]
     pub fn trust(&self) -> Arc<Trust> {
         self.trust.now()
     }

@@ -84,7 +84,6 @@ impl Streams {
     }
 
     /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
-    #[must_use]
     pub const fn store(&self) -> &Arc<Local> {
         &self.store
     }

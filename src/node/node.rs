@@ -146,13 +146,11 @@ impl Node {
     }
 
     /// Returns the addresses on which the node listens.
-    #[must_use]
     pub const fn listening(&self) -> &Listening {
         &self.listening
     }
 
     /// Returns the node's handles, for tests and embedders.
-    #[must_use]
     pub const fn context(&self) -> &Context {
         &self.context
     }

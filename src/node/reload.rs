@@ -120,7 +120,6 @@ impl Reloader {
     }
 
     /// Returns the current bundle with its sections.
-    #[must_use]
     pub fn holding(&self) -> Arc<Holding> {
         self.holding.now()
     }

@@ -132,7 +132,6 @@ pub enum StartError {
 
 impl StartError {
     /// Returns the error with all its causes, in one line.
-    #[must_use]
     pub fn in_full(&self) -> String {
         self.causes().fold(self.to_string(), |text, cause| format!("{text}: {cause}"))
     }

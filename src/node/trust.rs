@@ -204,13 +204,11 @@ impl Trust {
     }
 
     /// Returns the bundle.
-    #[must_use]
     pub const fn bundle(&self) -> &Arc<Bundle> {
         &self.bundle
     }
 
     /// Returns this node's certificate and key.
-    #[must_use]
     pub const fn identity(&self) -> &NodeIdentity {
         &self.identity
     }
@@ -237,13 +235,11 @@ impl Trust {
     }
 
     /// Returns the node id from this node's certificate.
-    #[must_use]
     pub const fn node(&self) -> &NodeId {
         self.identity.node()
     }
 
     /// Returns the counters of refused handshakes. All epochs share them.
-    #[must_use]
     pub const fn refusals(&self) -> &Arc<Refusals> {
         &self.refusals
     }

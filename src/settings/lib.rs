@@ -54,7 +54,6 @@ pub enum RawValue {
 
 impl RawValue {
     /// Returns the text of a string.
-    #[must_use]
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Loose(text) => Some(text),
@@ -63,7 +62,6 @@ impl RawValue {
     }
 
     /// Returns a boolean.
-    #[must_use]
     pub fn boolean(&self) -> Option<bool> {
         match self {
             Self::Bool(value) => Some(*value),
@@ -74,7 +72,6 @@ impl RawValue {
     }
 
     /// Returns true for a list that begins with a table.
-    #[must_use]
     pub fn is_list_of_tables(&self) -> bool {
         matches!(self, Self::List(items) if matches!(items.first(), Some(Raw { value: Self::Table(_), .. })))
     }

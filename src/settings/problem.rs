@@ -35,7 +35,6 @@ impl Place {
     }
 
     /// Returns the line number, if there is one.
-    #[must_use]
     pub const fn line_number(&self) -> Option<usize> {
         match self {
             Self::File { line, .. } if *line > 0 => Some(*line),
@@ -116,13 +115,11 @@ impl ConfigErrors {
     }
 
     /// Returns true if a later release wrote the file.
-    #[must_use]
     pub fn is_newer_format(&self) -> bool {
         self.problems.iter().any(|problem| problem.is_newer_format)
     }
 
     /// Returns the errors.
-    #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }

@@ -105,7 +105,6 @@ impl Mesh {
     }
 
     /// Returns the number of edges.
-    #[must_use]
     pub const fn edges(&self) -> usize {
         self.edges.len()
     }

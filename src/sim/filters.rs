@@ -62,7 +62,6 @@ impl Hits {
     pub const ALL: [Self; 3] = [Self::None, Self::One, Self::Several];
 
     /// Returns the name of the variant in results.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",

@@ -249,7 +249,6 @@ impl World {
     }
 
     /// Returns the size of one delivery in bytes.
-    #[must_use]
     pub const fn delivery_bytes(&self) -> u64 {
         self.delivery_bytes
     }

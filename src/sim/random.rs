@@ -73,7 +73,6 @@ impl Trace {
     }
 
     /// Returns the hash.
-    #[must_use]
     pub const fn hash(&self) -> u64 {
         self.0
     }

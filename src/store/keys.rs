@@ -93,7 +93,6 @@ impl Keys {
     }
 
     /// Returns the text for [`Self::parse`].
-    #[must_use]
     pub fn text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
         for secret in self.secrets.chunks(KEY_BYTES) {

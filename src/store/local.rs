@@ -52,7 +52,6 @@ impl Local {
     }
 
     /// Returns true if the home must refuse new messages, without I/O. The value is at most a second old.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.sealed.tables.is_full()
     }

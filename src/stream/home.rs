@@ -301,7 +301,6 @@ impl Home {
     }
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.
-    #[must_use]
     pub fn wakes_at(&self) -> Option<Time> {
         if !self.woken.is_empty() || !self.actions.is_empty() || (!self.turns.is_idle() && !self.next.is_full()) {
             return Some(Time::default());
@@ -310,13 +309,11 @@ impl Home {
     }
 
     /// Returns the usage of all tenants together.
-    #[must_use]
     pub fn totals(&self) -> Totals {
         self.members.values().fold(Totals::default(), |sum, member| member.keeper.add_to(sum))
     }
 
     /// Returns the faults of all tenants together.
-    #[must_use]
     pub fn faults(&self) -> Faults {
         let mut faults = self.faults;
         for member in self.members.values() {

@@ -112,20 +112,17 @@ pub struct Operation {
 
 impl Operation {
     /// Returns the size of the operation for the order of tenants.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         const OVERHEAD: usize = 64;
         (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
     }
 
     /// Returns true if the operation stores a message.
-    #[must_use]
     pub fn is_publish(&self) -> bool {
         !self.subject.starts_with("$JS.")
     }
 
     /// Returns true if the operation asks for deliveries.
-    #[must_use]
     pub fn is_pull(&self) -> bool {
         self.subject.starts_with(PULL_PREFIX)
             || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))

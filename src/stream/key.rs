@@ -50,7 +50,6 @@ impl Kind {
     ];
 
     /// Returns the word for operators.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Keys => "keys",
@@ -69,7 +68,6 @@ impl Kind {
     }
 
     /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.
-    #[must_use]
     pub const fn is_catalog(self) -> bool {
         (self as u8) < Self::Index as u8
     }
@@ -108,7 +106,6 @@ impl Key {
     }
 
     /// Encodes the key, so that encoded keys have the same order as keys.
-    #[must_use]
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
         let parts = [&[self.kind as u8][..], &self.stream.to_be_bytes(), &self.a.to_be_bytes(), &self.b.to_be_bytes()];

@@ -54,13 +54,11 @@ macro_rules! control {
             pub const KINDS: &[u8] = &[$($kind,)*];
 
             /// Returns the kind of this body.
-            #[must_use]
             pub const fn kind(&self) -> u8 {
                 match self { $(Self::$body(_) => $kind,)* }
             }
 
             /// Returns the name of this body, for logs.
-            #[must_use]
             pub const fn name(&self) -> &'static str {
                 match self { $(Self::$body(_) => stringify!($body),)* }
             }

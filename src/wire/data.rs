@@ -58,13 +58,11 @@ impl DataKind {
     }
 
     /// Returns the code of this kind in a frame.
-    #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
     /// Returns the maximum length of the name in bytes.
-    #[must_use]
     pub const fn name_bytes_max(self) -> usize {
         match self {
             Self::Publish | Self::Deliver => QUALIFIED_BYTES_MAX,
@@ -223,13 +221,11 @@ impl<'a> DataFrame<'a> {
     }
 
     /// Returns name, reply, headers and payload in one piece. Relays never change them.
-    #[must_use]
     pub const fn tail(&self) -> &'a [u8] {
         self.tail
     }
 
     /// Returns the lengths of the parts of the tail.
-    #[must_use]
     pub const fn tail_lengths(&self) -> TailLengths {
         TailLengths {
             name: self.name.len(),
@@ -240,7 +236,6 @@ impl<'a> DataFrame<'a> {
     }
 
     /// Returns the head for encoding this frame again.
-    #[must_use]
     pub const fn head(&self) -> DataHead {
         DataHead { kind: self.kind, class: self.class, hops: self.hops, seq: self.seq, ttl_ms: self.ttl_ms }
     }
@@ -266,7 +261,6 @@ pub struct TailLengths {
 
 impl TailLengths {
     /// Returns the sum of all lengths.
-    #[must_use]
     pub const fn total(&self) -> usize {
         self.name + self.reply + self.headers + self.payload
     }

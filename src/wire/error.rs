@@ -107,7 +107,6 @@ pub enum FrameError {
 
 impl FrameError {
     /// Returns the stable code for log fields, metric labels and error frames.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::UnknownKind(_) => "unknown-kind",

@@ -128,13 +128,11 @@ impl<'a> ExtBlock<'a> {
     }
 
     /// Returns the encoded extensions.
-    #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
     /// Returns the known extensions.
-    #[must_use]
     pub const fn fields(&self) -> &ExtFields<'a> {
         &self.fields
     }
@@ -257,7 +255,6 @@ impl<'a> Targets<'a> {
     }
 
     /// Returns the number of targets.
-    #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub const fn len(self) -> usize {
         self.count
@@ -310,7 +307,6 @@ pub struct Groups<'a> {
 
 impl<'a> Groups<'a> {
     /// Returns true if there are no groups.
-    #[must_use]
     pub const fn is_empty(self) -> bool {
         self.bytes.is_empty()
     }

@@ -153,7 +153,6 @@ impl<'a> OpenHeader<'a> {
     }
 
     /// Returns the length of the encoded open header.
-    #[must_use]
     pub const fn encoded_bytes(&self) -> usize {
         2 + self.tenant.len()
     }
@@ -290,7 +289,6 @@ impl SliceReader {
     }
 
     /// Returns true if the stream is between two slices. It may end only there.
-    #[must_use]
     pub const fn is_between_slices(&self) -> bool {
         matches!(self.state, State::Header) && self.filled == 0
     }
@@ -371,7 +369,6 @@ impl LaneBuffer {
     }
 
     /// Returns the number of bytes of the incomplete frame.
-    #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.partial.len()
     }

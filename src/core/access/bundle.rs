@@ -100,7 +100,6 @@ pub struct Head {
 
 impl Head {
     /// Returns the middle of the head's validity. From then on the head should be signed again.
-    #[must_use]
     pub const fn half_life(&self) -> UnixTime {
         let issued = self.issued.0;
         let expires = self.expires.0;
@@ -220,7 +219,6 @@ pub struct Section {
 
 impl Section {
     /// Returns the id of this section in heads.
-    #[must_use]
     pub fn id(&self) -> SectionId {
         SectionId(self.nonce.first_chunk().copied().unwrap_or_default())
     }

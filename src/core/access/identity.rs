@@ -23,7 +23,6 @@ pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
     /// Returns the first 16 hex digits, the `uid` of log lines.
-    #[must_use]
     pub fn uid(&self) -> String {
         self.0.iter().take(8).map(|b| format!("{b:02x}")).collect()
     }
@@ -141,61 +140,51 @@ impl Principal {
     }
 
     /// Returns the tenant.
-    #[must_use]
     pub const fn tenant(&self) -> &TenantId {
         &self.tenant
     }
 
     /// Returns the role.
-    #[must_use]
     pub const fn role(&self) -> Role {
         self.role
     }
 
     /// Returns the region (`OU=`), or `None` for a nameless principal.
-    #[must_use]
     pub const fn region(&self) -> Option<&Label> {
         self.region.as_ref()
     }
 
     /// Returns the agent (`CN=`), or `None` for a nameless principal.
-    #[must_use]
     pub const fn agent(&self) -> Option<&Label> {
         self.agent.as_ref()
     }
 
     /// Returns region and agent if both are known: only such a principal owns an inbox.
-    #[must_use]
     pub fn named(&self) -> Option<(&Label, &Label)> {
         self.region.as_ref().zip(self.agent.as_ref())
     }
 
     /// Returns the broker that the URI SAN of the leaf names.
-    #[must_use]
     pub const fn node(&self) -> Option<&NodeId> {
         self.node.as_ref()
     }
 
     /// Returns the key that issued the leaf, from the verified path.
-    #[must_use]
     pub const fn issuer(&self) -> Option<KeyId> {
         self.issuer
     }
 
     /// Returns the leaf's fingerprint.
-    #[must_use]
     pub const fn fingerprint(&self) -> Option<Fingerprint> {
         self.fingerprint
     }
 
     /// Returns the time at which the leaf expires.
-    #[must_use]
     pub const fn not_after(&self) -> Option<UnixTime> {
         self.not_after
     }
 
     /// Returns the `uid` of log lines: the first 16 hex digits of the leaf's fingerprint, or `-` without one.
-    #[must_use]
     pub fn uid(&self) -> String {
         self.fingerprint.map_or_else(|| "-".to_owned(), |f| f.uid())
     }

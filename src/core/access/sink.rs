@@ -104,7 +104,6 @@ impl Sink {
     }
 
     /// Returns the pattern for the tenants that have the right.
-    #[must_use]
     pub const fn source(&self) -> &str {
         &self.source
     }

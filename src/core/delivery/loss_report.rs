@@ -50,7 +50,6 @@ impl Sent {
     }
 
     /// Returns true if every copy is known to have arrived or to be lost.
-    #[must_use]
     pub const fn is_settled(&self) -> bool {
         self.open() == 0
     }
@@ -61,7 +60,6 @@ impl Sent {
     }
 
     /// Returns the numbers of all copies, of those known to have arrived, and of lost ones.
-    #[must_use]
     pub const fn account(&self) -> (u64, u64, u64) {
         (self.copies, self.arrived, self.lost)
     }
@@ -154,7 +152,6 @@ impl LossReports {
     }
 
     /// Returns true if no copy is open. The next [`Self::send`] then returns true again.
-    #[must_use]
     pub fn rest(&self) -> bool {
         let is_open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| sent.lock().values().any(|sent| !sent.is_settled());
         // This comes first, so that a concurrent copy is not forgotten.
@@ -188,7 +185,6 @@ impl LossReports {
     }
 
     /// Returns true if every copy is known to have arrived or to be lost.
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         self.sent.iter().all(|sent| sent.lock().values().all(Sent::is_settled))
     }

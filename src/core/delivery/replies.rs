@@ -97,7 +97,6 @@ impl ReplyRoutes {
     }
 
     /// Returns true if there are no routes.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0
     }

@@ -48,13 +48,11 @@ impl TenantSet {
     }
 
     /// Returns the number of tenants in the set.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(|slot| slot.count_ones() as usize).sum()
     }
 
     /// Returns true if the set is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|slot| *slot == 0)
     }
@@ -137,25 +135,21 @@ impl Edge {
     }
 
     /// The node-local number.
-    #[must_use]
     pub const fn key(&self) -> EdgeKey {
         self.key
     }
 
     /// The edge's name.
-    #[must_use]
     pub const fn name(&self) -> &Label {
         &self.name
     }
 
     /// The broker at the other end.
-    #[must_use]
     pub const fn peer(&self) -> &NodeId {
         &self.peer
     }
 
     /// Returns the configured addition to the measured cost.
-    #[must_use]
     pub fn metric(&self) -> u32 {
         self.metric.load(Ordering::Relaxed)
     }
@@ -167,7 +161,6 @@ impl Edge {
 
     /// Returns true if this side's configuration gives each tenant its own connection. After a change, the bridge is closed and
     /// opened again.
-    #[must_use]
     pub fn is_dedicated(&self) -> bool {
         self.dedicated.load(Ordering::Acquire)
     }
@@ -178,7 +171,6 @@ impl Edge {
     }
 
     /// Returns the largest payload that both ends accept, in bytes.
-    #[must_use]
     pub fn max_payload_bytes(&self) -> usize {
         usize::try_from(self.max_payload_bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
@@ -189,26 +181,22 @@ impl Edge {
     }
 
     /// Returns true if a bridge is up.
-    #[must_use]
     pub fn is_up(&self) -> bool {
         self.up.load(Ordering::Acquire)
     }
 
     /// Returns the number of bridges that have ended. Messages that an ended bridge had not delivered are lost.
-    #[must_use]
     pub fn bridge(&self) -> u64 {
         self.bridges.load(Ordering::Acquire)
     }
 
     /// Returns the tenants that may be sent now. The set is empty while the edge is down.
-    #[must_use]
     pub fn effective(&self) -> Arc<TenantSet> {
         self.effective.load_full()
     }
 
     /// Returns the number of lanes that the peer can need: for each accepted tenant and class, one for the tenant's own messages
     /// and one for granted messages.
-    #[must_use]
     pub fn lanes_needed(&self) -> usize {
         2 * Class::ALL.len() * self.accepted().len()
     }
@@ -232,7 +220,6 @@ impl Edge {
     }
 
     /// Returns the tenants that are accepted from the peer now. The set is empty while the edge is down.
-    #[must_use]
     pub fn accepted(&self) -> Arc<TenantSet> {
         self.accepted.load_full()
     }
@@ -250,7 +237,6 @@ impl Edge {
     }
 
     /// Returns true if the edge was removed from this node. Its number is not used again.
-    #[must_use]
     pub fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
     }
@@ -262,7 +248,6 @@ impl Edge {
 
     /// Returns the version of the sets of tenants. Earlier results of [`Self::may_send`] and [`Self::may_receive`] are valid
     /// while it stays the same. A change stores the sets first, then the version.
-    #[must_use]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }

@@ -36,7 +36,6 @@ pub struct Interest {
 
 impl Interest {
     /// Returns a hash that is the same on every broker: FNV-1a, then mixed so that sums of hashes differ, too.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         let queue = self.queue.as_ref().map_or("", QueueGroup::as_str).bytes();
         let tail = [0xff, self.classes.bits(), u8::from(self.queue.is_some()), u8::from(self.observer)];
@@ -48,13 +47,11 @@ impl Interest {
     }
 
     /// Returns the memory that the entry takes at a broker that has pulled it, in bytes.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         INTEREST_RESERVED_BYTES + self.filter.as_str().len()
     }
 
     /// Returns the largest size of the entry in a frame, in bytes.
-    #[must_use]
     pub(crate) fn weight_bytes(&self) -> usize {
         self.filter.as_str().len() + self.queue.as_ref().map_or(0, |queue| queue.as_str().len()) + 16
     }
@@ -106,7 +103,6 @@ impl Change {
     }
 
     /// Returns the largest size of the change in a frame, in bytes. A frame repeats an entry for each step of members.
-    #[must_use]
     pub(crate) fn weight_bytes(&self) -> usize {
         self.interest.weight_bytes() * usize::from(self.members.step())
     }

@@ -79,19 +79,16 @@ impl Brokers {
     }
 
     /// This node's number.
-    #[must_use]
     pub const fn own(&self) -> Option<BrokerIndex> {
         self.own
     }
 
     /// Returns the number of brokers since the node's start, including those that have left the bundle.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.names.len()
     }
 
     /// Returns true if there are none.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }

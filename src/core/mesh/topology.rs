@@ -222,19 +222,16 @@ impl Topology {
     }
 
     /// Returns this broker.
-    #[must_use]
     pub const fn own(&self) -> BrokerIndex {
         self.own
     }
 
     /// Returns this broker's incarnation.
-    #[must_use]
     pub const fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
     /// Returns the fabric's brokers.
-    #[must_use]
     pub const fn brokers(&self) -> &Arc<Brokers> {
         &self.brokers
     }

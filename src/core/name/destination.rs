@@ -43,13 +43,11 @@ impl Class {
     }
 
     /// Returns the wire code, 0 to 3.
-    #[must_use]
     pub const fn code(self) -> u8 {
         self as u8
     }
 
     /// Returns the index into per-class arrays, 0 to 3.
-    #[must_use]
     pub const fn index(self) -> usize {
         self as usize
     }
@@ -77,7 +75,6 @@ impl Class {
     }
 
     /// Returns the name used in destinations, logs and metrics.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Live => "live",
@@ -88,7 +85,6 @@ impl Class {
     }
 
     /// Returns true if the class is acknowledged and slows its publishers instead of dropping messages.
-    #[must_use]
     pub const fn is_reliable(self) -> bool {
         matches!(self, Self::Ctrl | Self::Bulk)
     }
@@ -121,7 +117,6 @@ impl ClassSet {
     }
 
     /// Returns the set as bits, one per class code.
-    #[must_use]
     pub const fn bits(self) -> u8 {
         self.0
     }
@@ -160,7 +155,6 @@ impl<'a> RawName<'a> {
     }
 
     /// Returns the name as text.
-    #[must_use]
     pub const fn as_str(self) -> &'a str {
         self.0
     }
@@ -177,7 +171,6 @@ impl<'a> RawName<'a> {
     }
 
     /// The region and agent of an agent inbox `inbox.<region>.<agent>[.…]`; `None` for any other name.
-    #[must_use]
     pub(crate) fn inbox_owner(self) -> Option<(&'a str, &'a str)> {
         inbox_owner(self.0)
     }
@@ -205,7 +198,6 @@ pub struct OwnedName(Box<str>);
 
 impl OwnedName {
     /// Returns the name.
-    #[must_use]
     pub const fn name(&self) -> RawName<'_> {
         RawName(&self.0)
     }
@@ -281,25 +273,21 @@ impl<'a> Destination<'a> {
     }
 
     /// Returns the tenant's id. It has the grammar of [`TenantId`] but may not exist in this fabric.
-    #[must_use]
     pub const fn tenant(&self) -> &'a str {
         self.tenant
     }
 
     /// Returns the class.
-    #[must_use]
     pub const fn class(&self) -> Class {
         self.class
     }
 
     /// Returns the raw name.
-    #[must_use]
     pub const fn raw(&self) -> RawName<'a> {
         self.raw
     }
 
     /// Returns true if the client used the qualified form.
-    #[must_use]
     pub const fn is_qualified(&self) -> bool {
         self.qualified
     }
@@ -333,7 +321,6 @@ pub enum NameForm {
 
 impl NameForm {
     /// Returns true if names in this form contain their tenant.
-    #[must_use]
     pub const fn has_tenant(self) -> bool {
         matches!(self, Self::Qualified | Self::Classless)
     }

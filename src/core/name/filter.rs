@@ -46,7 +46,6 @@ impl RawFilter {
     }
 
     /// Returns true if the filter has no wildcard.
-    #[must_use]
     pub(crate) fn is_literal(&self) -> bool {
         self.tokens().all(|t| t != "*" && t != ">")
     }
@@ -91,7 +90,6 @@ impl RawFilter {
 
     /// Returns the region and agent if the filter names one inbox, `inbox.<region>.<agent>[.…]`. Returns `None` if
     /// either is a wildcard: delivery then skips the inboxes of other agents.
-    #[must_use]
     pub(crate) fn inbox_owner(&self) -> Option<(&str, &str)> {
         let is_literal = |token: &str| token != "*" && token != ">";
         inbox_owner(&self.0).filter(|(region, agent)| is_literal(region) && is_literal(agent))
@@ -159,25 +157,21 @@ impl Filter {
     }
 
     /// Returns the covered tenants.
-    #[must_use]
     pub const fn tenant(&self) -> &TenantPattern {
         &self.tenant
     }
 
     /// Returns the covered classes.
-    #[must_use]
     pub const fn classes(&self) -> ClassSet {
         self.classes
     }
 
     /// Returns the raw filter.
-    #[must_use]
     pub const fn raw(&self) -> &RawFilter {
         &self.raw
     }
 
     /// Returns the form in which the client expects names.
-    #[must_use]
     pub const fn form(&self) -> NameForm {
         self.form
     }

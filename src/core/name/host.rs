@@ -47,13 +47,11 @@ impl HostPort {
     }
 
     /// Returns a DNS name, an IPv4 address, or an IPv6 address without brackets.
-    #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// Returns the port, which is never 0.
-    #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }

@@ -73,7 +73,6 @@ impl TenantId {
     }
 
     /// Returns true for [`Self::SHARED`].
-    #[must_use]
     pub fn is_shared(&self) -> bool {
         &*self.0 == Self::SHARED
     }
@@ -117,13 +116,11 @@ impl NodeId {
     }
 
     /// Returns the node's region.
-    #[must_use]
     pub const fn region(&self) -> &Label {
         &self.region
     }
 
     /// Returns the node's agent name.
-    #[must_use]
     pub const fn agent(&self) -> &Label {
         &self.agent
     }
@@ -177,7 +174,6 @@ macro_rules! text_impls {
     ($($name:ident),*) => {$(
         impl $name {
             /// Returns the text.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }

@@ -45,7 +45,6 @@ impl Claim {
     }
 
     /// Returns true if its owner may have a list now.
-    #[must_use]
     pub fn is_due(&self) -> bool {
         self.queue.0.lock().claims.iter().take(UNCHARGED_LISTS_MAX).any(|(number, _)| *number == self.number)
     }

@@ -88,7 +88,6 @@ impl<L: Lanes> Inbox<L> {
     }
 
     /// Returns true if the inbox is closed.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.lock().closed
     }

@@ -91,31 +91,26 @@ impl SessionHandle {
     }
 
     /// Returns the client's address, for log lines.
-    #[must_use]
     pub const fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
     /// Returns the format of frames.
-    #[must_use]
     pub const fn dialect(&self) -> Dialect {
         self.dialect
     }
 
     /// Returns the session's number, unique within the node's incarnation.
-    #[must_use]
     pub const fn id(&self) -> u64 {
         self.id
     }
 
     /// Returns the principal that is connected.
-    #[must_use]
     pub const fn principal(&self) -> &Arc<Principal> {
         &self.principal
     }
 
     /// Returns true if the session receives its own messages.
-    #[must_use]
     pub const fn echo(&self) -> bool {
         self.echo
     }
@@ -159,13 +154,11 @@ impl SessionHandle {
     }
 
     /// Returns the session's pulls, or `None` if it has never pulled.
-    #[must_use]
     pub fn pulls(&self) -> Option<&Mutex<SessionPulls>> {
         self.pulls.get().map(Arc::as_ref)
     }
 
     /// Returns the credit that is due to the home, in bytes.
-    #[must_use]
     #[inline]
     pub fn credit(&self) -> Option<u64> {
         let pulls = self.pulls()?;
@@ -174,7 +167,6 @@ impl SessionHandle {
     }
 
     /// Returns the outgoing queue.
-    #[must_use]
     pub const fn inbox(&self) -> &Inbox<SessionLanes> {
         &self.inbox
     }
@@ -221,13 +213,11 @@ impl Subscription {
     }
 
     /// The session.
-    #[must_use]
     pub const fn port(&self) -> &Arc<SessionHandle> {
         &self.port
     }
 
     /// Returns the number that the client gave the subscription.
-    #[must_use]
     pub const fn sid(&self) -> u32 {
         self.sid
     }
@@ -254,13 +244,11 @@ impl Subscription {
     }
 
     /// Returns the text by which the client knows the subscription; empty if that is a number.
-    #[must_use]
     pub const fn tag(&self) -> &[u8] {
         &self.tag
     }
 
     /// Returns the filter as the client sent it.
-    #[must_use]
     pub fn filter(&self) -> Filter {
         let own = || TenantPattern::One(self.port.principal.tenant().clone());
         let tenants = self.tenants.as_ref().map_or_else(own, |tenants| TenantPattern::clone(tenants));
@@ -268,31 +256,26 @@ impl Subscription {
     }
 
     /// Returns the filter without tenant and class.
-    #[must_use]
     pub const fn raw(&self) -> &RawFilter {
         &self.raw
     }
 
     /// Returns the classes of the filter.
-    #[must_use]
     pub const fn classes(&self) -> ClassSet {
         self.classes
     }
 
     /// The queue group.
-    #[must_use]
     pub const fn queue(&self) -> Option<&QueueGroup> {
         self.queue.as_ref()
     }
 
     /// Returns the form in which the client expects names.
-    #[must_use]
     pub const fn form(&self) -> NameForm {
         self.form
     }
 
     /// Returns true if the subscription only observes.
-    #[must_use]
     pub const fn is_observer(&self) -> bool {
         self.observer
     }
@@ -304,13 +287,11 @@ impl Subscription {
     }
 
     /// Returns true if the maximum was reached. The subscription then receives nothing and must not be chosen for its group.
-    #[must_use]
     pub fn is_over(&self) -> bool {
         self.delivered.load(Ordering::Relaxed) >= self.max.load(Ordering::Relaxed)
     }
 
     /// Returns true if there is no maximum.
-    #[must_use]
     pub fn is_endless(&self) -> bool {
         self.max.load(Ordering::Relaxed) == u64::MAX
     }

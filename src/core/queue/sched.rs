@@ -96,13 +96,11 @@ impl QueuedFrame {
     }
 
     /// Returns the length of both parts.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len() + self.tail.as_ref().map_or(0, Bytes::len)
     }
 
     /// Returns true if the frame has no bytes. Such a frame is never queued.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -170,7 +168,6 @@ impl Drops {
     }
 
     /// Returns true if nothing was dropped.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
@@ -198,13 +195,11 @@ impl Drops {
     }
 
     /// Returns the number of frames in all records.
-    #[must_use]
     pub fn frames(&self) -> u64 {
         self.records.iter().map(|record| record.frames).sum()
     }
 
     /// Returns the number of bytes in all records.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.records.iter().map(|record| record.bytes).sum()
     }

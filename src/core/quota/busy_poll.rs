@@ -65,7 +65,6 @@ impl BusyPoll {
     }
 
     /// Returns true while the peer is polled.
-    #[must_use]
     pub const fn polls(&self) -> bool {
         self.polls
     }

@@ -80,7 +80,6 @@ impl<T> Default for HandshakePool<T> {
 
 impl<T> HandshakePool<T> {
     /// Number of handshakes in the pool.
-    #[must_use]
     pub fn held(&self) -> usize {
         self.places.len() - self.free.len()
     }

@@ -120,7 +120,6 @@ impl Pool {
     }
 
     /// Returns the current limits.
-    #[must_use]
     pub fn bounds(&self) -> MemoryBounds {
         MemoryBounds {
             node_bytes: self.node_max.load(Ordering::Relaxed),
@@ -129,7 +128,6 @@ impl Pool {
     }
 
     /// Returns the number of charged bytes.
-    #[must_use]
     pub fn used(&self) -> usize {
         self.usage.used.load(Ordering::Relaxed)
     }
@@ -170,20 +168,17 @@ impl Account {
     }
 
     /// Returns the tenant's limit in bytes: the lesser of the limits of node and section.
-    #[must_use]
     pub fn max(&self) -> usize {
         self.pool.bounds().tenant_bytes.min(self.own_max.load(Ordering::Relaxed))
     }
 
     /// Returns the number of charged bytes.
-    #[must_use]
     pub fn used(&self) -> usize {
         self.usage.used.load(Ordering::Relaxed)
     }
 
     /// Returns the number of bytes that one holder may have before its lanes count as full; `usize::MAX` if there is no
     /// shortage.
-    #[must_use]
     pub fn room(&self) -> usize {
         let in_all = self.pool.used();
         if in_all >= self.pool.unreserved() { MEMORY_STEP_BYTES } else { self.part(in_all) }
@@ -191,7 +186,6 @@ impl Account {
 
     /// Returns the number of bytes that a holder may keep if it sends nothing; `usize::MAX` unless its tenant exceeds
     /// its limit.
-    #[must_use]
     pub fn keep(&self) -> usize {
         self.part(self.pool.used())
     }
@@ -240,7 +234,6 @@ impl Charge {
     }
 
     /// Returns the tenant's account.
-    #[must_use]
     pub fn account(&self) -> &Account {
         &self.account
     }

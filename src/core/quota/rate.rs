@@ -48,7 +48,6 @@ impl TokenBucket {
     }
 
     /// Returns the number of tokens per second.
-    #[must_use]
     pub const fn rate(&self) -> u64 {
         self.rate
     }

@@ -120,7 +120,6 @@ impl<C> Turns<C> {
     }
 
     /// Returns true if nothing waits.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.order.is_empty()
     }

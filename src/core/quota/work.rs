@@ -38,20 +38,17 @@ impl Work {
     }
 
     /// Units charged in this turn.
-    #[must_use]
     pub fn units(&self) -> u32 {
         u32::try_from(self.units).unwrap_or(u32::MAX)
     }
 
     /// Units left in the budget.
-    #[must_use]
     pub fn left(&self) -> u32 {
         TURN_WORK.saturating_sub(self.units())
     }
 
     /// Returns true if the budget is used up.
     #[inline]
-    #[must_use]
     pub const fn is_spent(&self) -> bool {
         self.units >= TURN_WORK as u64
     }

@@ -113,7 +113,6 @@ impl Match {
     }
 
     /// Returns the approximate number of entries in all lists.
-    #[must_use]
     pub fn weight(&self) -> usize {
         let withheld = self.withheld.as_ref().map_or(0, |withheld| 3 + 2 * withheld.group_count());
         1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len() + self.homes.len() + withheld
@@ -147,7 +146,6 @@ impl Match {
     }
 
     /// Returns the approximate memory on the heap, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.weight() * size_of::<PortTarget>().div_ceil(2)
     }

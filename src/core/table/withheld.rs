@@ -38,7 +38,6 @@ pub struct Withheld {
 
 impl Withheld {
     /// Returns the copies for plain subscriptions.
-    #[must_use]
     pub fn plain(&self) -> &[Withholding] {
         &self.plain
     }

@@ -27,7 +27,6 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// Returns the number of the line with the error.
-    #[must_use]
     pub const fn line(self) -> usize {
         match self {
             Self::Utf32 => 1,

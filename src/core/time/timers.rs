@@ -50,7 +50,6 @@ impl<K: Copy + Ord> Timers<K> {
     }
 
     /// Returns the earliest deadline.
-    #[must_use]
     pub fn first(&self) -> Option<Time> {
         self.order.first().map(|(time, _)| *time)
     }

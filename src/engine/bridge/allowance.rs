@@ -62,20 +62,17 @@ impl Allowance {
     }
 
     /// Returns the tenants that this end accepts: those that both ends allow.
-    #[must_use]
     pub fn accepts(&self) -> TenantSet {
         self.own.iter().filter(|(_, mac)| self.peer.macs.contains(mac)).map(|(key, _)| *key).collect()
     }
 
     /// Returns the tenants for which this end may send: accepted ones that the peer has confirmed.
-    #[must_use]
     pub fn sends(&self) -> TenantSet {
         let sent = |mac: &Mac| self.peer.macs.contains(mac) && self.confirmed.contains(mac);
         self.own.iter().filter(|(_, mac)| sent(mac)).map(|(key, _)| *key).collect()
     }
 
     /// Returns the revision of this end's set.
-    #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }

@@ -55,7 +55,6 @@ impl Dedicated {
     }
 
     /// Returns the time at which [`Self::tick`] must be called, if there is one.
-    #[must_use]
     pub fn wake_at(&self) -> Option<Time> {
         (!self.waiting.is_empty()).then_some(self.until)
     }

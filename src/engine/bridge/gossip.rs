@@ -147,7 +147,6 @@ impl Gossip {
     }
 
     /// Returns true if this end has no open request.
-    #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.requested.is_empty() && self.requested_head.is_none()
     }
@@ -260,7 +259,6 @@ impl Gossip {
     }
 
     /// Returns true if [`Self::next`] has a message.
-    #[must_use]
     pub fn has_next(&self) -> bool {
         !(self.out.is_empty() && self.requests.is_empty() && self.leaving.is_none())
     }

@@ -59,7 +59,6 @@ pub enum HandshakeError {
 
 impl HandshakeError {
     /// Returns the stable code of the error.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Version => "version",
@@ -174,7 +173,6 @@ impl PeerSet {
     }
 
     /// Returns true if the last frame has arrived.
-    #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.complete
     }

@@ -70,7 +70,6 @@ pub enum BridgeFault {
 
 impl BridgeFault {
     /// Stable code: log field, metric label and `code` of the error frame.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Frame(error) => error.code(),
@@ -313,7 +312,6 @@ impl LaneReader {
     }
 
     /// Returns true if a lane needs another turn for data that has arrived.
-    #[must_use]
     pub fn is_behind(&self) -> bool {
         !self.behind.is_empty()
     }

@@ -225,7 +225,6 @@ impl LaneWriter {
     }
 
     /// Returns the number of open lanes.
-    #[must_use]
     pub fn lanes(&self) -> usize {
         self.lanes.len()
     }

@@ -88,13 +88,11 @@ impl Batch {
     }
 
     /// Returns true if stored messages wait for the next flush, which should follow soon.
-    #[must_use]
     pub const fn is_behind(&self) -> bool {
         !self.owed_acks.is_empty()
     }
 
     /// Returns true if nothing was collected.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ports.is_empty() && self.links.is_empty() && self.open.is_none()
     }

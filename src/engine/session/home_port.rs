@@ -160,7 +160,6 @@ impl Port {
     }
 
     /// Ends the session. Returns the command that removes its subscriptions.
-    #[must_use]
     pub fn close(self) -> Command {
         Command::CloseSession { session: self.session.id() }
     }
@@ -215,7 +214,6 @@ impl Port {
     }
 
     /// Returns true if answers wait for room. Then [`Self::retry`] must be called soon.
-    #[must_use]
     pub fn is_waiting(&self) -> bool {
         !self.outboxes.is_empty()
     }

@@ -55,7 +55,6 @@ pub enum SessionEnd {
 
 impl SessionEnd {
     /// Stable code: log field and `code` of the error frame.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Frame(error) => error.code(),

@@ -299,19 +299,16 @@ impl Reliable {
     }
 
     /// Returns a new number for a reader.
-    #[must_use]
     pub fn new_deliverer(&self) -> Deliverer {
         Deliverer(self.next_deliverer.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns true if no message is stored.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.tenants.read().values().flat_map(|flows| flows.both()).all(|flow| flow.is_empty())
     }
 
     /// Returns the size in bytes of all stored messages.
-    #[must_use]
     pub fn kept_bytes(&self) -> usize {
         self.tenants.read().values().flat_map(|flows| flows.both()).map(|flow| flow.budget.used()).sum()
     }

@@ -42,19 +42,16 @@ impl Link {
     }
 
     /// Returns the edge.
-    #[must_use]
     pub const fn edge(&self) -> &Arc<Edge> {
         &self.edge
     }
 
     /// Returns the queue of the data lanes.
-    #[must_use]
     pub const fn inbox(&self) -> &Inbox<EdgeLanes> {
         &self.inbox
     }
 
     /// Returns the queue of the control stream.
-    #[must_use]
     pub const fn outbox(&self) -> &Inbox<Outbox> {
         &self.outbox
     }
@@ -145,7 +142,6 @@ impl EdgeLanes {
     }
 
     /// Returns the scheduler.
-    #[must_use]
     pub const fn sched(&self) -> &Hdwrr {
         &self.sched
     }

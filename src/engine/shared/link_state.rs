@@ -27,7 +27,6 @@ impl Lanes for Outbox {
 
 impl Outbox {
     /// Returns the number of frames that still fit into the queue.
-    #[must_use]
     pub fn room(&self) -> usize {
         LINK_RECORDS_AT_ONCE.saturating_sub(self.0.len())
     }

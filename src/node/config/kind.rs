@@ -80,7 +80,6 @@ pub enum Kind {
 
 impl Kind {
     /// Describes the expected value, for error messages and `docs/CONFIG.md`.
-    #[must_use]
     pub fn expected(&self) -> String {
         match self {
             Self::Bool => "true or false".to_owned(),

@@ -75,7 +75,6 @@ impl SecretSource {
     }
 
     /// Returns the path of the secret's file, if it has one.
-    #[must_use]
     pub fn path(&self) -> Option<&Path> {
         match self {
             Self::Inline(_) => None,

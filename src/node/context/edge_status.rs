@@ -73,7 +73,6 @@ pub struct State {
 
 impl State {
     /// Returns the code for scripts: `up`, `connecting`, or the code of the failure.
-    #[must_use]
     pub fn code(&self) -> &'static str {
         if self.up { "up" } else { self.failure.map_or("connecting", |failure| failure.code()) }
     }
@@ -134,13 +133,11 @@ pub struct EdgeStatus {
 
 impl EdgeStatus {
     /// Returns the edge.
-    #[must_use]
     pub const fn edge(&self) -> &Arc<Edge> {
         &self.edge
     }
 
     /// Returns the current state.
-    #[must_use]
     pub fn state(&self) -> State {
         State { up: self.edge.is_up(), ..self.state.lock().clone() }
     }
@@ -171,7 +168,6 @@ impl EdgeStatus {
     }
 
     /// Returns the tenants' connections, if the bridge of a dedicated edge is up.
-    #[must_use]
     pub fn tenants(&self) -> BTreeMap<TenantKey, State> {
         self.tenants.lock().clone()
     }
@@ -245,7 +241,6 @@ impl EdgeStatuses {
     }
 
     /// Returns the current edges of the node.
-    #[must_use]
     pub fn list(&self) -> Vec<Arc<EdgeStatus>> {
         self.0.read().iter().filter(|status| !status.edge.is_retired()).cloned().collect()
     }

@@ -62,7 +62,6 @@ impl Clock {
     }
 
     /// Returns the time since the start.
-    #[must_use]
     pub fn now(&self) -> Time {
         Time(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
     }

@@ -27,7 +27,6 @@ impl OwnDescriptors {
     }
 
     /// Returns the numbers of client connections that the limit allows now. Operators may change the limit while the broker runs.
-    #[must_use]
     pub fn places(self) -> Places {
         let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
         Places::of(limit.unwrap_or(usize::MAX), self.0)

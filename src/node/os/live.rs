@@ -16,7 +16,6 @@ impl<T> Live<T> {
     }
 
     /// Returns the current value.
-    #[must_use]
     pub fn now(&self) -> Arc<T> {
         self.0.load_full()
     }

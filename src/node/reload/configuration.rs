@@ -29,7 +29,6 @@ pub struct Report {
 
 impl Report {
     /// Returns true if every update was applied.
-    #[must_use]
     pub fn is_whole(&self) -> bool {
         self.refused.is_empty() && self.restart.is_empty()
     }

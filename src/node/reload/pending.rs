@@ -26,7 +26,6 @@ impl State {
 
 impl Pending {
     /// Returns descriptions of the pending updates.
-    #[must_use]
     pub fn texts(&self) -> Vec<String> {
         let state = self.0.lock();
         state.refused.iter().chain(&state.unstored).chain(&state.restart).cloned().collect()

@@ -197,7 +197,6 @@ impl BundleRefusals {
     }
 
     /// Returns the refusals that still matter.
-    #[must_use]
     pub fn open(&self) -> Vec<RefusedBundle> {
         self.open.lock().by_source.values().cloned().collect()
     }

@@ -78,7 +78,6 @@ impl Resigner {
     }
 
     /// Returns true if the node has already decided whether to sign.
-    #[must_use]
     pub fn has_looked(&self) -> bool {
         let tries = self.tries.lock();
         tries.next.is_some() || tries.logged.is_some() || self.signed.value() > 0
@@ -121,7 +120,6 @@ impl Resigner {
 
 impl Reloader {
     /// Returns the signer of bundles, if one is configured.
-    #[must_use]
     pub const fn resigner(&self) -> Option<&Resigner> {
         self.resigner.as_ref()
     }

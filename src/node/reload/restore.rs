@@ -14,7 +14,6 @@ use crate::trust::unix_now;
 
 impl Reloader {
     /// Returns the tenants with changes by their administrators that the bundle in force lacks.
-    #[must_use]
     pub fn undone_tenants(&self) -> Vec<TenantId> {
         let holding = self.holding();
         self.tenant_changes.lock().undone(holding.bundle()).cloned().collect()

@@ -181,19 +181,16 @@ impl NodeIdentity {
     }
 
     /// Returns the broker to which the certificate belongs.
-    #[must_use]
     pub const fn node(&self) -> &NodeId {
         &self.node
     }
 
     /// Returns the chain, leaf first.
-    #[must_use]
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.key.cert
     }
 
     /// Returns the expiry of the leaf.
-    #[must_use]
     pub const fn not_after(&self) -> UnixTime {
         self.not_after
     }

@@ -30,7 +30,6 @@ impl PeerChain {
     }
 
     /// Returns the certificates.
-    #[must_use]
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.0
     }

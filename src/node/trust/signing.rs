@@ -84,7 +84,6 @@ impl BundleSigner {
     }
 
     /// Returns the epoch in the key's certificate.
-    #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }

@@ -184,7 +184,6 @@ pub struct Beside {
 
 impl Beside {
     /// Returns the largest cost relative to a tenant alone, in percent: of a match, and of memory.
-    #[must_use]
     pub fn percents(&self) -> [u64; 2] {
         [self.matches, self.bytes_each]
             .map(|[alone, others @ ..]| others.into_iter().map(|other| other * 100 / alone.max(1)).max().unwrap_or(0))

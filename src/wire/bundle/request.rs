@@ -33,7 +33,6 @@ impl SignedRequest {
     }
 
     /// Returns the bytes that the signature covers.
-    #[must_use]
     pub fn signed_bytes(&self) -> Vec<u8> {
         [CONTEXT, &self.body].concat()
     }

@@ -20,7 +20,6 @@ impl<'a, const N: usize> List<'a, N> {
     }
 
     /// Returns the number of items.
-    #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     pub const fn len(self) -> usize {
         self.0.len()
@@ -29,7 +28,6 @@ impl<'a, const N: usize> List<'a, N> {
 
 impl<'a> U32List<'a> {
     /// Iterates over the numbers in order.
-    #[must_use]
     pub fn iter(self) -> impl ExactSizeIterator<Item = u32> + Clone + 'a {
         self.0.iter().map(|item| u32::from_le_bytes(*item))
     }
@@ -37,7 +35,6 @@ impl<'a> U32List<'a> {
 
 impl<'a> U64List<'a> {
     /// Iterates over the numbers in order.
-    #[must_use]
     pub fn iter(self) -> impl ExactSizeIterator<Item = u64> + Clone + 'a {
         self.0.iter().map(|item| u64::from_le_bytes(*item))
     }

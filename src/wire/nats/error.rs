@@ -71,7 +71,6 @@ pub enum NatsError {
 
 impl NatsError {
     /// Returns the error for the client. [`Refusal::closes`] tells if the session ends.
-    #[must_use]
     pub const fn refusal(&self) -> Refusal<'static> {
         match self {
             Self::UnknownOperation | Self::PayloadNotTerminated => Refusal::UnknownOperation,
@@ -90,7 +89,6 @@ impl NatsError {
     }
 
     /// Returns the number of bytes to skip, or `None` if the session ends.
-    #[must_use]
     pub const fn skip_bytes(&self) -> Option<usize> {
         match self {
             Self::BadSubject { skip_bytes, .. } => Some(*skip_bytes),
@@ -99,7 +97,6 @@ impl NatsError {
     }
 
     /// Returns the stable code for log fields and metric labels.
-    #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
             Self::UnknownOperation => "unknown-operation",

@@ -69,7 +69,6 @@ pub enum Refusal<'a> {
 
 impl Refusal<'_> {
     /// Returns true if the session closes after this error.
-    #[must_use]
     pub const fn closes(&self) -> bool {
         !matches!(
             self,
@@ -104,7 +103,6 @@ impl Refusal<'_> {
     }
 
     /// Returns the text before the first name.
-    #[must_use]
     pub const fn text(&self) -> &'static str {
         match self {
             Self::Publish { .. } => "Permissions Violation for Publish to ",

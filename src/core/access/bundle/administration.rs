@@ -112,7 +112,6 @@ impl TenantRequest {
 
 impl Section {
     /// Returns the part that administrators may change.
-    #[must_use]
     pub fn part(&self) -> TenantPart {
         TenantPart {
             grants: self.grants.clone(),

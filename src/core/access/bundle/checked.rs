@@ -107,7 +107,6 @@ impl Bundle {
     }
 
     /// The head.
-    #[must_use]
     pub const fn head(&self) -> &Head {
         &self.head
     }
@@ -141,7 +140,6 @@ impl Bundle {
     }
 
     /// Returns the number of tenants besides superusers, as far as the head shows it.
-    #[must_use]
     pub fn ordinary_tenants(&self) -> usize {
         self.head.sections.len().saturating_sub(self.superusers.len())
     }

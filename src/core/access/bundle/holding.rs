@@ -130,13 +130,11 @@ impl Holding {
     }
 
     /// The head.
-    #[must_use]
     pub const fn signed(&self) -> &Arc<SignedHead> {
         &self.signed
     }
 
     /// The bundle in force.
-    #[must_use]
     pub const fn bundle(&self) -> &Arc<Bundle> {
         &self.bundle
     }
@@ -153,7 +151,6 @@ impl Holding {
     }
 
     /// Returns the sections that await successors. They are stored together with those that the head lists.
-    #[must_use]
     pub fn earlier(&self) -> &[Earlier] {
         &self.earlier
     }

@@ -65,7 +65,6 @@ impl ResignHold {
         [Self::NotNamed, Self::ClockBehind, Self::Expired, Self::OtherEpoch, Self::Outrun, Self::Exhausted];
 
     /// Returns the stable code, used as metric label and log field.
-    #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
             Self::NotNamed => "not-named",

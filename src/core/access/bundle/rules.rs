@@ -10,7 +10,6 @@ use crate::time::UnixTime;
 
 impl Grant {
     /// Returns the word for its access: `read`, `write` or `any`.
-    #[must_use]
     pub const fn access(&self) -> &'static str {
         match (self.read, self.write) {
             (true, true) => "any",
@@ -36,13 +35,11 @@ impl fmt::Display for Grant {
 
 impl AgentRule {
     /// Returns the word for its effect: `allow` or `deny`.
-    #[must_use]
     pub const fn effect(&self) -> &'static str {
         if self.deny { "deny" } else { "allow" }
     }
 
     /// Returns the word for its access: `read` or `write`.
-    #[must_use]
     pub const fn access(&self) -> &'static str {
         if self.write { "write" } else { "read" }
     }

@@ -24,7 +24,6 @@ impl EdgeTerms {
     pub const DEFAULT: Self = Self { class_weights: [4, 4, 2, 1], bytes_per_s: None, class_bytes_per_s: [None; 4] };
 
     /// Returns true if there is any cap.
-    #[must_use]
     pub(crate) fn is_capped(&self) -> bool {
         self.bytes_per_s.is_some() || self.class_bytes_per_s.iter().any(Option::is_some)
     }
@@ -45,7 +44,6 @@ impl EdgeTerms {
 
     /// Returns true if every value is within its range. A cap cannot be zero: a tenant that may not use an edge is not allowed on
     /// it.
-    #[must_use]
     pub(crate) fn is_valid(&self) -> bool {
         let mut caps = self.class_bytes_per_s.iter().chain([&self.bytes_per_s]).flatten();
         self.class_weights.iter().all(|weight| (1..=CLASS_WEIGHT_MAX).contains(weight))

@@ -68,7 +68,6 @@ impl Budget {
     }
 
     /// Returns the number of bytes in use.
-    #[must_use]
     pub fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }

@@ -237,13 +237,11 @@ impl<M> Incoming<M> {
     }
 
     /// Returns true if there is no kept or unfinished message.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.flows.values().all(|flow| flow.early.is_empty() && flow.busy.is_none())
     }
 
     /// Returns the number of origins.
-    #[must_use]
     pub fn flows(&self) -> usize {
         self.flows.len()
     }

@@ -227,13 +227,11 @@ impl<M, R> Default for Outgoing<M, R> {
 
 impl<M: Clone, R> Outgoing<M, R> {
     /// Returns true if every message is acknowledged or given up.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.unacknowledged.is_empty()
     }
 
     /// Returns the size of the kept messages, in bytes.
-    #[must_use]
     pub const fn kept_bytes(&self) -> usize {
         self.kept
     }

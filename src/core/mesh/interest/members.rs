@@ -23,7 +23,6 @@ impl Members {
     }
 
     /// Returns the number of the step, from 1.
-    #[must_use]
     pub const fn step(self) -> u8 {
         self.0
     }
@@ -35,7 +34,6 @@ impl Members {
     }
 
     /// Returns the number of members for which the step stands.
-    #[must_use]
     pub fn count(self) -> u32 {
         (EXACT..self.0).fold(u32::from(self.0.min(EXACT)), |count, _| count + count / 4)
     }

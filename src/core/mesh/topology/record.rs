@@ -47,7 +47,6 @@ pub enum LinkState {
 
 impl LinkState {
     /// Returns the order among the states of one edge. The later one is valid. Down ends its epoch.
-    #[must_use]
     pub const fn order(&self) -> (u64, bool, u32) {
         match self {
             Self::Up { epoch, revision, .. } => (*epoch, false, *revision),

@@ -314,13 +314,11 @@ impl Hdwrr {
     }
 
     /// Returns the rate to which the edge is shaped, in bytes per second.
-    #[must_use]
     pub fn shaped_rate(&self) -> Option<u64> {
         self.shaper.as_ref().map(TokenBucket::rate)
     }
 
     /// Returns the packet size, the unit of quanta, in bytes.
-    #[must_use]
     pub const fn packet_bytes(&self) -> usize {
         self.config.classes.packet_bytes
     }
@@ -385,7 +383,6 @@ impl Hdwrr {
     }
 
     /// Returns the bytes queued for all tenants.
-    #[must_use]
     pub const fn backlog_bytes(&self) -> usize {
         self.sums.bytes
     }
@@ -415,14 +412,12 @@ impl Hdwrr {
     }
 
     /// Returns the bytes queued for all tenants, including the bookkeeping of every frame.
-    #[must_use]
     pub const fn held_bytes(&self) -> usize {
         self.sums.held
     }
 
     /// Returns the number of tenants that use memory: those with queued bytes, and those that emptied within the
     /// current round.
-    #[must_use]
     pub fn entries(&self) -> usize {
         self.flows.len()
     }

@@ -102,13 +102,11 @@ impl SessionLanes {
     }
 
     /// Returns the bytes that the session may hold, as of the last [`Self::begin`].
-    #[must_use]
     pub const fn room(&self) -> usize {
         self.room
     }
 
     /// Returns the bytes that the `bulk` lane holds.
-    #[must_use]
     pub fn bulk_bytes(&self) -> usize {
         self.classes.lane(Class::Bulk).held()
     }
@@ -145,7 +143,6 @@ impl SessionLanes {
     }
 
     /// Returns the reason for drops in the last push.
-    #[must_use]
     pub const fn lost_by(&self) -> DropReason {
         if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
     }
@@ -219,7 +216,6 @@ impl SessionLanes {
     }
 
     /// Returns true if a control frame was refused. The session must then be closed.
-    #[must_use]
     pub const fn has_overflowed(&self) -> bool {
         self.overflowed
     }
@@ -371,7 +367,6 @@ impl SessionLanes {
     }
 
     /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.
-    #[must_use]
     pub fn unfinished_bytes(&self) -> usize {
         let control = self.control.front().filter(|_| self.control_split).map_or(0, Bytes::len);
         control + self.classes.unfinished_bytes() + self.guests.unfinished_bytes()

@@ -192,19 +192,16 @@ impl SendWindow {
     }
 
     /// Returns the configured or measured rate in bytes per second; zero while it is unknown.
-    #[must_use]
     pub fn rate(&self) -> u64 {
         self.configured.unwrap_or_else(|| self.rate.value())
     }
 
     /// Returns the rate, unless it is only a lower bound because there was never enough to send.
-    #[must_use]
     pub fn known_rate(&self) -> Option<u64> {
         self.is_full().then(|| self.rate())
     }
 
     /// Returns the number of bytes that may be unacknowledged in the transport.
-    #[must_use]
     pub fn window(&self) -> u64 {
         let least = self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN);
         let (Some(rtt), rate @ 1..) = (self.rtt, self.rate()) else {

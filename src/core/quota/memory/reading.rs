@@ -43,7 +43,6 @@ impl Reading {
     }
 
     /// Returns the size of the buffer, in bytes.
-    #[must_use]
     pub const fn held(&self) -> usize {
         self.held
     }

@@ -14,7 +14,6 @@ use crate::limits::{MEMORY_STEP_BYTES, SPARE_RESERVED_PARTS, TENANT_RESERVED_BYT
 
 impl Pool {
     /// Returns the number of reserved bytes.
-    #[must_use]
     pub fn reserved(&self) -> usize {
         self.usage.reserved.load(Ordering::Relaxed)
     }
@@ -28,7 +27,6 @@ impl Pool {
 
 impl Account {
     /// Returns the number of bytes that the tenant has reserved.
-    #[must_use]
     pub fn reserved(&self) -> usize {
         self.usage.reserved.load(Ordering::Relaxed)
     }
@@ -87,7 +85,6 @@ impl Reserved {
     }
 
     /// Returns half of the memory that the tenant may reserve now, in bytes. An owner that stays below it leaves room for sessions.
-    #[must_use]
     pub fn half_of_limit(&self) -> usize {
         self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN) / 2
     }

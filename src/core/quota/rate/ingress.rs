@@ -106,7 +106,6 @@ impl Ingress {
     }
 
     /// Returns the current limits.
-    #[must_use]
     pub fn limits(&self) -> RateLimits {
         self.buckets.lock().limits
     }

@@ -49,7 +49,6 @@ impl RateLimits {
     }
 
     /// Returns true if there is any limit.
-    #[must_use]
     pub(crate) fn is_limited(&self) -> bool {
         let of_sessions = [self.session_messages_per_s, self.session_bytes_per_s];
         [self.messages_per_s, self.bytes_per_s].iter().chain(&of_sessions).any(Option::is_some)
@@ -57,7 +56,6 @@ impl RateLimits {
 
     /// Returns true if every value is within its range. A rate of zero is invalid: a tenant that may not publish has no
     /// session.
-    #[must_use]
     pub(crate) fn is_valid(&self) -> bool {
         let rate = |rate: Option<u64>, max: u64| rate.is_none_or(|rate| (1..=max).contains(&rate));
         let percent = |percent: u8| (1..=100).contains(&percent);

@@ -19,7 +19,6 @@ impl Forgotten {
     }
 
     /// Returns the number of senders.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.0.iter().map(HashMap::len).sum()
     }

@@ -353,7 +353,6 @@ impl Input {
 
 impl Input {
     /// Returns the sorted verbs, which classify an input.
-    #[must_use]
     pub fn kind(&self) -> String {
         let verbs: BTreeSet<_> = self.steps.iter().flat_map(|step| &step.ops).map(|op| op.verb.name()).collect();
         verbs.into_iter().collect::<Vec<_>>().join(" ")

@@ -74,7 +74,6 @@ impl Hdwrr {
     }
 
     /// Returns the reason for drops in the last push.
-    #[must_use]
     pub const fn lost_by(&self) -> DropReason {
         if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
     }

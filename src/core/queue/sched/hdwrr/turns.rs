@@ -57,14 +57,12 @@ impl Hdwrr {
     }
 
     /// Returns the number of tenants that wait because all their frames are above a cap.
-    #[must_use]
     pub fn resting(&self) -> usize {
         self.resting.len()
     }
 
     /// Returns the time at which the first resting tenant may continue. The drainer must return by itself then, and
     /// call [`Self::wake`].
-    #[must_use]
     pub fn wakes_at(&self) -> Option<Time> {
         self.resting.first().map(|(until, _)| *until)
     }
