@@ -50,7 +50,7 @@ pub(crate) struct Broker {
 impl Broker {
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
-        let socket = self.socket.or_else(|| Some(self.state_dir?.join(glocal_node::ops::admin::SOCKET)));
+        let socket = self.socket.or_else(|| Some(self.state_dir?.join(glocal_node::config::SOCKET)));
         socket.ok_or_else(|| usage("no broker given", "use --state-dir or --socket"))
     }
 

@@ -3,6 +3,18 @@
 //! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both ends
 //! have exchanged hellos and allowed sets. From then on, both ends check every lane against the effective set.
 
+mod accept;
+mod control_stream;
+mod conversation;
+mod dedicated;
+mod dial;
+mod follow;
+mod path;
+mod reader;
+pub mod runtime;
+mod version;
+mod writer;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,23 +36,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::context::attach::DialId;
 use crate::context::edge_status::{EdgeStatus, Failure, Holder, State};
 use crate::trust::{PeerChain, Usage};
 
-mod accept;
-mod control_stream;
-mod dedicated;
-mod dial;
-mod follow;
-mod path;
-mod reader;
-pub mod runtime;
-mod version;
-mod writer;
-
 pub(crate) use accept::serve;
-pub(crate) use dedicated::{AttachPoint, AttachRefusal};
-pub(crate) use dial::keep_dialled;
+pub(crate) use dial::start_diallers;
 
 use control_stream::ControlStream;
 use dedicated::TenantConnections;
@@ -221,7 +222,7 @@ fn take_edge(
     /// Maximum time between two dials that count as overlapping, in milliseconds.
     const OVERLAP_MS: u64 = 2_000;
     let now = context.clock.now();
-    let age = age_of(context, candidate, introduction);
+    let dial = dial_id(context, candidate, introduction);
     let dialled = candidate.dialled.is_some();
     let key = candidate.chain.leaf_key();
     let mut holder = status.holder.lock();
@@ -239,7 +240,7 @@ fn take_edge(
             ));
         }
         let stays = if held.dialled == dialled {
-            held.age > age
+            held.dial > dial
         } else {
             let own_is_lesser = context.shared.node < *status.edge().peer();
             now < held.since.plus_millis(OVERLAP_MS) && held.dialled == own_is_lesser
@@ -251,7 +252,7 @@ fn take_edge(
     }
     let cancel = context.stop.child_token();
     let number = status.next_number();
-    *holder = Some(Holder { age, dialled, cancel: cancel.clone(), since: now, number, key });
+    *holder = Some(Holder { dial, dialled, cancel: cancel.clone(), since: now, number, key });
     Ok((cancel, number))
 }
 
@@ -318,21 +319,20 @@ fn tenants_of(
     allowed: &TenantSet,
 ) -> Option<TenantConnections> {
     link.inbox().with(|lanes| lanes.sched_mut().gate(introduction.is_dedicated));
-    let bridge = (candidate.connection.clone(), Arc::clone(&candidate.principal), candidate.chain.leaf_key());
-    let age = age_of(context, candidate, introduction);
-    introduction.is_dedicated.then(|| {
-        let age = (age, candidate.dialled.is_some());
-        let mut tenants = TenantConnections::new(context, status, link, allowed, bridge, age);
-        tenants.arrange(allowed, allowed);
-        tenants
-    })
+    if !introduction.is_dedicated {
+        return None;
+    }
+    let dial = dial_id(context, candidate, introduction);
+    let mut tenants = TenantConnections::new(context, status, link, allowed, candidate, dial);
+    tenants.arrange(allowed, allowed);
+    Some(tenants)
 }
 
-/// Returns the dialler's incarnation and the number of its dial.
-fn age_of(context: &Context, candidate: &Candidate, introduction: &Introduction) -> (u64, u64) {
+/// Returns the dial that made a connection, from either side.
+fn dial_id(context: &Context, candidate: &Candidate, introduction: &Introduction) -> DialId {
     match candidate.dialled {
-        Some((_, dial)) => (context.shared.incarnation(), dial),
-        None => (introduction.peer.incarnation, introduction.peer.dial),
+        Some((_, number)) => DialId { incarnation: context.shared.incarnation(), number },
+        None => DialId { incarnation: introduction.peer.incarnation, number: introduction.peer.dial },
     }
 }
 
@@ -408,13 +408,13 @@ async fn carry(
     let incoming = Incoming::new(Arc::clone(&context.shared), edge, Arc::clone(&candidate.principal), carries);
     let incoming = Arc::new(incoming);
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
-    let ways = tenants.as_ref().map(|tenants| Arc::clone(tenants.ways()));
+    let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
     let mut follower = Follower::new(context, link, connection, allowance, tenants);
     let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len());
     let path = Arc::new(path);
     let write = async {
-        match &ways {
-            Some(ways) => match dedicated::pump(context, link, ways).await {},
+        match &queues {
+            Some(queues) => match dedicated::pump(context, link, queues).await {},
             None => writer::run(context, connection, link, &path).await,
         }
     };
@@ -423,7 +423,7 @@ async fn carry(
         biased;
         () = cancel.cancelled() => replaced(),
         ended = path.watch(context.clock, |rtt_micros| status.rtt(rtt_micros)) => ended,
-        ended = control_stream::run(context, status, &mut follower, control, (&candidate.chain, usage), (&path, to_answer)) => ended,
+        ended = conversation::run(context, status, &mut follower, control, (&candidate.chain, usage), (&path, to_answer)) => ended,
         ended = reader::run(context, connection, (&incoming, &path), &mut readers) => ended,
         ended = write => ended,
         reason = connection.closed() => closed(&reason),

@@ -12,9 +12,10 @@ mod cresco;
 mod docs;
 mod glob;
 mod keys;
-mod kind;
 mod kubernetes;
 pub(crate) mod memory;
+mod schema;
+mod table;
 mod value;
 mod walk;
 
@@ -30,9 +31,12 @@ use glocal_core::quota::rate::RateBounds;
 pub use docs::markdown;
 pub use glob::{TenantGlob, TenantSet};
 pub use glocal_settings::{ConfigErrors, Place, Problem};
-pub use keys::{KEYS, Key, OTHER_VARIABLES, Presence};
-pub use kind::Kind;
+pub use keys::{KEYS, OTHER_VARIABLES};
+pub use schema::{Key, Kind, Presence};
 pub use value::{Secret, SecretSource};
+
+/// Name of the operators' socket in `state_dir`.
+pub const SOCKET: &str = "glocal.sock";
 
 /// Checked configuration of one node. Relative paths are already joined to the directory of the file.
 #[derive(Clone, Debug)]

@@ -1,9 +1,15 @@
 //! State that all tasks of one node share.
 
+pub(crate) mod accept;
+pub mod attach;
 pub mod control_queue;
+pub mod dial_requests;
 pub mod edge_status;
 pub(crate) mod effects;
+pub mod later_incarnation;
 pub(crate) mod polling;
+pub mod reloader;
+pub mod streams;
 pub(crate) mod turns;
 
 use std::sync::Arc;
@@ -18,18 +24,19 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::attach::AttachRefusal;
+use self::control_queue::ControlHandle;
+use self::dial_requests::DialRequests;
+use self::edge_status::EdgeStatuses;
+use self::later_incarnation::LaterIncarnation;
 use self::polling::BusyPolls;
-use crate::bridge::AttachRefusal;
+use self::reloader::Reloader;
+use self::streams::Streams;
+use self::turns::Turns;
 use crate::config::Config;
-use crate::context::control_queue::ControlHandle;
-use crate::context::edge_status::EdgeStatuses;
-use crate::context::turns::Turns;
-use crate::home::Streams;
 use crate::os::clock::Clock;
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
-use crate::reload::Reloader;
-use crate::tasks::incarnation::LaterIncarnation;
 use crate::trust::{ServerCertificates, Trust};
 
 /// Handles of one running node. Cheap to clone.
@@ -51,6 +58,8 @@ pub struct Context {
     pub streams: Arc<Streams>,
     /// State of the edges.
     pub edges: Arc<EdgeStatuses>,
+    /// Edges that need a dialler.
+    pub dial_requests: Arc<DialRequests>,
     /// Reloader of bundle and configuration.
     pub reloader: Arc<Reloader>,
     /// Notified after every change, and when the shutdown begins. Tasks with a connection then check it again.
@@ -143,30 +152,6 @@ impl Gauge {
     pub fn value(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
-}
-
-/// Snapshot of the control task's state.
-#[derive(Clone, Debug, Default)]
-pub struct Inspection {
-    /// Subscriptions of local sessions.
-    pub subscriptions: usize,
-    /// Filters received from other brokers, by tenant.
-    pub remote_filters: Vec<(String, usize)>,
-    /// Other brokers with subscribers, by tenant.
-    pub present: Vec<(String, usize)>,
-    /// Edges of the fabric, with their state as this node knows it.
-    pub edges: Vec<KnownEdge>,
-}
-
-/// Edge of the fabric.
-#[derive(Clone, Debug, serde::Serialize)]
-pub struct KnownEdge {
-    /// Name of the edge.
-    pub name: String,
-    /// Brokers at its two ends.
-    pub ends: [String; 2],
-    /// Cost of the edge; `null` if it is not up.
-    pub cost: Option<u32>,
 }
 
 impl Context {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::UDP_BUFFER_BYTES;
 use glocal_engine::driver::Driver;
 use glocal_engine::session::advisory::Advisor;
 use tokio::net::TcpListener;
@@ -19,10 +18,10 @@ use crate::bridge::runtime::BridgeRuntime;
 use crate::config::Config;
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
+use crate::context::streams::{self, Streams};
 use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
-use crate::home as streams;
-use crate::home::Streams;
+use crate::home;
 use crate::net::handshakes::Handshakes;
 use crate::net::sockets;
 use crate::ops::admin;
@@ -32,7 +31,7 @@ use crate::os::live::Live;
 use crate::os::state::{StateLock, write_atomically};
 use crate::reload;
 use crate::session::listener;
-use crate::session::listener::nats::Carrier;
+use crate::session::listener::carrier::Carrier;
 use crate::start::{Listening, Prepared, StartError};
 use crate::tasks::{control_task, incarnation, log_summary, reliable_task};
 use crate::trust::{ServerCertificates, Trust, tls};
@@ -96,6 +95,7 @@ impl Node {
             config: Live::new(config),
             trust,
             reloader: Arc::new(reloader),
+            dial_requests: Arc::default(),
             changes: Changes::default(),
             bridges: bridges.clone(),
             bridge_threads,
@@ -193,16 +193,14 @@ async fn start_owners(
     // The control half must outlive all other tasks, because they send commands to it while they end.
     let control = control_task::run(driver, queue, context.clock, CancellationToken::new());
     tokio::spawn(watch("the control half", control, broken.clone()));
-    context.tasks.spawn(watch("the home of streams", streams::run(context.clone(), requests), broken.clone()));
+    context.tasks.spawn(watch("the home of streams", home::run(context.clone(), requests), broken.clone()));
     context.streams.started().await;
     broken
 }
 
 /// Starts the tasks that maintain edges, acknowledged messages, files and the incarnation.
 fn start_maintenance(context: &Context) {
-    for link in context.shared.links().iter() {
-        context.tasks.spawn_on(bridge::keep_dialled(context.clone(), link.edge().key()), &context.bridge_threads);
-    }
+    bridge::start_diallers(context);
     context.tasks.spawn(reliable_task::run(context.clone()));
     context.tasks.spawn(reload::watch(context.clone()));
     context.tasks.spawn(log_summary::run(context.clone()));
@@ -267,29 +265,15 @@ fn quic_endpoints(
 ) -> Result<(quinn::Endpoint, quinn::Endpoint), StartError> {
     let native = tls::native_quic_server_config(trust)?;
     let lasting = |endpoint, port| tls::with_lasting_resets(endpoint, trust.now().identity(), port);
-    let native = endpoint(config.native_quic, Some(native), lasting(quinn::EndpointConfig::default(), "clients"))
-        .map_err(listen("quic_port", config.native_quic))?;
+    let native =
+        sockets::endpoint(config.native_quic, Some(native), lasting(quinn::EndpointConfig::default(), "clients"))
+            .map_err(listen("quic_port", config.native_quic))?;
     let bridges = tls::bridge_server_config(trust, Arc::clone(certificates))?;
     // The endpoint belongs to the runtime in which it is created.
     let _guard = bridge_threads.enter();
-    let bridges = endpoint(config.bridge, Some(bridges), lasting(tls::bridge_endpoint_config(), "bridges"))
+    let bridges = sockets::endpoint(config.bridge, Some(bridges), lasting(tls::bridge_endpoint_config(), "bridges"))
         .map_err(listen("bridge_port", config.bridge))?;
     Ok((native, bridges))
-}
-
-/// Opens a QUIC endpoint with socket buffers that can hold a burst.
-pub(crate) fn endpoint(
-    address: SocketAddr,
-    server: Option<quinn::ServerConfig>,
-    config: quinn::EndpointConfig,
-) -> std::io::Result<quinn::Endpoint> {
-    let socket = sockets::udp(address)?;
-    let buffers = socket2::SockRef::from(&socket);
-    // The system may grant less. quinn then loses more packets in a burst.
-    let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
-    let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
-    let runtime = quinn::default_runtime().ok_or_else(|| std::io::Error::other("no async runtime"))?;
-    quinn::Endpoint::new(config, server, socket, runtime)
 }
 
 /// Announces the addresses of the node in the ready file and in the log.

@@ -3,127 +3,40 @@
 //! Every update is read, verified and prepared before anything changes. A refused update has no effect. A newer bundle is stored,
 //! and then applied to all connections: sessions and bridges are checked again. An edge stops carrying removed tenants at once,
 //! and carries added ones when both ends agree. Only one update runs at a time.
-
-use std::sync::Arc;
-
-use glocal_core::access::bundle::{Bundle, Holding, Piece, SignedHead, Standing, TenantChanges};
-use glocal_core::limits::EDGE_KEYS_MAX;
-use glocal_core::mesh::edge::EdgeKey;
-use glocal_core::mesh::routes::Brokers;
-use glocal_core::name::Label;
-use glocal_core::tenant::Tenants;
-use glocal_core::time::{Time, UnixTime};
-use glocal_engine::driver::{Change, Command, Renewal};
-use glocal_engine::shared::Shared;
-use glocal_engine::shared::link::Link;
-use tokio::sync::Mutex;
-
-use crate::bridge;
-use crate::config::{Config, EdgeConfig, EdgeMode};
-use crate::context::Context;
-use crate::start;
-use crate::trust::{BundleSigner, Trust, TrustError, unix_now};
+//!
+//! This folder has the actions of the [`Reloader`]. Its state is part of the [`Context`].
 
 mod administration;
 mod awaited;
 mod bundle_file;
 mod configuration;
-mod files;
 mod identity;
-mod pending;
-mod refusal;
 mod resign;
 mod restore;
-pub(crate) mod stored;
 mod watch;
+
+use std::sync::Arc;
+
+use glocal_core::access::bundle::{Bundle, Holding, Piece, SignedHead, Standing};
+use glocal_core::limits::EDGE_KEYS_MAX;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::mesh::routes::Brokers;
+use glocal_core::name::Label;
+use glocal_core::tenant::Tenants;
+use glocal_engine::driver::{Change, Command, Renewal};
+use glocal_engine::shared::link::Link;
+
+use crate::config::{Config, EdgeConfig, EdgeMode};
+use crate::context::Context;
+use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
+use crate::start::{self, stored};
+use crate::trust::{Trust, TrustError, unix_now};
 
 pub use awaited::{AwaitedSection, awaited, sources};
 pub use configuration::{Report, reloadable_keys};
-pub(crate) use files::Files;
-pub use pending::Pending;
-pub use refusal::{BundleRefusal, BundleRefusals, Refused, RefusedBundle};
-pub use resign::Resigner;
 pub(crate) use watch::watch;
 
-/// Current bundle and configuration, with the functions that update them.
-#[derive(Debug)]
-pub struct Reloader {
-    held: Mutex<Held>,
-    /// Copy of the current bundle for readers.
-    holding: crate::os::live::Live<Holding>,
-    overrides: Vec<(String, String)>,
-    resigner: Option<Resigner>,
-    /// Counters of refused updates.
-    pub refusals: BundleRefusals,
-    /// Updates that are tried again.
-    pub pending: Pending,
-    files: Arc<parking_lot::Mutex<Files>>,
-    /// Digest of the head in the bundle file, when the file was last accepted or at the start.
-    accepted_file: parking_lot::Mutex<Option<[u8; 32]>>,
-    tenant_changes: parking_lot::Mutex<TenantChanges>,
-}
-
-#[derive(Debug)]
-struct Held {
-    /// Configuration as it was read, without the changes of [`start::with_known_edges`].
-    raw: Arc<Config>,
-    holding: Holding,
-    links: Vec<Arc<Link>>,
-    epoch: u64,
-    /// Time at which the next grant expires.
-    grant_end: Option<UnixTime>,
-    /// Epoch and version of the newest bundle of this fabric that was verified, even if it was refused.
-    newest_seen: (u64, u64),
-}
-
 impl Reloader {
-    /// Creates the reloader. The state in `files` must be older than the contents that were read.
-    pub(crate) fn new(
-        raw: Arc<Config>,
-        holding: Holding,
-        shared: &Shared,
-        files: Files,
-        signer: Option<BundleSigner>,
-    ) -> Self {
-        let links = shared.links().iter().cloned().collect();
-        let live = crate::os::live::Live::new(Arc::new(holding.clone()));
-        let newest_seen = shared.bundle();
-        let epoch = shared.policy().epoch();
-        let grant_end = shared.tenants().next_grant_end();
-        let held = Mutex::new(Held { raw, holding, links, epoch, grant_end, newest_seen });
-        Self {
-            held,
-            holding: live,
-            overrides: Vec::new(),
-            resigner: signer.map(Resigner::new),
-            refusals: BundleRefusals::default(),
-            pending: Pending::default(),
-            files: Arc::new(files.into()),
-            accepted_file: parking_lot::Mutex::default(),
-            tenant_changes: parking_lot::Mutex::default(),
-        }
-    }
-
-    /// Takes over the findings about the configured and the stored bundle at the start.
-    pub(crate) fn with_findings(mut self, findings: stored::Findings, now: Time) -> Self {
-        if let Some(refused) = &findings.refused {
-            self.refusals.record(refused, &findings.file, now);
-        }
-        self.refusals.set_file(&findings.file, findings.refused.is_some());
-        self.accepted_file = findings.accepted.into();
-        self.tenant_changes = findings.tenant_changes.into();
-        self
-    }
-
-    pub(crate) fn set_overrides(&mut self, overrides: Vec<(String, String)>) {
-        self.overrides = overrides;
-    }
-
-    /// Returns the current bundle with its sections.
-    pub fn holding(&self) -> Arc<Holding> {
-        self.holding.now()
-    }
-
     /// Applies a bundle whose signature was verified. `complete` is true if it contains all sections that this node
     /// should have. Returns true if anything has changed.
     ///
@@ -274,7 +187,7 @@ impl Held {
         context.edges.add(self.links.iter().skip(first_new).map(|link| Arc::clone(link.edge())));
         self.enforce(context, &bundle, tenants, brokers).await;
         for link in dialled {
-            context.tasks.spawn_on(bridge::keep_dialled(context.clone(), link.edge().key()), &context.bridge_threads);
+            context.dial_requests.push(link.edge().key());
         }
         self.raw = raw;
         self.holding = next;

@@ -3,6 +3,11 @@
 //! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read
 //! while a write waits. Messages for the client wait in the session's bounded lanes.
 
+pub(crate) mod listener;
+mod presence;
+mod pump;
+mod read_buffer;
+
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -32,11 +37,6 @@ use crate::context::{Context, turns};
 use crate::net::handshakes::Place;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
-
-pub(crate) mod listener;
-mod presence;
-mod pump;
-mod read_buffer;
 
 use presence::Presence;
 use pump::{Doing, Event, Pump};

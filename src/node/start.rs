@@ -1,5 +1,10 @@
 //! Start of a node. Everything is read and checked before the first port is opened. Each error names its file or key.
 
+mod check;
+mod edges;
+pub(crate) mod older_file;
+pub(crate) mod stored;
+
 use std::error::Error;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,17 +27,13 @@ use glocal_engine::shared::Shared;
 use glocal_engine::shared::link::Link;
 
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Problem};
+use crate::context::reloader::{Files, Reloader};
 use crate::os::clock::Clock;
 use crate::os::live::Live;
 use crate::os::state::{self, StateError, StateLock};
-use crate::reload::stored::{newest_with_findings, store};
-use crate::reload::{Files, Reloader};
 use crate::trust::{
     self, BundleSigner, CredentialError, Flaw, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions, unix_now,
 };
-
-mod check;
-mod edges;
 
 pub use check::{Findings, check_files};
 pub(crate) use edges::{remarks, with_known_edges};
@@ -176,7 +177,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     let now = unix_now();
     let roots = roots(&config, now)?;
     let identity = identity(&config)?;
-    let (holding, findings) = newest_with_findings(&config, &roots, now)?;
+    let (holding, findings) = stored::newest_with_findings(&config, &roots, now)?;
     if let ClientAuth::AnonymousAs(tenant) = &config.clients {
         tracing::warn!(%tenant, "clients without a certificate are accepted as tenant '{tenant}' (anonymous_tenant)");
     }
@@ -191,7 +192,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     check_shared(&config, &bundle)?;
     let lock = state::prepare(&config.state_dir)?;
     if !holding.earlier().is_empty()
-        && let Err(error) = store(&config, &holding)
+        && let Err(error) = stored::store(&config, &holding)
     {
         tracing::warn!(
             "{}: {error}: the list of awaited sections will be lost at a restart",
@@ -201,7 +202,8 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     let incarnation = state::next_incarnation(&config.state_dir)?;
     let clock = Clock::start();
     let (shared, driver) = assemble(&config, &trust, incarnation, clock)?;
-    let reloader = Reloader::new(raw, holding, &shared, files, signer).with_findings(findings, clock.now());
+    let reloader = Reloader::new(raw, holding, &shared, files, signer);
+    findings.hand_to(&reloader, clock.now());
     Ok(Prepared { config: Arc::new(config), trust, shared, driver, clock, reloader, lock })
 }
 
@@ -209,7 +211,7 @@ impl Prepared {
     /// Sets the overrides with which the configuration was loaded. A reload applies them again.
     #[must_use]
     pub fn with_overrides(mut self, overrides: Vec<(String, String)>) -> Self {
-        self.reloader.set_overrides(overrides);
+        self.reloader.overrides = overrides;
         self
     }
 }

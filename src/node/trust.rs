@@ -5,19 +5,11 @@
 //! has verified and that the bundle admits. Its issuer is taken from the verified path, not from the presented chain.
 //! Names come from the certificate only. A bad certificate never counts as a missing one.
 
-use std::sync::Arc;
-
-use glocal_core::access::bundle::{Bundle, Connection};
-use glocal_core::access::identity::{KeyId, LeafName, Principal, Role};
-use glocal_core::deny::Deny;
-use glocal_core::name::{NodeId, TenantId};
-use glocal_core::time::UnixTime;
-use rustls_pki_types::CertificateDer;
-
 mod chain_cache;
 mod credential;
 mod link;
 mod peer;
+mod provider;
 mod refusal;
 mod signed;
 mod signing;
@@ -26,6 +18,15 @@ mod tenant_leaf;
 pub(crate) mod testing;
 pub mod tls;
 mod verifier;
+
+use std::sync::Arc;
+
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{KeyId, LeafName, Principal, Role};
+use glocal_core::deny::Deny;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use rustls_pki_types::CertificateDer;
 
 pub(crate) use credential::Flaw;
 pub use credential::{CredentialError, NodeIdentity, load_roots};

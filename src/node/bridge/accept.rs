@@ -10,9 +10,9 @@ use glocal_wire::control::Control;
 use super::control_stream::{ControlStream, not_a_hello};
 use super::{Candidate, Ended, close, dedicated, note, run};
 use crate::context::Context;
+use crate::context::accept::accepted_quic;
 use crate::context::edge_status::Failure;
 use crate::net::handshakes::{Handshakes, Place};
-use crate::session::listener::accepted_quic;
 use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep

@@ -7,9 +7,14 @@
 //! [`TenantConnections`] belongs to the task of the bridge, and admits connections. Each connection has a task of its
 //! own, which runs only after it was admitted.
 
+mod attach;
+mod codes;
+mod dial;
+mod pump;
+mod serve;
+
 use std::sync::Arc;
 
-use glocal_core::access::identity::{KeyId, Principal};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{TENANT_ATTACHES_MAX, TENANT_ATTACHES_PER_MINUTE_MAX};
 use glocal_core::mesh::edge::TenantSet;
@@ -17,117 +22,22 @@ use glocal_core::time::Time;
 use glocal_engine::bridge::dedicated::Dedicated;
 use glocal_engine::shared::link::Link;
 use hashbrown::HashMap;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use self::serve::Place;
+use super::Candidate;
 use crate::context::Context;
+use crate::context::attach::queues::TenantQueues;
+use crate::context::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
 use crate::context::edge_status::EdgeStatus;
-use crate::os::reasons::reasons;
-use serve::Place;
-
-mod attach;
-mod codes;
-mod dial;
-mod pump;
-mod serve;
 
 pub(super) use attach::accept;
-pub(super) use pump::{Ways, run as pump};
+pub(super) use pump::run as pump;
 
 /// One minute, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
-
-reasons! {
-    /// Reason why the connection of a tenant is refused.
-    pub(crate) enum AttachRefusal {
-        /// No bridge of a dedicated edge to this peer is up, or the frame names another bridge.
-        NoBridge = "no-bridge",
-        /// The peer of this connection does not hold the bridge.
-        Proof = "proof",
-        /// The edge does not carry this tenant. The answer is the same if the tenant does not exist.
-        Tenant = "edge-tenant",
-        /// The certificate is neither the certificate of the bridge nor one of the tenant.
-        Certificate = "certificate",
-        /// A connection that was dialled later exists.
-        Older = "older",
-        /// The tenant has opened too many connections within a minute.
-        TooOften = "too-often",
-    }
-}
-
-impl AttachRefusal {
-    const fn text(self) -> &'static str {
-        match self {
-            Self::NoBridge => "no bridge of a dedicated edge has this number",
-            Self::Proof => "the connection does not prove that it belongs to the bridge",
-            Self::Tenant => "the tenant is not allowed on this edge",
-            Self::Certificate => "the certificate is neither that of the bridge nor one of the tenant",
-            Self::Older => "the tenant has a newer connection",
-            Self::TooOften => "the tenant's connection is replaced too often",
-        }
-    }
-}
-
-/// The bridge that tenants' connections belong to.
-#[derive(Clone, Debug)]
-pub(crate) struct AttachPoint {
-    /// Incarnation of the dialler, and number of its dial.
-    age: (u64, u64),
-    connection: quinn::Connection,
-    /// True if this side dialled the bridge.
-    dialled: bool,
-    /// Key in the peer's certificate on the bridge.
-    key: Option<KeyId>,
-    peer: Arc<Principal>,
-    events: mpsc::Sender<Event>,
-    /// Notified after each event.
-    stir: Arc<Notify>,
-    ways: Arc<Ways>,
-}
-
-impl AttachPoint {
-    /// Sends an event to the task of the bridge. Waits for room in the queue.
-    async fn send(&self, event: Event) {
-        if self.events.send(event).await.is_ok() {
-            self.stir.notify_one();
-        }
-    }
-
-    /// Waits until the bridge admits a connection. The bridge answers every request, unless it has ended.
-    async fn admit(&self, tenant: TenantKey, number: u64) -> Result<Go, AttachRefusal> {
-        let (go, admitted) = oneshot::channel();
-        self.send(Event::Attach(Attach { tenant, number, go })).await;
-        admitted.await.unwrap_or(Err(AttachRefusal::NoBridge))
-    }
-}
-
-/// Event from a tenant's connection for the task of the bridge.
-#[derive(Debug)]
-enum Event {
-    /// Request to admit a connection.
-    Attach(Attach),
-    /// The connection with this tenant and number has ended, and reads no more data.
-    Ended(TenantKey, u64),
-}
-
-#[derive(Debug)]
-struct Attach {
-    tenant: TenantKey,
-    /// A higher number is newer.
-    number: u64,
-    go: oneshot::Sender<Result<Go, AttachRefusal>>,
-}
-
-/// Admission of a connection.
-#[derive(Debug)]
-struct Go {
-    /// Ends the connection.
-    cancel: CancellationToken,
-    /// Held until the connection reads no more data.
-    _token: TaskTrackerToken,
-}
 
 #[derive(Debug)]
 struct Slot {
@@ -174,15 +84,22 @@ impl TenantConnections {
         status: &Arc<EdgeStatus>,
         link: &Arc<Link>,
         allowed: &TenantSet,
-        bridge: (quinn::Connection, Arc<Principal>, Option<KeyId>),
-        (age, dialled): ((u64, u64), bool),
+        bridge: &Candidate,
+        dial: DialId,
     ) -> Self {
-        let (connection, peer, key) = bridge;
         let (sender, events) = mpsc::channel(TENANT_ATTACHES_MAX);
-        let stir = Arc::default();
-        let ways = Arc::default();
-        let point = AttachPoint { age, connection, dialled, key, peer, events: sender, stir, ways };
-        if !dialled {
+        let point = AttachPoint {
+            dial,
+            connection: bridge.connection.clone(),
+            dialled: bridge.dialled.is_some(),
+            key: bridge.chain.leaf_key(),
+            peer: Arc::clone(&bridge.principal),
+            events: sender,
+            wake: Arc::default(),
+            queues: Arc::default(),
+        };
+        // Only the end that dialled the bridge opens tenants' connections, so only the other end accepts them.
+        if !point.dialled {
             *status.attach.lock() = Some(point.clone());
         }
         Self {
@@ -205,13 +122,13 @@ impl TenantConnections {
     }
 
     /// Returns the queues from the pump to the tenants' connections.
-    pub(super) const fn ways(&self) -> &Arc<Ways> {
-        &self.point.ways
+    pub(super) const fn queues(&self) -> &Arc<TenantQueues> {
+        &self.point.queues
     }
 
     /// Returns the notification for events that [`Self::gather`] handles.
-    pub(super) fn stir(&self) -> Arc<Notify> {
-        Arc::clone(&self.point.stir)
+    pub(super) fn wake(&self) -> Arc<Notify> {
+        Arc::clone(&self.point.wake)
     }
 
     /// Returns the time at which [`Self::gather`] must be called even without an event.
@@ -254,7 +171,7 @@ impl TenantConnections {
     pub(super) fn start(&mut self) -> bool {
         for (attach, cancel) in self.starting.drain(..) {
             // A connection that has ended meanwhile sends an event of its own.
-            let _ = attach.go.send(Ok(Go { cancel, _token: self.tasks.token() }));
+            let _ = attach.go.send(Ok(Admission { cancel, _token: self.tasks.token() }));
         }
         !self.waiting.is_empty()
     }
@@ -372,7 +289,7 @@ impl TenantConnections {
 
     /// Ends every connection. Returns when no connection reads data any more.
     pub(super) async fn end(mut self) {
-        self.status.attach.lock().take_if(|point| point.age == self.point.age);
+        self.status.attach.lock().take_if(|point| point.dial == self.point.dial);
         self.cancel.cancel();
         self.starting.clear();
         self.waiting.clear();

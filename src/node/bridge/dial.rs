@@ -1,7 +1,6 @@
 //! Keeps the bridge of one edge up, with jittered pauses between attempts.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,15 +25,29 @@ const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge
 
 static DIALS: AtomicU64 = AtomicU64::new(1);
 
-/// Dials an edge again whenever it is down, until the edge is removed or the node ends. The addresses come from the
-/// current configuration, which may have none.
-///
-/// The future is boxed because a bridge may receive a bundle with further edges.
-pub(crate) fn keep_dialled(context: Context, edge: EdgeKey) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    Box::pin(dial_on(context, edge))
+/// Starts a dialler for each edge of the node, and for each edge that a reload adds.
+pub(crate) fn start_diallers(context: &Context) {
+    for link in context.shared.links().iter() {
+        spawn_dialler(context, link.edge().key());
+    }
+    context.tasks.spawn(serve_dial_requests(context.clone()));
 }
 
-async fn dial_on(context: Context, edge: EdgeKey) {
+async fn serve_dial_requests(context: Context) {
+    while let Some(edges) = context.stop.run_until_cancelled(context.dial_requests.take()).await {
+        for edge in edges {
+            spawn_dialler(&context, edge);
+        }
+    }
+}
+
+fn spawn_dialler(context: &Context, edge: EdgeKey) {
+    context.tasks.spawn_on(Box::pin(keep_dialled(context.clone(), edge)), &context.bridge_threads);
+}
+
+/// Dials an edge again whenever it is down, until the edge is removed or the node ends. The addresses come from the
+/// current configuration, which may have none.
+async fn keep_dialled(context: Context, edge: EdgeKey) {
     let Some(status) = context.edges.get(edge) else { return };
     let status = &*status;
     let mut changes = context.changes.subscribe();

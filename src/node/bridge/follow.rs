@@ -20,7 +20,7 @@ use super::{Ended, own_macs};
 use crate::config::{Config, TenantSet};
 use crate::context::Context;
 use crate::context::edge_status::Failure;
-use crate::reload::{BundleRefusal, Refused};
+use crate::context::reloader::{BundleRefusal, Refused};
 use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_head};
 
 /// Maximum number of sections that are applied together.
@@ -70,16 +70,16 @@ impl<'b> Follower<'b> {
     }
 
     /// Waits for an event of the tenants' connections. Cancel-safe.
-    pub(super) fn stirred(&self) -> impl Future<Output = ()> + use<> {
-        let wake = self.tenants.as_ref().map(|tenants| (tenants.stir(), tenants.wake_at()));
+    pub(super) fn woken(&self) -> impl Future<Output = ()> + use<> {
+        let wake = self.tenants.as_ref().map(|tenants| (tenants.wake(), tenants.wake_at()));
         let clock = self.context.clock;
         async move {
             match wake {
-                Some((stir, Some(at))) => tokio::select! {
-                    () = stir.notified() => {}
+                Some((wake, Some(at))) => tokio::select! {
+                    () = wake.notified() => {}
                     () = tokio::time::sleep_until(clock.instant(at)) => {}
                 },
-                Some((stir, None)) => stir.notified().await,
+                Some((wake, None)) => wake.notified().await,
                 None => std::future::pending().await,
             }
         }

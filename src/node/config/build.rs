@@ -11,12 +11,12 @@ use glocal_core::quota::rate::RateBounds;
 use glocal_settings::join;
 
 use super::glob::TenantSet;
-use super::walk::{Table, Walker};
+use super::table::Table;
+use super::walk::Walker;
 use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, EdgeConfig, EdgeMode, Loaded, LogFormat, NodeRole, Note, Place,
-    Problem, TenantCertificate,
+    Problem, SOCKET, TenantCertificate,
 };
-use crate::ops::admin::SOCKET;
 
 /// Cresco's default for `global_controller_port`.
 const CRESCO_DISCOVERY_PORT: u16 = 32_005;

@@ -1,67 +1,19 @@
 //! Converts one raw value to a checked value, by the kind of its key.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use glocal_core::access::pem::looks_like_key;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
-use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId, check_host};
+use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{Raw, RawValue, shown, suggest};
 
 use super::glob::TenantGlob;
-use super::keys::Key;
-use super::kind::Kind;
+use super::schema::{Key, Kind};
+use super::table::Value;
 use super::value::{Secret, SecretSource, shared_name};
-use super::walk::Table;
 use super::{Place, Problem};
-
-/// Type that a checked value can have.
-pub(super) trait FromValue: Sized {
-    /// Returns the value if it has this type.
-    fn from_value(value: &Value) -> Option<Self>;
-}
-
-/// Declares the types of checked values. Each type belongs to one variant.
-macro_rules! values {
-    ($($variant:ident: $type:ty;)*) => {
-        /// Checked value.
-        #[derive(Clone, Debug, PartialEq)]
-        pub(super) enum Value { $($variant($type),)* List(Vec<Value>) }
-
-        $(impl FromValue for $type {
-            fn from_value(value: &Value) -> Option<Self> {
-                if let Value::$variant(value) = value { Some(value.clone()) } else { None }
-            }
-        })*
-    };
-}
-
-values! {
-    Bool: bool;
-    Integer: u64;
-    Word: &'static str;
-    Text: String;
-    Label: Label;
-    Node: NodeId;
-    Tenant: TenantId;
-    Glob: TenantGlob;
-    Name: OwnedName;
-    Sink: Sink;
-    Ip: IpAddr;
-    Listen: Option<SocketAddr>;
-    Address: HostPort;
-    Path: PathBuf;
-    Secret: SecretSource;
-    Table: Table;
-}
-
-impl<T: FromValue> FromValue for Vec<T> {
-    fn from_value(value: &Value) -> Option<Self> {
-        if let Value::List(items) = value { items.iter().map(T::from_value).collect() } else { None }
-    }
-}
 
 /// Context of a conversion, with the list for its errors.
 pub(super) struct Context<'a> {

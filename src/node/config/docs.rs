@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use glocal_settings::join;
 
-use super::keys::{FILE_SUFFIX, KEYS, Key, OTHER_VARIABLES, Presence};
-use super::kind::Kind;
+use super::keys::{FILE_SUFFIX, KEYS, OTHER_VARIABLES};
+use super::schema::{Key, Kind, Presence};
 
 /// Returns the text of `docs/CONFIG.md`.
 #[must_use]

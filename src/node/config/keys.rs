@@ -8,49 +8,7 @@ use glocal_core::limits::{
 };
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
 
-use super::kind::Kind;
-
-/// Meaning of an absent key.
-#[derive(Clone, Copy, Debug)]
-pub enum Presence {
-    /// The key must be given.
-    Required,
-    /// The key has this default, written as in an environment variable.
-    Default(&'static str),
-    /// The key has no value. The text describes the effect.
-    Absent(&'static str),
-}
-
-/// One configuration key.
-#[derive(Clone, Copy, Debug)]
-pub struct Key {
-    /// Name in the file. In the environment, it is in upper case after `GLOCAL_` or `CRESCO_`.
-    pub name: &'static str,
-    /// Kind of the value.
-    pub kind: Kind,
-    /// Meaning of an absent key.
-    pub presence: Presence,
-    /// True if Cresco has a key with this name.
-    pub cresco: bool,
-    /// Description in whole sentences.
-    pub doc: &'static str,
-}
-
-impl Key {
-    const fn new(name: &'static str, kind: Kind, presence: Presence, doc: &'static str) -> Self {
-        Self { name, kind, presence, cresco: false, doc }
-    }
-
-    const fn cresco(mut self) -> Self {
-        self.cresco = true;
-        self
-    }
-
-    /// Returns true if the value is secret, so that `<name>_file` exists.
-    pub(crate) const fn is_secret(&self) -> bool {
-        matches!(self.kind, Kind::SecretPem)
-    }
-}
+use super::schema::{Key, Kind, Presence};
 
 /// Suffix of keys that contain the path of a secret's file.
 pub(super) const FILE_SUFFIX: &str = "_file";

@@ -5,51 +5,18 @@ use std::path::Path;
 
 use glocal_settings::{Entry, Parsed, Raw, RawValue, join, suggest};
 
-use super::convert::{Context, FromValue, Value, convert, convert_secret_file};
+use super::convert::{Context, convert, convert_secret_file};
 use super::cresco::ignored;
-use super::keys::{FILE_SUFFIX, KEYS, Key, OTHER_VARIABLES, Presence};
-use super::kind::Kind;
+use super::keys::{FILE_SUFFIX, KEYS, OTHER_VARIABLES};
 use super::kubernetes::is_service_variable;
+use super::schema::{Key, Kind, Presence};
+use super::table::{Slot, Table, Value};
 use super::{Note, Place, Problem};
 
 /// Prefix of Glocal's environment variables.
 pub(super) const GLOCAL_PREFIX: &str = "GLOCAL_";
 /// Prefix of Cresco's environment variables.
 pub(super) const CRESCO_PREFIX: &str = "CRESCO_";
-
-/// Checked keys of one table.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Table {
-    /// Line of the table's header; 1 for the file itself.
-    pub(super) line: usize,
-    slots: BTreeMap<&'static str, Slot>,
-}
-
-/// Value and source of one key.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Slot {
-    value: Option<Value>,
-    /// Source of the value; `None` for a default.
-    place: Option<Place>,
-}
-
-impl Table {
-    /// Returns the checked value of a key, or its default. Returns `None` if the key has no value, a bad one, or one of
-    /// another type.
-    pub(super) fn get<T: FromValue>(&self, key: &str) -> Option<T> {
-        T::from_value(self.slots.get(key)?.value.as_ref()?)
-    }
-
-    /// Returns an integer in a type that holds the range of its key.
-    pub(super) fn integer<T: TryFrom<u64>>(&self, key: &str) -> Option<T> {
-        T::try_from(self.get(key)?).ok()
-    }
-
-    /// Returns the source of a key, even if its value is bad.
-    pub(super) fn given(&self, key: &str) -> Option<&Place> {
-        self.slots.get(key)?.place.as_ref()
-    }
-}
 
 /// Unchecked value with its source.
 struct Candidate {

@@ -13,7 +13,29 @@ use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::context::Inspection;
+/// Snapshot of the control task's state.
+#[derive(Clone, Debug, Default)]
+pub struct Inspection {
+    /// Subscriptions of local sessions.
+    pub subscriptions: usize,
+    /// Filters received from other brokers, by tenant.
+    pub remote_filters: Vec<(String, usize)>,
+    /// Other brokers with subscribers, by tenant.
+    pub present: Vec<(String, usize)>,
+    /// Edges of the fabric, with their state as this node knows it.
+    pub edges: Vec<KnownEdge>,
+}
+
+/// Edge of the fabric.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct KnownEdge {
+    /// Name of the edge.
+    pub name: String,
+    /// Brokers at its two ends.
+    pub ends: [String; 2],
+    /// Cost of the edge; `null` if it is not up.
+    pub cost: Option<u32>,
+}
 
 /// Commands that are applied in order. The answer is sent when all have taken effect.
 #[derive(Debug)]

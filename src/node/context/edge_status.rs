@@ -11,7 +11,7 @@ use glocal_core::time::Time;
 use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 
-use crate::bridge::AttachPoint;
+use super::attach::{AttachPoint, DialId};
 use crate::os::reasons::reasons;
 
 reasons! {
@@ -90,8 +90,8 @@ impl State {
 /// Bridge that holds an edge now.
 #[derive(Clone, Debug)]
 pub struct Holder {
-    /// Incarnation of the dialler, and number of its dial.
-    pub age: (u64, u64),
+    /// Dial that made the bridge.
+    pub dial: DialId,
     /// True if this side dialled.
     pub dialled: bool,
     /// Token that ends the bridge.

@@ -5,6 +5,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use glocal_core::limits::UDP_BUFFER_BYTES;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
@@ -27,8 +28,23 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// The system's error.
-pub(crate) fn udp(address: SocketAddr) -> io::Result<UdpSocket> {
+fn udp(address: SocketAddr) -> io::Result<UdpSocket> {
     bind(address, Type::DGRAM).map(Into::into)
+}
+
+/// Opens a QUIC endpoint with socket buffers that can hold a burst.
+pub(crate) fn endpoint(
+    address: SocketAddr,
+    server: Option<quinn::ServerConfig>,
+    config: quinn::EndpointConfig,
+) -> io::Result<quinn::Endpoint> {
+    let socket = udp(address)?;
+    let buffers = socket2::SockRef::from(&socket);
+    // The system may grant less. quinn then loses more packets in a burst.
+    let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
+    let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
+    let runtime = quinn::default_runtime().ok_or_else(|| io::Error::other("no async runtime"))?;
+    quinn::Endpoint::new(config, server, socket, runtime)
 }
 
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {

@@ -18,11 +18,10 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
+use crate::config::SOCKET;
 use crate::context::Context;
 use crate::ops::reports;
 
-/// Name of the socket in `state_dir`.
-pub const SOCKET: &str = "glocal.sock";
 /// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
 

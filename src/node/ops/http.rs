@@ -18,10 +18,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
+use crate::context::accept::accepted;
 use crate::net::handshakes::Handshakes;
 use crate::ops::metrics;
 use crate::reload::awaited;
-use crate::session::listener::accepted;
 use crate::trust::unix_now;
 
 /// Content type of the OpenMetrics text format.

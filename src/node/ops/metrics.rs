@@ -17,12 +17,13 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::bridge::AttachRefusal;
 use crate::context::Context;
+use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::{EdgeStatus, Failure};
-use crate::home::Figures;
+use crate::context::reloader::BundleRefusal;
+use crate::context::streams::Figures;
 use crate::ops::telemetry;
-use crate::reload::{BundleRefusal, awaited};
+use crate::reload::awaited;
 
 /// Renders all metrics of the node.
 ///

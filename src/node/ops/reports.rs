@@ -17,9 +17,11 @@ use glocal_engine::shared::link::Link;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::context::Context;
+use crate::context::control_queue::KnownEdge;
 use crate::context::edge_status::{EdgeStatus, State};
-use crate::context::{Context, KnownEdge};
-use crate::reload::{RefusedBundle, awaited};
+use crate::context::reloader::RefusedBundle;
+use crate::reload::awaited;
 use crate::trust::unix_now;
 
 /// Time for which a report waits for the task of the home. It is well below the deadline of the request.

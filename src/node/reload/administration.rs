@@ -4,8 +4,9 @@
 //! [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new bundle. So tenants cannot
 //! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+mod desk;
+
+use std::sync::Arc;
 
 use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, successor};
 use glocal_core::access::identity::Principal;
@@ -13,49 +14,27 @@ use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS};
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;
 use glocal_wire::bundle::{encode_answer, encode_section};
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
-use super::{Held, Reloader, Resigner};
 use crate::context::Context;
+use crate::context::reloader::resigner::{Administration, Served, Waiting};
+use crate::context::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
-
-mod desk;
-
-/// Changes that wait for the next bundle, and the open desks.
-#[derive(Debug, Default)]
-pub(super) struct Administration {
-    desks: Mutex<BTreeSet<TenantId>>,
-    /// Last bundle that was searched, and its tenants that need a desk. Most of 100,000 tenants need none.
-    served: Mutex<(Weak<Bundle>, Vec<TenantId>)>,
-    waiting: Mutex<Vec<Waiting>>,
-    /// Earliest time of the next bundle with changes.
-    not_before: Mutex<Time>,
-}
 
 impl Administration {
     fn open_desks(&self, context: &Context) {
         let bundle = Arc::clone(context.trust().bundle());
         let mut served = self.served.lock();
-        if served.0.as_ptr() != Arc::as_ptr(&bundle) {
+        if served.bundle.as_ptr() != Arc::as_ptr(&bundle) {
             let tenants = bundle.sections().map(|section| &section.tenant);
-            *served =
-                (Arc::downgrade(&bundle), tenants.filter(|tenant| serves(&bundle, context, tenant)).cloned().collect());
+            let tenants = tenants.filter(|tenant| serves(&bundle, context, tenant)).cloned().collect();
+            *served = Served { bundle: Arc::downgrade(&bundle), tenants };
         }
-        for tenant in &served.1 {
+        for tenant in &served.tenants {
             if self.desks.lock().insert(tenant.clone()) {
                 context.tasks.spawn(context.turns.run(desk::serve(context.clone(), tenant.clone())));
             }
         }
     }
-}
-
-/// Change that waits for the next bundle.
-#[derive(Debug)]
-struct Waiting {
-    administrator: Principal,
-    change: TenantChange,
-    done: oneshot::Sender<Result<(), String>>,
 }
 
 /// Returns true if this node signs the changes of the tenant's administrators.

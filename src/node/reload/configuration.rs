@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::refusal::CONFIGURATION;
-use super::{Refused, Reloader, names};
+use super::names;
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
+use crate::context::reloader::{CONFIGURATION, Refused, Reloader};
 use crate::start;
 use crate::trust::unix_now;
 
@@ -36,7 +36,7 @@ impl Report {
 
 impl Reloader {
     /// Reads the configuration, the node's certificate and the bundle file again, and applies the changes. The node
-    /// itself repeats refused updates ([`super::Pending`]).
+    /// itself repeats refused updates ([`Reloader::pending`]).
     pub async fn reload(&self, context: &Context) -> Report {
         self.pending.begin_afresh();
         // Update the known state of the files, so that the next check compares with the contents that are read now.

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{Reloader, put_in_force};
+use super::put_in_force;
 use crate::context::Context;
+use crate::context::reloader::Reloader;
 use crate::start::{self, StartError};
 use crate::trust::unix_now;
 

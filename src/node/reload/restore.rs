@@ -4,21 +4,14 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{Piece, Restored, amendment};
-use glocal_core::name::TenantId;
 use glocal_wire::bundle::encode_section;
 
-use super::resign::{Failed, Fault};
-use super::{Held, Reloader, Resigner};
 use crate::context::Context;
+use crate::context::reloader::resigner::{Failed, Fault};
+use crate::context::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
 
 impl Reloader {
-    /// Returns the tenants with changes by their administrators that the bundle in force lacks.
-    pub fn undone_tenants(&self) -> Vec<TenantId> {
-        let holding = self.holding();
-        self.tenant_changes.lock().undone(holding.bundle()).cloned().collect()
-    }
-
     /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The check of every second repeats a
     /// failed attempt.
     pub(super) async fn restore(&self, context: &Context, held: &mut Held) {
@@ -41,7 +34,7 @@ impl Reloader {
                     "the operator's bundle lacked changes of tenants; they are signed again"
                 );
             }
-            Err(failed) => resigner.failed_restoring(failed, now),
+            Err(failed) => resigner.note_failed_restoring(failed, now),
         }
     }
 

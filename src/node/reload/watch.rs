@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
 
-use super::Reloader;
 use super::awaited::Notices;
 use crate::context::Context;
+use crate::context::reloader::Reloader;
 use crate::trust::unix_now;
 
 /// Interval between the checks.

@@ -1,8 +1,11 @@
 //! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of places until its certificate
 //! is verified.
 
+pub(crate) mod carrier;
+pub(crate) mod nats;
+mod nats_ws;
+
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +18,9 @@ use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::context::accept::{accepted, accepted_quic};
 use crate::net::handshakes::{Handshakes, Place, Unfinished};
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
@@ -29,11 +32,8 @@ use crate::trust::{PeerChain, unix_now};
 #[cfg(target_os = "linux")]
 const TCP_UNSENT_BYTES: u32 = 64 * 1024;
 
-pub(crate) mod nats;
-mod nats_ws;
-
-/// Pause after the system refused a connection, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time that a QUIC client has to read the last frames of its session.
+const LAST_FRAMES: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of its own.
 async fn accept<H, F>(context: Context, listener: TcpListener, handshakes: Handshakes, handshake: H)
@@ -53,34 +53,6 @@ where
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(TCP_UNSENT_BYTES);
         context.tasks.spawn(context.turns.run(handshake(context.clone(), stream, place)));
     }
-}
-
-/// Returns the next connection. Logs errors of the system and retries. Returns `None` when `until` is cancelled.
-pub(crate) async fn accepted(
-    context: &Context,
-    listener: &TcpListener,
-    until: &CancellationToken,
-) -> Option<(TcpStream, SocketAddr)> {
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = until.cancelled() => return None,
-        };
-        match accepted {
-            Ok((stream, remote)) => return Some((stream, canonical(remote))),
-            Err(error) => {
-                if context.logs_unknown_peer() {
-                    tracing::warn!("a connection could not be accepted: {error}");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Converts an IPv4-mapped IPv6 address to the IPv4 address.
-pub(crate) fn canonical(remote: SocketAddr) -> SocketAddr {
-    SocketAddr::new(remote.ip().to_canonical(), remote.port())
 }
 
 /// Server side of one TLS connection over TCP. It is boxed because it is moved several times.
@@ -172,34 +144,6 @@ fn native(context: &Context, principal: Arc<Principal>, place: &Place) -> Native
     NativeSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(place.remote()))
 }
 
-/// Returns the next QUIC connection, with one of `max` places. Returns `None` when `until` is cancelled.
-pub(crate) async fn accepted_quic(
-    context: &Context,
-    endpoint: &quinn::Endpoint,
-    handshakes: &Handshakes,
-    max: usize,
-    until: &CancellationToken,
-) -> Option<(quinn::Incoming, Box<Place>)> {
-    loop {
-        let incoming = tokio::select! {
-            incoming = endpoint.accept() => incoming?,
-            () = until.cancelled() => return None,
-        };
-        if handshakes.held() >= max / 2 && !incoming.remote_address_validated() {
-            // Packets with forged source addresses must not use up the places.
-            drop(incoming.retry());
-            continue;
-        }
-        if let Some(place) = handshakes.enter(canonical(incoming.remote_address()), max).await {
-            // The first packet has arrived.
-            place.on_data();
-            return Some((incoming, place));
-        }
-        context.counters.connections_refused.add(1);
-        incoming.refuse();
-    }
-}
-
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
 pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
     let next = || accepted_quic(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
@@ -225,8 +169,7 @@ async fn handshake_quic(context: Context, incoming: quinn::Incoming, place: Box<
             let bytes = QUIC_SESSION_RESERVED_BYTES;
             let machine = native(&context, principal, &place);
             session::run(context, stream, machine, chain, place, began, bytes).await;
-            // Give the peer time to read the last frames.
-            let _ = tokio::time::timeout(ACCEPT_PAUSE, connection.closed()).await;
+            let _ = tokio::time::timeout(LAST_FRAMES, connection.closed()).await;
             connection.close(quinn::VarInt::from_u32(0), b"");
         }
         Err(reason) => connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes()),

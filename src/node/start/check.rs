@@ -6,14 +6,14 @@ use std::path::Path;
 use glocal_core::access::bundle::Bundle;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
+use super::stored::newest;
 use super::{
     StartError, check_shared, check_tenant_leaves, first_trust, identity, key_remark, remarks, roots, signer,
     with_known_edges,
 };
 use crate::config::{Config, Note, Place, Problem};
-use crate::home as streams;
+use crate::context::streams;
 use crate::os::state;
-use crate::reload::stored::newest;
 use crate::trust::unix_now;
 
 /// Problems in the files of a configuration.

@@ -12,8 +12,7 @@ use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::control_queue::{ControlQueue, Job, Request};
-use crate::context::{Inspection, KnownEdge};
+use crate::context::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
 use crate::os::clock::Clock;
 
 /// Interval at which records that found no room are sent again, in milliseconds.

@@ -10,53 +10,14 @@
 use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::{Change, Command, NewIncarnation};
-use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::os::state;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
-/// Receiver of reports that require a new incarnation.
-#[derive(Debug, Default)]
-pub struct LaterIncarnation(watch::Sender<Reports>);
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Reports {
-    /// Latest incarnation of this node that other brokers know.
-    later: u64,
-    /// Latest incarnation that the node must leave.
-    over: u64,
-    /// Latest incarnation that a neighbour has refused because it lies too far in the future.
-    refused: u64,
-}
-
-impl LaterIncarnation {
-    /// Notes a later incarnation from a record that this node's own key has signed.
-    pub(crate) fn later(&self, incarnation: u64) {
-        self.0.send_if_modified(|reports| raise(&mut reports.later, incarnation));
-    }
-
-    /// Notes an incarnation that a neighbour has refused because it lies too far in the future.
-    pub(crate) fn refused(&self, incarnation: u64) {
-        self.0.send_if_modified(|reports| raise(&mut reports.refused, incarnation));
-    }
-
-    /// Notes that the node must leave this incarnation, because a new certificate must certify the link key.
-    pub(crate) fn leave(&self, incarnation: u64) {
-        self.0.send_if_modified(|reports| raise(&mut reports.over, incarnation));
-    }
-}
-
-/// Raises `known` to `incarnation`. Returns true if this is an increase.
-fn raise(known: &mut u64, incarnation: u64) -> bool {
-    let before = *known;
-    *known = incarnation.max(before);
-    incarnation > before
-}
-
 /// Starts a new incarnation whenever a report requires one, until the node ends.
 pub(crate) async fn watch(context: Context) {
-    let mut changes = context.later_incarnation.0.subscribe();
+    let mut changes = context.later_incarnation.subscribe();
     let mut incarnations = Incarnations::default();
     loop {
         let reports = *changes.borrow_and_update();

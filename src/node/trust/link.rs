@@ -44,7 +44,7 @@ impl NodeLinkCrypto {
         let key: PublicKey = pair.public_key().as_ref().try_into().map_err(|_| LinkKeyError::Make)?;
         let bytes = LinkKey::signed_bytes(fabric, identity.node(), incarnation, &key);
         let certified = identity.certified_key();
-        let schemes = super::tls::signature_algorithms().supported_schemes();
+        let schemes = super::provider::signature_algorithms().supported_schemes();
         let signer = certified.key.choose_scheme(&schemes);
         let signer = signer.ok_or_else(|| LinkKeyError::Sign(rustls::Error::General("no scheme fits".to_owned())))?;
         let signature = signer.sign(&bytes).map_err(LinkKeyError::Sign)?;

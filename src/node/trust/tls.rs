@@ -5,7 +5,7 @@
 //! explicitly. Clients may migrate, because address translators can change their address. Bridges are dialled again
 //! instead.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -20,11 +20,11 @@ use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerCo
 use quinn::{MtuDiscoveryConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 
+pub use super::provider::provider;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
 use crate::net::congestion::Controllers;
@@ -49,19 +49,6 @@ pub enum TlsError {
     /// A duration is too long for QUIC.
     #[error("QUIC idle timeout")]
     Idle(#[from] quinn::VarIntBoundsExceeded),
-}
-
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-
-/// Returns the crypto provider. It does not depend on process-wide state.
-#[must_use]
-pub fn provider() -> Arc<CryptoProvider> {
-    PROVIDER.clone()
-}
-
-pub(super) fn signature_algorithms() -> WebPkiSupportedAlgorithms {
-    PROVIDER.signature_verification_algorithms
 }
 
 /// Refuses a connection whose negotiated protocol is missing or wrong. QUIC already does this, TLS/TCP does not.

@@ -13,8 +13,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName};
 
+use super::provider::signature_algorithms;
 use super::refusal::refuse;
-use super::{Trust, Usage, tls};
+use super::{Trust, Usage};
 use crate::os::live::Live;
 
 /// Verifier for the peers of one kind of connection. It uses the current trust epoch.
@@ -84,7 +85,7 @@ macro_rules! handshake_signatures {
             cert: &CertificateDer<'_>,
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, cert, dss, &tls::signature_algorithms())
+            verify_tls12_signature(message, cert, dss, &signature_algorithms())
         }
 
         fn verify_tls13_signature(
@@ -93,11 +94,11 @@ macro_rules! handshake_signatures {
             cert: &CertificateDer<'_>,
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, cert, dss, &tls::signature_algorithms())
+            verify_tls13_signature(message, cert, dss, &signature_algorithms())
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            tls::signature_algorithms().supported_schemes()
+            signature_algorithms().supported_schemes()
         }
     };
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{report, scan};
 
 /// Folders without import circles.
-const WITHOUT_CIRCLES: &[&str] = &["src/core/", "src/engine/"];
+const WITHOUT_CIRCLES: &[&str] = &["src/core/", "src/engine/", "src/node/"];
 
 /// Place of a module in its crate, such as `["table", "leaf"]`; empty for `lib.rs`.
 type Module = Vec<String>;

@@ -7,9 +7,10 @@ use glocal_wire::control::{BridgeError, TenantAttach};
 
 use super::super::control_stream::ControlStream;
 use super::super::{Ended, close};
+use super::codes;
 use super::serve::{Attached, Place, check_certificate, serve};
-use super::{AttachRefusal, Go, codes};
 use crate::context::Context;
+use crate::context::attach::{Admission, AttachRefusal, DialId};
 use crate::context::edge_status::Failure;
 use crate::trust::PeerChain;
 
@@ -49,7 +50,8 @@ fn place_of(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<P
         status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
     };
     let status = context.edges.list().iter().find(is_meant).cloned().ok_or(AttachRefusal::NoBridge)?;
-    let point = status.attach.lock().clone().filter(|point| point.age == (attach.incarnation, attach.dial));
+    let dial = DialId { incarnation: attach.incarnation, number: attach.dial };
+    let point = status.attach.lock().clone().filter(|point| point.dial == dial);
     let point = point.ok_or(AttachRefusal::NoBridge)?;
     let link = context.shared.link(status.edge().key()).ok_or(AttachRefusal::NoBridge)?;
     Ok(Place { context: context.clone(), status, link, point })
@@ -61,7 +63,7 @@ async fn admit(
     connection: &quinn::Connection,
     chain: PeerChain,
     attach: &TenantAttach,
-) -> Result<(Attached, Go), AttachRefusal> {
+) -> Result<(Attached, Admission), AttachRefusal> {
     if !codes::is_proof(&place.point, &place.link, connection, &attach.proof) {
         return Err(AttachRefusal::Proof);
     }

@@ -2,13 +2,13 @@
 //! (RFC 8446 section 7.5). They are valid on one connection only, and do not reveal the tenant's name.
 
 use aws_lc_rs::hmac;
+use glocal_core::keys::TenantKey;
 use glocal_engine::bridge::handshake::Mac;
 use glocal_engine::shared::link::Link;
 
 use super::super::{Ended, code_of, exported_key, own_macs};
-use super::AttachPoint;
 use crate::context::Context;
-use glocal_core::keys::TenantKey;
+use crate::context::attach::AttachPoint;
 
 /// Label of the key that proves that a tenant's connection belongs to a bridge.
 const PROOF_LABEL: &[u8] = b"EXPORTER-glocal-tenant-connection";

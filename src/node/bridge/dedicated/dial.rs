@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use super::super::control_stream::ControlStream;
 use super::super::dial::connect;
 use super::super::{Ended, close};
+use super::codes;
 use super::serve::{Attached, Place, check_certificate, note, serve};
-use super::{AttachRefusal, codes};
+use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::Failure;
-use crate::node::endpoint;
+use crate::net::sockets::endpoint;
 use crate::os::random::rand_u64;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
 use crate::trust::{PeerChain, unix_now};
@@ -81,8 +82,8 @@ async fn exchange_hello(
     let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
     let attach = TenantAttach {
         edge: place.link.edge().name().to_string(),
-        incarnation: place.point.age.0,
-        dial: place.point.age.1,
+        incarnation: place.point.dial.incarnation,
+        dial: place.point.dial.number,
         number,
         tenant: codes::tenant_code(&place.link, connection, id.as_str())?,
         proof: codes::proof(&place.point, &place.link, connection)?,

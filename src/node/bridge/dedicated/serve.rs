@@ -15,9 +15,9 @@ use super::super::control_stream::{ControlStream, RECHECK_MS, due};
 use super::super::path::Path;
 use super::super::writer::UNREAD;
 use super::super::{Ended, close, closed, reader};
-use super::pump::{Batch, Ways};
-use super::{AttachPoint, AttachRefusal, Event, Go};
 use crate::context::Context;
+use crate::context::attach::queues::{Batch, TenantQueues};
+use crate::context::attach::{Admission, AttachPoint, AttachRefusal, Event};
 use crate::context::edge_status::{EdgeStatus, Failure, State};
 use crate::net::congestion::Window;
 use crate::trust::{PeerChain, Usage, unix_now};
@@ -69,7 +69,7 @@ pub(super) fn check_certificate(place: &Place, chain: &PeerChain, tenant: &Tenan
 }
 
 /// Carries the tenant's lanes until something ends the connection. After that, no data of this connection is read or sent.
-pub(super) async fn serve(place: &Place, attached: Attached, mut control: ControlStream, go: Go) -> Ended {
+pub(super) async fn serve(place: &Place, attached: Attached, mut control: ControlStream, go: Admission) -> Ended {
     let Attached { connection, tenant, number, .. } = &attached;
     let tenant = *tenant;
     let number = *number;
@@ -95,7 +95,7 @@ pub(super) async fn serve(place: &Place, attached: Attached, mut control: Contro
         },
         Err(ended) => ended,
     };
-    point.ways.close(link, tenant);
+    point.queues.close(link, tenant);
     readers.shutdown().await;
     let ended = match connection.close_reason() {
         Some(reason) if ended.failure == Failure::Closed => closed(&reason),
@@ -126,7 +126,7 @@ pub(super) fn note(place: &Place, tenant: TenantKey, id: &TenantId, ended: &Ende
 }
 
 /// Opens the queue to a connection, because both ends accept the tenant's lanes.
-fn open(place: &Place, attached: &Attached, go: &Go) -> mpsc::Receiver<Batch> {
+fn open(place: &Place, attached: &Attached, go: &Admission) -> mpsc::Receiver<Batch> {
     let Place { context, status, link, point } = place;
     let Attached { connection, under_tenant, tenant, id, .. } = attached;
     let since = context.clock.now();
@@ -139,7 +139,7 @@ fn open(place: &Place, attached: &Attached, go: &Go) -> mpsc::Receiver<Batch> {
     status.tenant(*tenant, |state| {
         *state = State { up: true, since, remote, under_tenant, ups: state.ups + 1, ..State::default() };
     });
-    point.ways.open(link, *tenant, go.cancel.clone())
+    point.queues.open(link, *tenant, go.cancel.clone())
 }
 
 /// Exchanges control frames until the peer breaks the protocol or is not admitted any more.
@@ -147,7 +147,7 @@ async fn converse(
     place: &Place,
     attached: &Attached,
     control: &mut ControlStream,
-    go: &Go,
+    go: &Admission,
     opened: oneshot::Sender<mpsc::Receiver<Batch>>,
 ) -> Ended {
     let mut changes = place.context.changes.subscribe();
@@ -204,7 +204,7 @@ async fn write(
             }
         }
         window.mark_idle(link.inbox().with(|lanes| lanes.sched().tenant_backlog(tenant)) == 0);
-        Ways::go_on(link, tenant);
+        TenantQueues::resume(link, tenant);
     }
     std::future::pending().await
 }

@@ -28,8 +28,9 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
-use super::{Waiting, serves};
+use super::serves;
 use crate::context::effects::{Source, carry_out};
+use crate::context::reloader::resigner::Waiting;
 use crate::context::{Context, turns};
 use crate::trust::unix_now;
 

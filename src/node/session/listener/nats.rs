@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use glocal_core::access::identity::Principal;
 use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};
@@ -15,6 +14,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
+use super::carrier::{Carrier, with_connect_urls};
 use super::{accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
 use crate::net::handshakes::{Handshakes, Place};
@@ -23,15 +23,6 @@ use crate::session;
 
 /// First byte of a TLS connection: a handshake record (RFC 8446 section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
-
-/// Transport of the NATS protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Carrier {
-    /// TLS over TCP, with either order of the handshake.
-    Tcp,
-    /// WebSocket over TLS.
-    WebSocket,
-}
 
 /// Accepts NATS clients over one transport until the shutdown begins.
 pub(crate) async fn serve(
@@ -77,22 +68,6 @@ async fn handshake(
     let info = with_connect_urls(&context, info, &principal, Carrier::Tcp);
     let machine = NatsSession::new(shared, principal, info, tls_first, Some(remote));
     session::run(context, stream, machine, chain, place, now, 0).await;
-}
-
-/// Adds the addresses of other brokers that the client can use over the same transport.
-pub(super) fn with_connect_urls(
-    context: &Context,
-    info: ServerInfo,
-    principal: &Principal,
-    carrier: Carrier,
-) -> ServerInfo {
-    let trust = context.trust();
-    let tenant = principal.tenant().as_str();
-    let addresses = trust.bundle().addresses_elsewhere(&context.shared.node, tenant, |clients| match carrier {
-        Carrier::Tcp => clients.nats.as_ref(),
-        Carrier::WebSocket => clients.nats_ws.as_ref(),
-    });
-    ServerInfo { connect_urls: addresses.into_iter().map(ToString::to_string).collect(), ..info }
 }
 
 /// Waits for the first byte of TLS. Sends INFO in clear text if no byte arrives within `wait`. Returns true if the client

@@ -3,6 +3,10 @@
 //! A browser presents its client certificate for every page that opens a WebSocket, including pages of other origins. A
 //! request with an origin is therefore refused unless the configuration lists this origin. Compression is not supported.
 
+mod frames;
+mod rules;
+mod upgrade;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,16 +17,12 @@ use glocal_engine::session::nats::{Listening, NatsSession, info};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::nats::{Carrier, with_connect_urls};
+use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
 use crate::net::handshakes::Place;
 use crate::os::random::rand_u64;
 use crate::session;
-
-mod frames;
-mod rules;
-mod upgrade;
 
 use frames::Frames;
 

@@ -112,7 +112,7 @@ pub struct RefusedBundle {
 }
 
 /// Source of updates that change only the configuration. Their refusals are not about a bundle.
-pub(super) const CONFIGURATION: &str = "configuration";
+pub(crate) const CONFIGURATION: &str = "configuration";
 
 /// Refusals that still matter. There is at most one for the file and one for each neighbour.
 #[derive(Debug, Default)]
@@ -173,13 +173,13 @@ impl BundleRefusals {
 
     /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It does not end
     /// that of the file, because a renewal does not bring the file's contents into force.
-    pub(super) fn settle(&self, from: &str, is_newer: bool) {
+    pub(crate) fn settle(&self, from: &str, is_newer: bool) {
         let Open { by_source, file } = &mut *self.open.lock();
         by_source.retain(|source, _| source == file || !(is_newer || source == from));
     }
 
     /// Notes that the bundle file was read. Its recorded refusal stays only if `is_refused` is true.
-    pub(super) fn set_file(&self, path: &str, is_refused: bool) {
+    pub(crate) fn set_file(&self, path: &str, is_refused: bool) {
         let Open { by_source, file } = &mut *self.open.lock();
         if file != path {
             by_source.remove(file);
@@ -191,7 +191,7 @@ impl BundleRefusals {
     }
 
     /// Returns true if the bundle file is refused.
-    pub(super) fn has_file(&self) -> bool {
+    pub(crate) fn has_file(&self) -> bool {
         let open = self.open.lock();
         open.by_source.contains_key(&open.file)
     }

@@ -1,10 +1,50 @@
-//! Kinds of values that a configuration key can have.
+//! Types that describe a configuration key and the kind of its value. A key can hold tables of further keys.
 
 use std::time::Duration;
 
 use glocal_core::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 
-use super::keys::Key;
+/// Meaning of an absent key.
+#[derive(Clone, Copy, Debug)]
+pub enum Presence {
+    /// The key must be given.
+    Required,
+    /// The key has this default, written as in an environment variable.
+    Default(&'static str),
+    /// The key has no value. The text describes the effect.
+    Absent(&'static str),
+}
+
+/// One configuration key.
+#[derive(Clone, Copy, Debug)]
+pub struct Key {
+    /// Name in the file. In the environment, it is in upper case after `GLOCAL_` or `CRESCO_`.
+    pub name: &'static str,
+    /// Kind of the value.
+    pub kind: Kind,
+    /// Meaning of an absent key.
+    pub presence: Presence,
+    /// True if Cresco has a key with this name.
+    pub cresco: bool,
+    /// Description in whole sentences.
+    pub doc: &'static str,
+}
+
+impl Key {
+    pub(super) const fn new(name: &'static str, kind: Kind, presence: Presence, doc: &'static str) -> Self {
+        Self { name, kind, presence, cresco: false, doc }
+    }
+
+    pub(super) const fn cresco(mut self) -> Self {
+        self.cresco = true;
+        self
+    }
+
+    /// Returns true if the value is secret, so that `<name>_file` exists.
+    pub(crate) const fn is_secret(&self) -> bool {
+        matches!(self.kind, Kind::SecretPem)
+    }
+}
 
 /// Kind of a key's value.
 #[derive(Clone, Copy, Debug)]

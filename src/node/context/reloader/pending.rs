@@ -32,19 +32,19 @@ impl Pending {
     }
 
     /// Returns true if the last attempt was refused for the same reason.
-    pub(super) fn is_known(&self, text: &str) -> bool {
+    pub(crate) fn is_known(&self, text: &str) -> bool {
         self.0.lock().refused.iter().any(|known| known == text)
     }
 
     /// Removes all refusals, because files have changed or an operator requests a reload. Refusals are then logged again.
-    pub(super) fn begin_afresh(&self) {
+    pub(crate) fn begin_afresh(&self) {
         let mut state = self.0.lock();
         state.refused.clear();
         state.failures = 0;
     }
 
     /// Sets the refusals of the last attempt.
-    pub(super) fn end_attempt(&self, refused: Vec<String>, now: Time) {
+    pub(crate) fn end_attempt(&self, refused: Vec<String>, now: Time) {
         let mut state = self.0.lock();
         state.refused = refused;
         state.failures = if state.is_empty() { 0 } else { state.failures.saturating_add(1) };
@@ -52,13 +52,13 @@ impl Pending {
     }
 
     /// Sets the changed keys that need a restart.
-    pub(super) fn set_restart(&self, keys: &[&str]) {
+    pub(crate) fn set_restart(&self, keys: &[&str]) {
         let text = format!("the configuration is not in force, because these keys need a restart: {}", keys.join(", "));
         self.0.lock().restart = (!keys.is_empty()).then_some(text);
     }
 
     /// Sets the reason why the current bundle is not stored. Returns true if the reason has changed.
-    pub(super) fn set_unstored(&self, text: Option<String>) -> bool {
+    pub(crate) fn set_unstored(&self, text: Option<String>) -> bool {
         let mut state = self.0.lock();
         let is_new = state.unstored != text;
         state.unstored = text;
@@ -66,12 +66,12 @@ impl Pending {
     }
 
     /// Returns true if the current bundle is not stored.
-    pub(super) fn is_unstored(&self) -> bool {
+    pub(crate) fn is_unstored(&self) -> bool {
         self.0.lock().unstored.is_some()
     }
 
     /// Returns true if it is time for another attempt.
-    pub(super) fn is_due(&self, now: Time) -> bool {
+    pub(crate) fn is_due(&self, now: Time) -> bool {
         let state = self.0.lock();
         !state.is_empty() && now >= state.not_before
     }

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use glocal_core::access::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
-use glocal_core::time::UnixTime;
+use glocal_core::time::{Time, UnixTime};
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
-use super::bundle_file::{read_superseded, refusal_of_older, unreadable};
-use super::{BundleRefusal, Refused};
+use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
 use crate::config::Config;
+use crate::context::reloader::{BundleRefusal, Refused, Reloader};
 use crate::os::state::write_atomically;
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
 
@@ -23,13 +23,13 @@ fn path(config: &Config) -> PathBuf {
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// Path of the configured file.
-    pub(super) file: String,
+    file: String,
     /// Reason why its contents are not in force.
-    pub(super) refused: Option<Refused>,
+    refused: Option<Refused>,
     /// Digest of its head, unless it is refused.
-    pub(super) accepted: Option<[u8; 32]>,
+    accepted: Option<[u8; 32]>,
     /// Changes of tenants' administrators in both bundles.
-    pub(super) tenant_changes: TenantChanges,
+    tenant_changes: TenantChanges,
 }
 
 /// Combines the configured file with the bundle in `state_dir`, as if the file had arrived while the node was running.
@@ -82,6 +82,16 @@ pub(crate) fn newest_with_findings(
 }
 
 impl Findings {
+    /// Passes the findings to the reloader.
+    pub(super) fn hand_to(self, reloader: &Reloader, now: Time) {
+        if let Some(refused) = &self.refused {
+            reloader.refusals.record(refused, &self.file, now);
+        }
+        reloader.refusals.set_file(&self.file, self.refused.is_some());
+        *reloader.accepted_file.lock() = self.accepted;
+        *reloader.tenant_changes.lock() = self.tenant_changes;
+    }
+
     /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to have been.
     fn compare(&mut self, held: &Holding, file: &BundleFile) {
         self.refused = refusal_of_older(held, file, true);
@@ -140,10 +150,6 @@ fn stored(
             Ok(None)
         }
     }
-}
-
-pub(super) const fn is_only_old(error: &BundleFileError) -> bool {
-    matches!(error, BundleFileError::Expired(_) | BundleFileError::BelowMinimum { .. })
 }
 
 /// Stores the current bundle atomically, so that a restart does not return to an older one.

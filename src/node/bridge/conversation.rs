@@ -1,0 +1,214 @@
+//! Exchange of frames on the control stream of a bridge that is up.
+//!
+//! Three parts run concurrently. One reads frames, one answers the peer's probes, and one does the slow work. A busy control task
+//! therefore delays no answer to a probe, in either direction.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use glocal_core::limits::{BRIDGE_FRAMES_WAITING_MAX, BRIDGE_REFUSALS_MAX};
+use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
+use glocal_core::time::{Time, UnixTime};
+use glocal_engine::driver::{Command, Outcome};
+use glocal_engine::shared::link::Link;
+use glocal_engine::shared::link_state;
+use glocal_wire::control::{BridgeError, Control, PathProbeAck};
+use tokio::sync::mpsc;
+
+use super::Ended;
+use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, due};
+use super::follow::Follower;
+use super::path::Path;
+use crate::context::Context;
+use crate::context::edge_status::{EdgeStatus, Failure};
+use crate::trust::{PeerChain, Usage, unix_now};
+
+/// Interval at which the topology receives the round-trip time, in milliseconds.
+const RTT_MS: u64 = 1_000;
+
+/// Exchanges frames with the peer until one side ends the bridge.
+pub(super) async fn run(
+    context: &Context,
+    status: &EdgeStatus,
+    follower: &mut Follower<'_>,
+    ControlStream { mut writer, reader }: ControlStream,
+    peer: (&PeerChain, Usage),
+    (path, to_answer): (&Path, mpsc::Receiver<u64>),
+) -> Ended {
+    let (arrivals, arrived) = mpsc::channel(BRIDGE_FRAMES_WAITING_MAX);
+    let Err(ended) = tokio::select! {
+        ended = read(context, reader, path, arrivals) => ended,
+        ended = answer(&writer, to_answer) => ended,
+        ended = converse(context, status, follower, (&writer, arrived), peer, path) => ended,
+    };
+    if ended.failure == Failure::Clock {
+        // The peer's operator needs both times, too.
+        let body = BridgeError { code: ended.failure.code().to_owned(), text: ended.detail.clone() };
+        writer.send_last(&body.into()).await;
+    }
+    ended
+}
+
+/// Reads frames. Answers to probes are handled at once.
+async fn read(
+    context: &Context,
+    mut reader: ControlReader,
+    path: &Path,
+    arrivals: mpsc::Sender<Control>,
+) -> Result<Infallible, Ended> {
+    loop {
+        match reader.receive().await? {
+            Control::PathProbeAck(ack) => path.on_answer(ack.id, context.clock.now()),
+            // The stream ends after this frame. Return the error itself, not the end of the stream.
+            Control::BridgeError(error) => {
+                let is_clock = error.code == Failure::Clock.code();
+                return Err(Ended::new(if is_clock { Failure::Clock } else { Failure::Closed }, error.text));
+            }
+            // The receiver is closed only when the bridge has ended.
+            other => drop(arrivals.send(other).await),
+        }
+    }
+}
+
+/// Answers the peer's probes.
+async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> Result<Infallible, Ended> {
+    while let Some(id) = to_answer.recv().await {
+        writer.send(&PathProbeAck { id }.into()).await?;
+    }
+    std::future::pending().await
+}
+
+/// Does all work that may have to wait for the control task or for the reloader.
+async fn converse(
+    context: &Context,
+    status: &EdgeStatus,
+    follower: &mut Follower<'_>,
+    (writer, mut arrived): (&ControlWriter, mpsc::Receiver<Control>),
+    (chain, usage): (&PeerChain, Usage),
+    path: &Path,
+) -> Result<Infallible, Ended> {
+    let mut changes = context.changes.subscribe();
+    // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
+    changes.mark_changed();
+    let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
+    let mut about = LinkStateStream::new(follower.link());
+    loop {
+        tokio::select! {
+            mut frames = about.next() => writer.write(&mut frames).await?,
+            Some(frame) = arrived.recv() => match frame {
+                Control::Ready(ready) => {
+                    let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
+                    context.control.apply(vec![ready]).await;
+                    follower.peer_is_ready();
+                }
+                other => if let Some(other) = follower.on_frame(other, writer).await? {
+                    about.take(context, other).await?;
+                },
+            },
+            () = std::future::ready(()), if follower.has_next() => {
+                if let Some(next) = follower.next() {
+                    writer.send(&next).await?;
+                }
+            }
+            () = follower.woken() => follower.follow_tenants().await,
+            () = due(&mut changes, &mut recheck) => {
+                about.measured(context, path.rtt_micros()).await;
+                let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
+                retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
+                follower.look(writer).await?;
+            }
+        }
+    }
+}
+
+/// Exchange of the link state of the fabric's edges.
+struct LinkStateStream<'l> {
+    link: &'l Link,
+    refusals: u64,
+    reported_at: Option<Time>,
+    /// True if the log already contains the warning about records from the future.
+    has_warned: bool,
+}
+
+impl<'l> LinkStateStream<'l> {
+    const fn new(link: &'l Link) -> Self {
+        Self { link, refusals: 0, reported_at: None, has_warned: false }
+    }
+
+    /// Waits for frames to send. Cancel-safe: frames are returned as soon as they are taken.
+    async fn next(&self) -> Vec<Bytes> {
+        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take())) {
+            Poll::Ready(Some(frames)) => Poll::Ready(frames),
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        })
+        .await
+    }
+
+    /// Handles a frame of the peer. A frame that is not link state breaks the protocol. Records that fail verification
+    /// are counted, and too many of them end the bridge.
+    async fn take(&mut self, context: &Context, control: Control) -> Result<(), Ended> {
+        let edge = self.link.edge();
+        let message = match link_state::from_wire(control) {
+            Ok(Ok(message)) => message,
+            Ok(Err(field)) => return Err(Ended::new(Failure::Fault, format!("link state with a bad {field}"))),
+            Err(other) => return Err(Ended::new(Failure::Fault, format!("unexpected {}", other.name()))),
+        };
+        let is_own_key = matches!(&message, LinkMessage::Record(LinkRecord::Key(key)) if key.node == *edge.peer());
+        let outcomes = context.control.apply(vec![Command::LinkState { edge: edge.key(), message }]).await;
+        let Some(Outcome::LinkRefused(error)) = outcomes.first() else { return Ok(()) };
+        match error {
+            LinkError::Ahead(began) if is_own_key => {
+                let peer = edge.peer();
+                let node = &context.shared.node;
+                let now = unix_now();
+                let began = UnixTime::of_millis(*began);
+                let text = format!(
+                    "{peer} reports {began} as its start, but the clock of {node} shows {now}: correct the wrong \
+                     clock"
+                );
+                return Err(Ended::new(Failure::Clock, text));
+            }
+            LinkError::Ahead(_) => {
+                // The clock of another broker may be wrong, or the clock of this one. The peer only forwards records.
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    tracing::warn!(edge = %edge.name(), peer = %edge.peer(), "link state is refused: {error}; compare the clocks");
+                }
+                return Ok(());
+            }
+            // The peer may have another bundle, or the key may not have arrived yet.
+            LinkError::Unknown | LinkError::NoKey | LinkError::NotAdmitted => {
+                tracing::debug!(edge = %edge.name(), peer = %edge.peer(), "link state is ignored: {error}");
+                return Ok(());
+            }
+            LinkError::LaterIncarnation(incarnation) => {
+                // This is no fault of the peer, which only forwards the record.
+                context.later_incarnation.later(*incarnation);
+                return Ok(());
+            }
+            LinkError::OwnName => {
+                tracing::error!(edge = %edge.name(), peer = %edge.peer(), "duplicate-node: {error}");
+            }
+            LinkError::Signature | LinkError::Range => {
+                tracing::warn!(edge = %edge.name(), peer = %edge.peer(), "link state is refused: {error}");
+            }
+        }
+        edge.refused.add(1);
+        self.refusals += 1;
+        if self.refusals > BRIDGE_REFUSALS_MAX {
+            return Err(Ended::new(Failure::Fault, "the peer keeps sending link state that does not verify"));
+        }
+        Ok(())
+    }
+
+    /// Reports the round-trip time to the topology.
+    async fn measured(&mut self, context: &Context, micros: u64) {
+        let now = context.clock.now();
+        if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(RTT_MS)) {
+            self.reported_at = Some(now);
+            context.control.apply(vec![Command::Rtt { edge: self.link.edge().key(), micros }]).await;
+        }
+    }
+}

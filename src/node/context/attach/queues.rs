@@ -1,0 +1,77 @@
+//! Queues from the scheduler of a dedicated edge to the tenants' connections.
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::TENANT_BATCHES_MAX;
+use glocal_engine::bridge::lane_writer::StreamWrite;
+use glocal_engine::shared::link::Link;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// Writes that one connection receives together.
+pub(crate) type Batch = Vec<StreamWrite>;
+
+/// Queues to the tenants' connections that are up.
+#[derive(Debug, Default)]
+pub(crate) struct TenantQueues {
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    queues: HashMap<TenantKey, (mpsc::Sender<Batch>, CancellationToken)>,
+    /// Tenants with a new connection.
+    fresh: Vec<TenantKey>,
+}
+
+impl TenantQueues {
+    /// Opens the queue to a connection, and returns its receiving end. `cancel` ends the connection if the queue is full.
+    pub(crate) fn open(&self, link: &Link, tenant: TenantKey, cancel: CancellationToken) -> mpsc::Receiver<Batch> {
+        let (sender, batches) = mpsc::channel(TENANT_BATCHES_MAX);
+        {
+            let mut inner = self.inner.lock();
+            inner.queues.insert(tenant, (sender, cancel));
+            inner.fresh.push(tenant);
+        }
+        Self::resume(link, tenant);
+        batches
+    }
+
+    /// Lets the scheduler serve the tenant again after a batch was written.
+    pub(crate) fn resume(link: &Link, tenant: TenantKey) {
+        link.inbox().with(|lanes| lanes.sched_mut().release(tenant));
+        link.inbox().wake();
+    }
+
+    /// Closes the queue to a connection.
+    pub(crate) fn close(&self, link: &Link, tenant: TenantKey) {
+        self.inner.lock().queues.remove(&tenant);
+        link.inbox().with(|lanes| lanes.sched_mut().hold(tenant));
+    }
+
+    /// Returns the tenants that have got a new connection since the last call.
+    pub(crate) fn take_fresh(&self) -> Vec<TenantKey> {
+        std::mem::take(&mut self.inner.lock().fresh)
+    }
+
+    /// Sends the writes to the connections of their tenants. Writes for a connection that has just ended are lost.
+    pub(crate) fn hand(&self, writes: Vec<StreamWrite>) {
+        let mut batches: Vec<(TenantKey, Batch)> = Vec::new();
+        for write in writes {
+            match batches.iter_mut().find(|(tenant, _)| *tenant == write.tenant) {
+                Some((_, batch)) => batch.push(write),
+                None => batches.push((write.tenant, vec![write])),
+            }
+        }
+        let inner = self.inner.lock();
+        for (tenant, batch) in batches {
+            if let Some((way, cancel)) = inner.queues.get(&tenant)
+                && let Err(mpsc::error::TrySendError::Full(_)) = way.try_send(batch)
+            {
+                // The stream of this connection now lacks slices.
+                cancel.cancel();
+            }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Reports to the task that starts a new incarnation of the node.
+
+use tokio::sync::watch;
+
+/// Receiver of reports that require a new incarnation.
+#[derive(Debug, Default)]
+pub struct LaterIncarnation(watch::Sender<Reports>);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reports {
+    /// Latest incarnation of this node that other brokers know.
+    pub(crate) later: u64,
+    /// Latest incarnation that the node must leave.
+    pub(crate) over: u64,
+    /// Latest incarnation that a neighbour has refused because it lies too far in the future.
+    pub(crate) refused: u64,
+}
+
+impl LaterIncarnation {
+    /// Returns a receiver of the reports.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Reports> {
+        self.0.subscribe()
+    }
+
+    /// Notes a later incarnation from a record that this node's own key has signed.
+    pub(crate) fn later(&self, incarnation: u64) {
+        self.0.send_if_modified(|reports| raise(&mut reports.later, incarnation));
+    }
+
+    /// Notes an incarnation that a neighbour has refused because it lies too far in the future.
+    pub(crate) fn refused(&self, incarnation: u64) {
+        self.0.send_if_modified(|reports| raise(&mut reports.refused, incarnation));
+    }
+
+    /// Notes that the node must leave this incarnation, because a new certificate must certify the link key.
+    pub(crate) fn leave(&self, incarnation: u64) {
+        self.0.send_if_modified(|reports| raise(&mut reports.over, incarnation));
+    }
+}
+
+/// Raises `known` to `incarnation`. Returns true if this is an increase.
+fn raise(known: &mut u64, incarnation: u64) -> bool {
+    let before = *known;
+    *known = incarnation.max(before);
+    incarnation > before
+}

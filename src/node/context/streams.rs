@@ -1,0 +1,103 @@
+//! Requests to the task of the home, which serves streams.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::count::Counter;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX};
+use glocal_store::Local;
+use glocal_stream::home::Faults;
+use glocal_stream::keeper::Totals;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::config::Config;
+
+/// Handle of the home's task.
+#[derive(Debug)]
+pub struct Streams {
+    store: Arc<Local>,
+    requests: mpsc::Sender<Request>,
+    /// Commits that have succeeded.
+    pub(crate) commits: Counter,
+    /// Commits that have failed, or whose outcome is unknown.
+    pub(crate) failed_commits: Counter,
+    /// Usage at the last request that the task has answered.
+    pub(crate) figures: Mutex<Figures>,
+}
+
+/// Sums over all tenants of the home.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) totals: Totals,
+    pub(crate) faults: Faults,
+}
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// Answered when the subjects of all stored streams have their subscriptions.
+    Started(oneshot::Sender<()>),
+    Reopen(TenantKey, oneshot::Sender<()>),
+    /// Answered when [`Streams::figures`] is up to date.
+    Figures(oneshot::Sender<()>),
+    Refusals(oneshot::Sender<Vec<String>>),
+}
+
+impl Streams {
+    /// Returns the handle, and the requests for the home's task. It does no I/O.
+    pub(crate) fn new(config: &Config) -> (Arc<Self>, mpsc::Receiver<Request>) {
+        let store = Arc::new(store(config));
+        let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
+        let streams = Self {
+            store,
+            requests,
+            commits: Counter::default(),
+            failed_commits: Counter::default(),
+            figures: Mutex::default(),
+        };
+        (Arc::new(streams), received)
+    }
+
+    /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
+    pub const fn store(&self) -> &Arc<Local> {
+        &self.store
+    }
+
+    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
+    /// have their subscriptions, or after [`HOME_START_MS_MAX`].
+    pub async fn reopen(&self, tenant: TenantKey) {
+        self.ask(|done| Request::Reopen(tenant, done)).await;
+    }
+
+    /// Waits until the subjects of all stored streams have their subscriptions, at most [`HOME_START_MS_MAX`].
+    pub(crate) async fn started(&self) {
+        self.ask(Request::Started).await;
+    }
+
+    /// Returns the usage of all tenants together. If the task does not answer in time, it is the last known one.
+    pub(crate) async fn figures(&self) -> Figures {
+        self.ask(Request::Figures).await;
+        *self.figures.lock()
+    }
+
+    /// Returns a line for each tenant whose streams are not available.
+    pub(crate) async fn refusals(&self) -> Vec<String> {
+        self.ask(Request::Refusals).await
+    }
+
+    async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+        let (done, answer) = oneshot::channel();
+        let answer = async {
+            self.requests.send(request(done)).await.ok()?;
+            answer.await.ok()
+        };
+        tokio::time::timeout(Duration::from_millis(HOME_START_MS_MAX), answer).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// Returns the store of a configuration, without I/O.
+pub(crate) fn store(config: &Config) -> Local {
+    let key_file = config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"));
+    Local::new(&config.state_dir, key_file)
+}
