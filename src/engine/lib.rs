@@ -4,6 +4,19 @@
 //! stream go in. Encoded frames appear in the lanes of other sessions and edges. The node and the simulator move the
 //! bytes, and both run this same code. The tenant is never read from a message: a session has the tenant of its
 //! principal, a lane the tenant of its opening, and both are checked.
+//!
+//! The crate is internal to Glocal, and its API may change in any release. Programs use `glocal-client`.
+//!
+//! Each folder uses only those above it in this table:
+//!
+//! | folder | contents |
+//! | --- | --- |
+//! | `message` | one message, its sender and its encodings; caches of subscribers |
+//! | [`shared`] | state that all tasks of a node share: policy, links, stored messages, queues of the home |
+//! | [`deliver`] | copies of a message for sessions, other brokers and the home; the path of a publish |
+//! | [`driver`] | owner of the control state: commands in, tables and frames out |
+//! | [`session`] | protocol machines of native and NATS clients, and the session of the home |
+//! | [`bridge`] | protocol machines of a connection to another broker |
 
 pub mod bridge;
 pub mod deliver;

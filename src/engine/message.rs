@@ -7,7 +7,9 @@ pub(crate) mod sender;
 
 use std::sync::Arc;
 
-use glocal_core::delivery::reliable::outgoing::Step;
+use glocal_core::count::ClassCounters;
+use glocal_core::delivery::reliable::outgoing::{Groups, Step};
+use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, QueueGroup};
 use glocal_core::tenant::Tenant;
@@ -77,6 +79,17 @@ impl<'m> Message<'m> {
             shown: None,
         }
     }
+
+    /// Returns the counters of the message's tenant and class.
+    pub(crate) fn counters(&self) -> &ClassCounters {
+        self.tenant.counters().class(self.destination.class())
+    }
+
+    /// Returns the size in bytes that counts against windows and budgets while the message is stored.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        let names = self.destination.raw().as_str().len() + self.reply.len() + self.shown.map_or(0, str::len);
+        names + self.headers.len() + self.payload.len() + QUEUED_FRAME_OVERHEAD_BYTES
+    }
 }
 
 /// One target broker with its queue groups.
@@ -96,6 +109,11 @@ impl TargetGroups<'_> {
     /// Returns a target without groups.
     pub(crate) fn plain(broker: BrokerIndex) -> Self {
         Self { broker, groups: SmallVec::new(), step: Step { back: 0, incarnation: 0 }, counts: true }
+    }
+
+    /// Returns a copy of the groups, for a stored message.
+    pub(crate) fn owned_groups(&self) -> Groups {
+        self.groups.iter().copied().cloned().collect()
     }
 }
 

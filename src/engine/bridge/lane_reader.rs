@@ -40,6 +40,12 @@ use crate::message::matches::MatchCache;
 use crate::message::sender::{Delivered, Sender};
 use crate::shared::Shared;
 
+mod behind;
+mod forgotten;
+mod prepared;
+mod relay;
+mod routed;
+
 use behind::Behind;
 pub use forgotten::Forgotten;
 use prepared::Ways;
@@ -589,10 +595,5 @@ impl Lane {
     }
 }
 
-mod behind;
-mod forgotten;
-mod prepared;
-mod relay;
-mod routed;
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
 use crate::message::matches::Pause;
-use crate::message::{Message, encoder};
+use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
 
 /// Subscriptions of one session that get a message in one step.
@@ -66,6 +66,12 @@ pub(crate) enum Stop {
     Full,
     /// The turn is over. The next one must collect the rest.
     Paused,
+}
+
+impl From<Full> for Stop {
+    fn from(Full: Full) -> Self {
+        Self::Full
+    }
 }
 
 impl From<Pause> for Stop {

@@ -1,6 +1,6 @@
 //! Acknowledged delivery: connects the flows of `glocal_core::delivery::reliable` with real messages.
 //!
-//! - A session's publish reserves room and is stored ([`publish()`]).
+//! - A message of a session here is stored by [`crate::deliver::publish`].
 //! - A message of another broker is delivered in sequence ([`arrive`]) and acknowledged once it is in all lanes
 //!   ([`flush`]).
 //! - Messages without an acknowledgement are retransmitted ([`tick`]).
@@ -24,15 +24,13 @@ use crate::shared::Shared;
 use crate::shared::flows::{OwedAck, Waiting};
 
 mod arrival;
-mod publish;
 mod request;
 mod retransmit;
 
 pub(crate) use arrival::{Arrived, arrive};
-pub(crate) use publish::{Awaited, Chosen, Publisher, Targets, publish, take_room};
 pub(crate) use request::unserved;
 pub use retransmit::tick;
-pub(crate) use retransmit::{begin_incarnation, incarnations, on_routed};
+pub(crate) use retransmit::{begin_incarnation, incarnations, no_responders, on_routed};
 
 /// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
 /// messages.
@@ -143,7 +141,7 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
 }
 
 /// Returns the first hop towards a broker, if its edge carries the tenant now.
-fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<Way> {
+pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<Way> {
     let edge = &routes.hop(broker)?.edge;
     let link = shared.link(edge.key())?;
     link.edge().may_send(tenant).then(|| Way { edge: edge.key(), bridge: edge.bridge() })

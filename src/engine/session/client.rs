@@ -23,7 +23,8 @@ use hashbrown::HashSet;
 
 use crate::deliver::batch::{Batch, Prepared};
 use crate::deliver::local::Stop;
-use crate::deliver::reliable::{self, Publisher};
+use crate::deliver::publish::{Progress, Publisher, Reached, publish};
+use crate::deliver::reliable;
 use crate::driver::Command;
 use crate::message::matches::{MatchCache, Pause};
 use crate::message::sender::Sender;
@@ -37,13 +38,11 @@ mod cache;
 mod identity;
 mod pulls;
 mod quota;
-mod route;
 
 use accepted::Accepted;
 use cache::{Route, Unrouted};
 pub(crate) use identity::Identity;
 use quota::PublishQuota;
-use route::{Begun, Reached};
 
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]
@@ -198,7 +197,7 @@ pub(crate) struct Client {
     /// True if the session must wait when its removed lists of subscribers are dropped.
     owes_wait: bool,
     /// Current publish, if its copies need more than one turn.
-    begun: Option<Begun>,
+    begun: Option<Progress>,
     quota: PublishQuota,
     accepted: Accepted,
     /// Tenants for which this session is announced as a publisher.
@@ -464,12 +463,14 @@ impl Client {
                 check(identity, route, outgoing)?;
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
-                Begun::new(seq, self.turn)
+                Progress::new(seq, self.turn)
             }
         };
         let message = outgoing.message(route, &self.sender, shared.incarnation(), begun.seq);
-        let own = Publisher { port: &self.port, number: outgoing.number };
-        let reached = match route::publish(shared, route, &message, &own, &mut begun, now, &mut effects.batch) {
+        let is_granted = matches!(route.rule, Rule::Grant(_));
+        let publisher = Publisher { shared, session: &self.port, number: outgoing.number, is_granted };
+        let home = route.home.as_ref();
+        let reached = match publish(&publisher, &route.found, home, &message, &mut begun, now, &mut effects.batch) {
             Ok(reached) => reached,
             Err(Stop::Paused) => {
                 self.begun = Some(begun);

@@ -25,10 +25,11 @@ use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
-use crate::deliver::reliable::{self, Awaited, Chosen, Publisher, Targets};
+use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::deliver::reliable;
 use crate::driver::Command;
 use crate::message::sender::Sender;
-use crate::message::{Full, Message, TargetGroups};
+use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::home_queues::Address;
 
@@ -280,12 +281,7 @@ impl Port {
         if routes.hop(to.origin).is_none() && !routes.is_missed(to.origin) {
             return Ok(Some(DropReason::NoRoute));
         }
-        let target = TargetGroups::plain(to.origin);
-        let chosen = Targets::from_iter([Chosen { target, plain: true, observes: false, is_counted: false }]);
-        reliable::take_room(shared, &message, &chosen, &self.session)?;
-        batch.begin();
-        let own = Publisher { port: &self.session, number: None };
-        reliable::publish(shared, routes, &message, chosen, (&mut Awaited::default(), &own, None), now, batch);
+        publish_to_broker(shared, &self.session, routes, TargetBroker::plain(to.origin), &message, now, batch)?;
         Ok(None)
     }
 

@@ -23,14 +23,13 @@ use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
-use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
 use crate::deliver::home::pull::{Pull, repetition, timeout, with_window};
-use crate::deliver::reliable::{self, Awaited, Chosen, Publisher, Targets};
+use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::message::sender::Sender;
-use crate::message::{Full, Message, TargetGroups};
+use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::home_queues::token;
 
@@ -268,15 +267,8 @@ impl Puller {
         if reach.home == shared.own {
             return shared.reliable.home.push(&message, None, now);
         }
-        let groups = SmallVec::from_buf([HomeGroup::Serves.name()]);
-        let target = TargetGroups { groups, ..TargetGroups::plain(reach.home) };
-        let chosen = Targets::from_iter([Chosen { target, plain: false, observes: false, is_counted: false }]);
-        reliable::take_room(shared, &message, &chosen, &self.port)?;
-        batch.begin();
-        let own = Publisher { port: &self.port, number: None };
-        let table = self.tenant.table();
-        reliable::publish(shared, table.routes(), &message, chosen, (&mut Awaited::default(), &own, None), now, batch);
-        Ok(())
+        let home = TargetBroker::home(reach.home, HomeGroup::Serves);
+        publish_to_broker(shared, &self.port, self.tenant.table().routes(), home, &message, now, batch)
     }
 
     fn pattern<'m>(&'m self, class: Class, name: RawName<'m>) -> Message<'m> {

@@ -393,11 +393,26 @@ pub(crate) struct OwedAck {
     pub(crate) unaware_origin: Option<u64>,
 }
 
-/// Key of a request: class, session of the requester, and sequence number among that session's messages.
-pub(crate) type Key = (u8, u64, u64);
+/// Key of a stored request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RequestKey {
+    /// Code of the class.
+    pub(crate) class: u8,
+    /// Session of the requester.
+    pub(crate) session: u64,
+    /// Sequence number among that session's messages.
+    pub(crate) seq: u64,
+}
 
-/// A target of a request: the broker, true if it has plain subscribers, and the groups that it serves.
-pub(crate) type RequestTarget = (BrokerIndex, bool, Groups);
+/// Broker that was sent a request.
+#[derive(Debug)]
+pub(crate) struct RequestTarget {
+    pub(crate) broker: BrokerIndex,
+    /// True if the broker has plain subscribers.
+    pub(crate) plain: bool,
+    /// Queue groups that the broker serves.
+    pub(crate) groups: Groups,
+}
 
 /// A request with its targets.
 #[derive(Debug)]
@@ -410,8 +425,8 @@ pub(crate) struct Kept {
 /// The latest requests of one tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    pub(crate) kept: HashMap<Key, Kept>,
-    pub(crate) order: VecDeque<(Time, Key)>,
+    pub(crate) kept: HashMap<RequestKey, Kept>,
+    pub(crate) order: VecDeque<(Time, RequestKey)>,
     pub(crate) bytes: usize,
     /// The reservation for them in the tenant's account.
     memory: Option<Reserved>,

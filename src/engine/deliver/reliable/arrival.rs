@@ -50,7 +50,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
         owe_ack(batch, &flow, tenant, arrived, Some(message.incarnation));
         return true;
     }
-    let bytes = super::publish::cost(message);
+    let bytes = message.stored_bytes();
     let place = Place { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
     let budget = &flow.budget;
     let mut ended = Vec::new();
@@ -160,7 +160,7 @@ fn deliver(
     goes_on: impl FnMut(&mut Batch) -> bool,
 ) -> Result<(), Stop> {
     if message.shown.is_some() {
-        if !home::deliver(shared, message, now, batch).map_err(|_| Stop::Full)? {
+        if !home::deliver(shared, message, now, batch)? {
             home::report_undelivered(shared, message, now);
         }
         return Ok(());
@@ -168,7 +168,7 @@ fn deliver(
     if let [name] = groups
         && let Some(group) = HomeGroup::of(name)
     {
-        if !home::accept(shared, message, found, group, now).map_err(|_| Stop::Full)? {
+        if !home::accept(shared, message, found, group, now)? {
             without_member(shared, message, name, now);
         }
         return Ok(());

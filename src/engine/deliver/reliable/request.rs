@@ -8,57 +8,18 @@
 use std::sync::Arc;
 
 use glocal_core::delivery::reliable::outgoing::{Groups, Sending};
-use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, UNSERVED_GROUPS_MAX};
+use glocal_core::limits::UNSERVED_GROUPS_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::time::Time;
 use glocal_wire::control::Unserved;
 use smallvec::SmallVec;
 
-use super::publish::cost;
 use super::retransmit::{Replacement, Retransmitter};
-use super::{Awaited, Chosen};
-use crate::deliver::batch::Batch;
 use crate::deliver::routed;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
-use crate::shared::flows::{Kept, RequestTarget, StoredMessage};
-
-impl Awaited {
-    /// Stores a part of a request in an unacknowledged class, with its targets.
-    pub(crate) fn keep(
-        &self,
-        shared: &Shared,
-        message: &Message<'_>,
-        chosen: &[Chosen<'_>],
-        now: Time,
-        batch: &mut Batch,
-    ) {
-        let Some(requester) = &self.requester else { return };
-        let of = |one: &Chosen<'_>| {
-            (one.target.broker, one.plain, one.target.groups.iter().map(|group| (*group).clone()).collect())
-        };
-        let targets: SmallVec<[RequestTarget; 2]> = chosen.iter().filter(|one| !one.observes).map(of).collect();
-        if targets.is_empty() {
-            return;
-        }
-        let stored = Arc::new(StoredMessage {
-            requester: Some(requester.clone()),
-            ..StoredMessage::of(message, &mut batch.scratch)
-        });
-        let key = (message.destination.class().code(), message.sender.info.session, message.seq);
-        let bytes = cost(message);
-        let flows = shared.reliable.flows(message.tenant.key());
-        let mut latest = flows.requests.lock();
-        latest.shrink(REQUESTS_KEPT_MAX - 1, REQUESTS_BYTES_MAX.saturating_sub(bytes), now);
-        if !latest.reserve(message.tenant, bytes) {
-            return;
-        }
-        latest.bytes += bytes;
-        latest.order.push_back((now, key));
-        latest.kept.insert(key, Kept { stored, targets, bytes });
-    }
-}
+use crate::shared::flows::{RequestKey, RequestTarget};
 
 /// Reports to the origin of a request that it was not delivered here. `groups` have no member left. `plain` is true if
 /// the request reached plain subscribers.
@@ -81,14 +42,13 @@ impl Retransmitter<'_> {
     pub(super) fn on_unserved(&mut self, from: BrokerIndex, body: &Unserved) -> bool {
         let Some(class) = Class::from_code(body.class) else { return false };
         let Some(flows) = self.shared.reliable.known(self.tenant.key()) else { return false };
-        let mut latest = flows.requests.lock();
-        let Some((kept, at)) = latest.kept.get_mut(&(body.class, body.session, body.seq)).and_then(|kept| {
-            let at = kept.targets.iter().position(|(broker, ..)| *broker == from)?;
-            Some((kept, at))
-        }) else {
-            return false;
-        };
-        let (_, plain, mut groups) = kept.targets.remove(at);
+        let mut requests = flows.requests.lock();
+        let key = RequestKey { class: body.class, session: body.session, seq: body.seq };
+        let Some(kept) = requests.kept.get_mut(&key) else { return false };
+        let Some(position) = kept.targets.iter().position(|target| target.broker == from) else { return false };
+
+        // The target is removed, so it can report only once, and only about the groups that it was given.
+        let RequestTarget { plain, mut groups, .. } = kept.targets.remove(position);
         groups.retain(|group| body.groups.iter().any(|name| name == group.as_str()));
         let stored = Arc::new(kept.stored.redirected(from));
         let mut lost = usize::from(plain && !body.plain);
@@ -102,10 +62,12 @@ impl Retransmitter<'_> {
         }
         if !instead.is_empty() {
             kept.stored = Arc::clone(&stored);
-            kept.targets
-                .extend(instead.iter().map(|(other, group)| (*other, false, Groups::from_iter([group.clone()]))));
         }
-        drop(latest);
+        for (broker, group) in &instead {
+            let groups = Groups::from_iter([group.clone()]);
+            kept.targets.push(RequestTarget { broker: *broker, plain: false, groups });
+        }
+        drop(requests);
         for (target, group) in instead {
             let groups = Groups::from_iter([group]);
             let step = TargetGroups::plain(target).step;

@@ -370,7 +370,7 @@ impl StoredMessage {
 }
 
 /// Informs the requester that no answer will come, if the tenant's subscription table is complete.
-pub(super) fn no_responders(requester: &Requester, message: &Message<'_>, batch: &mut Batch) {
+pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch: &mut Batch) {
     let tenant = message.tenant;
     if !tenant.table().in_sync() {
         return;

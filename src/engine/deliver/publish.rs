@@ -1,0 +1,296 @@
+//! Path of a message that a session of this broker publishes. It has three steps, each in its own module:
+//!
+//! 1. [`choose`] the receivers: sessions here, and other brokers.
+//! 2. [`reserve`] room for all of them, if the class is reliable. Without room, nobody gets a copy.
+//! 3. [`queue`] the copies in the batch: one per session, and one per next hop.
+//!
+//! A frame for other brokers names at most [`TARGET_GROUPS_MAX`] queue groups. So a message for more groups is sent in several
+//! parts, each with its own sequence number. The first part is also for plain subscribers, later parts only for groups. The copy
+//! for the tenant's home precedes them. It and each part take the three steps separately.
+//!
+//! A publish may stop for lack of room or at the end of a turn. The caller then repeats the call with the same [`Progress`].
+//!
+//! Repeated small messages in unacknowledged classes bypass this module, see [`crate::deliver::batch::Prepared`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::name::Destination;
+use glocal_core::queue::port::SessionHandle;
+use glocal_core::table::Match;
+use glocal_core::time::Time;
+
+use crate::deliver::batch::Batch;
+use crate::deliver::home::HomeCopy;
+use crate::deliver::local::Stop;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+use crate::shared::flows::LocalDelivery;
+
+mod awaited;
+mod choose;
+mod queue;
+mod reserve;
+
+use awaited::Awaited;
+pub(crate) use choose::TargetBroker;
+use choose::{Members, TargetBrokers};
+
+/// Session that publishes a message.
+#[derive(Clone, Copy)]
+pub(crate) struct Publisher<'p> {
+    pub(crate) shared: &'p Shared,
+    pub(crate) session: &'p Arc<SessionHandle>,
+    /// Number that the client gave to the publish, if it wants an acknowledgement.
+    pub(crate) number: Option<u64>,
+    /// True if a grant of another tenant permits the publish. The session must learn nothing about that tenant's subscribers.
+    pub(crate) is_granted: bool,
+}
+
+/// State of a publish between two calls of [`publish`].
+#[derive(Debug)]
+pub(crate) struct Progress {
+    /// Sequence number of the first part.
+    pub(crate) seq: u64,
+    /// Counter that spreads the choice of group members.
+    turn: u64,
+    /// True if the home was given its copy.
+    is_at_home: bool,
+    /// Index of the current part.
+    part: usize,
+    /// Chosen members of the queue groups of this part.
+    members: Members,
+    /// True if there is room for the copies of this part.
+    has_room: bool,
+    /// Delivery of this part to sessions here.
+    local: LocalDelivery,
+    /// Target brokers of earlier parts, except those that only observe.
+    counted_brokers: BTreeSet<BrokerIndex>,
+    reached: Reached,
+    awaited: Awaited,
+}
+
+impl Progress {
+    pub(crate) fn new(seq: u64, turn: u64) -> Self {
+        Self {
+            seq,
+            turn,
+            is_at_home: false,
+            part: 0,
+            members: Members::new(),
+            has_room: false,
+            local: LocalDelivery::default(),
+            counted_brokers: BTreeSet::new(),
+            reached: Reached::default(),
+            awaited: Awaited::default(),
+        }
+    }
+
+    /// Returns true if a target was given the message.
+    pub(crate) const fn is_under_way(&self) -> bool {
+        self.local.pieces > 0 || self.part > 0 || self.is_at_home
+    }
+
+    const fn begin_next_part(&mut self) {
+        self.part += 1;
+        self.has_room = false;
+        self.local.pieces = 0;
+    }
+}
+
+/// Targets that were given a copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reached {
+    /// Number of sessions here and brokers elsewhere that were given a copy, without observers.
+    pub(crate) targets: usize,
+    /// True if there are subscribers, reached or not.
+    pub(crate) wanted: bool,
+    /// True if a possible responder was reached.
+    pub(crate) responders: bool,
+    /// True if the acknowledgement comes later, after those of other brokers.
+    pub(crate) pending: bool,
+    /// Number of further sequence numbers that were used, for the message's later parts.
+    pub(crate) further: u64,
+}
+
+/// Collects the copies of a message for the subscribers `found`, and for the `home`.
+///
+/// # Errors
+/// [`Stop`].
+pub(crate) fn publish(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    home: Option<&HomeCopy>,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<Reached, Stop> {
+    if let Some(home) = home
+        && !progress.is_at_home
+    {
+        publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
+    }
+
+    loop {
+        let further = progress.part as u64;
+        let part = Message { seq: message.seq + further, groups_only: further > 0, ..*message };
+        publish_part(publisher, found, &part, progress, now, batch)?;
+
+        let is_last = found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
+        if is_last {
+            return Ok(finish(message, progress, batch));
+        }
+        progress.begin_next_part();
+        if batch.work.is_spent() {
+            return Err(Stop::Paused);
+        }
+    }
+}
+
+/// Collects the copies of one part of a message.
+fn publish_part(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Stop> {
+    let shared = publisher.shared;
+
+    // 1. Choose the receivers. After a pause the members stay the same, because room was reserved for them.
+    if !progress.has_room && !found.groups.is_empty() {
+        choose::members(publisher, found, progress, &mut batch.work);
+    }
+    let reply_route = choose::reply_route(message, now);
+    let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
+    let message = as_reply.as_ref().unwrap_or(message);
+    let sessions = choose::sessions(publisher, found, message, &progress.members);
+    let mut brokers = TargetBrokers::new();
+    choose::brokers(found, message, progress, reply_route, &mut brokers);
+
+    // 2. Reserve room, once for each part.
+    batch.begin();
+    if !progress.has_room {
+        if message.destination.class().is_reliable() {
+            reserve::in_lanes(shared, sessions, message, now, batch)?;
+            reserve::in_windows(publisher, &brokers, message)?;
+        }
+        progress.has_room = true;
+        // Counted only now, so that a publish that waits for room counts them once.
+        if !message.groups_only && found.unreached > 0 {
+            count_without_route(message, found.unreached as u64);
+            progress.reached.wanted = true;
+        }
+    }
+
+    // 3. Queue the copies. Only those for sessions can pause, so the others come last and are queued once.
+    queue::for_sessions(shared, sessions, message, &mut progress.local, now, batch)?;
+    if !brokers.is_empty() {
+        let has_members = || brokers.iter().any(|broker| !broker.target.groups.is_empty());
+        let may_answer = found.far_responders || reply_route.is_some() || has_members();
+        let reached_brokers = queue::for_brokers(publisher, found, message, &mut brokers, progress, now, batch);
+        progress.reached.targets += reached_brokers;
+        progress.reached.responders |= reached_brokers > 0 && may_answer;
+    }
+    Ok(())
+}
+
+/// Adds the sessions here to the result, after the last part.
+fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> Reached {
+    let sessions = progress.local.sessions;
+    let is_acknowledged = progress.awaited.close(message, sessions, batch);
+    let Reached { targets, wanted, responders, pending, .. } = progress.reached;
+    Reached {
+        targets: targets + sessions,
+        wanted: wanted || targets + sessions > 0,
+        responders: responders || sessions > 0,
+        pending: pending && !is_acknowledged,
+        further: progress.part as u64,
+    }
+}
+
+/// Collects the copy for the tenant's home, in the class of that copy.
+#[inline(never)]
+fn publish_to_home(
+    publisher: &Publisher<'_>,
+    routes: &Routes,
+    home: &HomeCopy,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Full> {
+    let is_request = !message.reply.is_empty();
+    if !is_request && home.group != HomeGroup::Serves {
+        return Ok(());
+    }
+    let destination = Destination::of(message.tenant.id(), home.class, message.destination.raw());
+    let copy = Message { destination, ttl_ms: None, groups_only: true, ..*message };
+    batch.work.add(WORK_KEPT);
+
+    if home.broker == publisher.shared.own {
+        publisher.shared.reliable.home.push(&copy, Some(publisher.session), now)?;
+        progress.local.sessions += 1;
+        progress.is_at_home = true;
+        return Ok(());
+    }
+    if routes.hop(home.broker).is_none() {
+        count_without_route(&copy, 1);
+        progress.reached.wanted = true;
+        return Ok(());
+    }
+
+    let mut brokers = TargetBrokers::new();
+    brokers.push(TargetBroker::home(home.broker, home.group));
+
+    reserve::in_windows(publisher, &brokers, &copy)?;
+
+    // The acknowledgement of a publish waits only for copies in the class of the publish.
+    let is_awaited = home.class == message.destination.class();
+    let publisher = Publisher { number: publisher.number.filter(|_| is_awaited), ..*publisher };
+    progress.awaited.expect_answers(&publisher, &copy, &brokers);
+    batch.begin();
+    queue::acknowledged(&publisher, routes, &copy, &mut brokers, &mut progress.awaited, now, batch);
+
+    progress.is_at_home = true;
+    progress.reached.targets = 1;
+    progress.reached.responders = true;
+    progress.reached.pending = is_awaited;
+    Ok(())
+}
+
+/// Collects the copy of a message that this broker has made itself, for one other broker and in a reliable class. Nobody waits
+/// for its acknowledgement.
+///
+/// # Errors
+/// [`Full`]. Then `session` is woken when there may be room.
+pub(crate) fn publish_to_broker(
+    shared: &Shared,
+    session: &Arc<SessionHandle>,
+    routes: &Routes,
+    broker: TargetBroker<'_>,
+    message: &Message<'_>,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Full> {
+    let publisher = Publisher { shared, session, number: None, is_granted: false };
+    let mut brokers = TargetBrokers::new();
+    brokers.push(broker);
+
+    reserve::in_windows(&publisher, &brokers, message)?;
+
+    batch.begin();
+    queue::acknowledged(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
+    Ok(())
+}
+
+/// Counts copies that are lost because no route leads to their receivers.
+fn count_without_route(message: &Message<'_>, copies: u64) {
+    message.counters().dropped(DropReason::NoRoute, copies);
+}

@@ -1,0 +1,99 @@
+//! Acknowledgement and replies that a publisher waits for.
+//!
+//! Other brokers may answer the first part of a message before the last part is sent. So both stay open until
+//! [`Awaited::close`], and the publisher gets no result that covers only some parts.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use glocal_core::delivery::reliable::outgoing::Receipt;
+
+use super::Publisher;
+use super::choose::TargetBroker;
+use crate::deliver::batch::Batch;
+use crate::deliver::reliable;
+use crate::message::Message;
+use crate::shared::flows::{Flow, Requester, Waiting};
+
+/// Acknowledgement and replies of one publish.
+#[derive(Debug, Default)]
+pub(super) struct Awaited {
+    receipt: Option<OpenReceipt>,
+    /// State of the request, if the message is one.
+    requester: Option<Requester>,
+}
+
+/// Receipt to which more parts may be added.
+#[derive(Debug)]
+struct OpenReceipt {
+    flow: Arc<Flow>,
+    receipt: Receipt,
+}
+
+impl Drop for OpenReceipt {
+    fn drop(&mut self) {
+        // The receipt is still open if its session ended before the message was complete.
+        let _ = self.flow.outgoing.lock().release(self.receipt);
+    }
+}
+
+impl Awaited {
+    /// Adds the possible answers of `brokers`, if the message is a request. Observers do not answer.
+    #[inline]
+    pub(super) fn expect_answers(
+        &mut self,
+        publisher: &Publisher<'_>,
+        message: &Message<'_>,
+        brokers: &[TargetBroker<'_>],
+    ) {
+        // Under a grant, the sender must not learn whether the other tenant has responders.
+        if message.reply.is_empty() || publisher.is_granted {
+            return;
+        }
+        let answering = brokers.iter().filter(|broker| !broker.observes);
+        let answers: usize = answering.map(|broker| usize::from(broker.plain) + broker.target.groups.len()).sum();
+        if answers > 0 {
+            let requester = self.requester.get_or_insert_with(|| Requester::new(publisher.session, publisher.number));
+            requester.left.fetch_add(answers, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the state of the request, if other brokers may answer it.
+    pub(super) const fn requester(&self) -> Option<&Requester> {
+        self.requester.as_ref()
+    }
+
+    /// Returns the receipt of the message. Opens it if the client wants an acknowledgement.
+    pub(super) fn receipt(&mut self, flow: &Arc<Flow>, publisher: &Publisher<'_>) -> Receipt {
+        if let Some(open) = &self.receipt {
+            return open.receipt;
+        }
+        let Some(number) = publisher.number else { return Receipt::default() };
+
+        // Under a grant, the sender must not learn how many subscribers the other tenant has.
+        let reported_targets = publisher.is_granted.then_some(1);
+        let waiting = Waiting { port: Arc::clone(publisher.session), number, reported_targets };
+        let receipt = flow.outgoing.lock().receipt(waiting, 0);
+        self.receipt = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
+        receipt
+    }
+
+    /// Completes the message after `sessions` sessions here got copies. Returns true if all other targets have already
+    /// acknowledged it.
+    pub(super) fn close(&mut self, message: &Message<'_>, sessions: usize, batch: &mut Batch) -> bool {
+        // A requester begins with one possible answer, which now stands for the sessions here.
+        if let Some(requester) = self.requester.take()
+            && sessions == 0
+            && requester.lose(1)
+        {
+            reliable::no_responders(&requester, message, batch);
+        }
+
+        let Some(OpenReceipt { flow, receipt }) = self.receipt.as_mut() else { return false };
+        // Taken, so that the drop does not release it again.
+        let receipt = std::mem::take(receipt);
+        let mut outgoing = flow.outgoing.lock();
+        outgoing.reaches(receipt, u32::try_from(sessions).unwrap_or(u32::MAX));
+        outgoing.release(receipt).is_some()
+    }
+}

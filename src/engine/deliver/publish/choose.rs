@@ -1,0 +1,195 @@
+//! First step of a publish: chooses the receivers among the matching subscribers. It changes no queue.
+
+use std::sync::Arc;
+
+use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::quota::work::Work;
+use glocal_core::table::{self, Match, PortTarget};
+use glocal_core::time::Time;
+use smallvec::SmallVec;
+
+use super::{Progress, Publisher};
+use crate::deliver::local::Piece;
+use crate::message::{Message, TargetGroups};
+
+/// Chosen member of a queue group.
+#[derive(Debug)]
+pub(super) enum Member {
+    Local(Arc<Subscription>),
+    Remote {
+        broker: BrokerIndex,
+        /// Position of the group in the match.
+        group: usize,
+    },
+}
+
+pub(super) type Members = SmallVec<[Member; 2]>;
+
+/// Receivers on this broker.
+#[derive(Clone, Copy)]
+pub(super) struct Sessions<'s> {
+    plain: &'s [PortTarget],
+    members: &'s [Member],
+    publisher: &'s SessionHandle,
+}
+
+impl<'s> Sessions<'s> {
+    /// Returns the sessions that need room in a reliable class. Observers never slow a publisher.
+    pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
+        let plain = self.plain().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
+        plain.map(|target| &target.port).chain(self.members().map(|sub| sub.port()))
+    }
+
+    /// Returns all subscriptions. The order is the same in every turn, so that a delivery can continue after a pause.
+    pub(super) fn pieces(self) -> impl Iterator<Item = Piece<'s>> {
+        self.plain().flat_map(Piece::plain).chain(self.members().map(Piece::member))
+    }
+
+    fn plain(self) -> impl Iterator<Item = &'s PortTarget> {
+        let publisher = self.publisher;
+        self.plain.iter().filter(move |target| may_receive(&target.port, publisher))
+    }
+
+    fn members(self) -> impl Iterator<Item = &'s Arc<Subscription>> {
+        self.members.iter().filter_map(|member| match member {
+            Member::Local(sub) => Some(sub),
+            Member::Remote { .. } => None,
+        })
+    }
+}
+
+/// Other broker that gets a copy.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetBroker<'g> {
+    pub(super) target: TargetGroups<'g>,
+    /// True if the broker has plain subscribers.
+    pub(super) plain: bool,
+    /// True if the broker has only observers.
+    pub(super) observes: bool,
+    /// True if an earlier part of the message went to the same broker, which is already counted.
+    is_counted: bool,
+}
+
+/// Target brokers of one part of a message. The type is large, so it is filled in place and not moved.
+pub(super) type TargetBrokers<'g> = SmallVec<[TargetBroker<'g>; 4]>;
+
+impl TargetBroker<'_> {
+    /// Returns a broker that gets the message for its plain subscribers.
+    pub(crate) fn plain(broker: BrokerIndex) -> Self {
+        Self { target: TargetGroups::plain(broker), plain: true, observes: false, is_counted: false }
+    }
+
+    /// Returns a broker that gets the message only as the tenant's home.
+    pub(crate) fn home(broker: BrokerIndex, group: HomeGroup) -> Self {
+        let target = TargetGroups { groups: SmallVec::from_buf([group.name()]), ..TargetGroups::plain(broker) };
+        Self { target, plain: false, observes: false, is_counted: false }
+    }
+
+    /// Returns true if the broker counts in the acknowledgement to the publisher.
+    pub(super) const fn counts(&self) -> bool {
+        !self.observes && !self.is_counted
+    }
+}
+
+/// Chooses a member of each queue group of the current part, and stores them in `progress`.
+pub(super) fn members(publisher: &Publisher<'_>, found: &Match, progress: &mut Progress, work: &mut Work) {
+    let publisher = publisher.session;
+    let takes = |sub: &Subscription| !sub.is_over() && may_receive(sub.port(), publisher);
+    let groups = found.groups.iter().enumerate().skip(progress.part * TARGET_GROUPS_MAX).take(TARGET_GROUPS_MAX);
+
+    progress.members.clear();
+    for (position, group) in groups {
+        work.add(WORK_GROUP);
+        if !publisher.echo() {
+            // The choice may have to skip every local member, if they all belong to the publisher.
+            work.add_many(group.locals.len() / MEMBERS_PER_WORK, 1);
+        }
+        match table::choose(group, progress.turn, takes) {
+            Some(table::Member::Local(sub)) => progress.members.push(Member::Local(Arc::clone(sub))),
+            Some(table::Member::Remote(broker)) => progress.members.push(Member::Remote { broker, group: position }),
+            None => {}
+        }
+    }
+}
+
+/// Returns the way to the requester, if the message answers a request from another broker.
+pub(super) fn reply_route(message: &Message<'_>, now: Time) -> Option<ReplyRoute> {
+    if message.groups_only {
+        return None;
+    }
+    message.tenant.replies().find(message.destination.raw().as_str(), now)
+}
+
+/// Returns the receivers on this broker.
+pub(super) fn sessions<'s>(
+    publisher: &Publisher<'s>,
+    found: &'s Match,
+    message: &Message<'_>,
+    members: &'s [Member],
+) -> Sessions<'s> {
+    let plain = if message.groups_only { &[] } else { found.ports.as_slice() };
+    Sessions { plain, members, publisher: publisher.session }
+}
+
+/// Adds the other brokers that get a copy to the empty list `brokers`, each once.
+pub(super) fn brokers<'g>(
+    found: &'g Match,
+    message: &Message<'_>,
+    progress: &Progress,
+    reply_route: Option<ReplyRoute>,
+    brokers: &mut TargetBrokers<'g>,
+) {
+    if !message.groups_only {
+        for edge in &found.edges {
+            add_plain(found, &edge.brokers, brokers);
+        }
+        add_plain(found, &found.missed, brokers);
+    }
+
+    for member in &progress.members {
+        if let Member::Remote { broker, group } = member
+            && let Some(group) = found.groups.get(*group)
+            && let Some(entry) = entry(brokers, *broker, progress.counted_brokers.contains(broker))
+        {
+            entry.observes = false;
+            entry.target.groups.push(&group.name);
+        }
+    }
+
+    // A reply must not depend on the requester's subscription, which may not have crossed the mesh yet.
+    if let Some(route) = reply_route
+        && let Some(entry) = entry(brokers, route.origin, false)
+    {
+        entry.observes = false;
+        entry.plain = true;
+    }
+}
+
+#[inline]
+fn add_plain(found: &Match, subscribed: &[BrokerIndex], brokers: &mut TargetBrokers<'_>) {
+    for broker in subscribed {
+        brokers.push(TargetBroker { observes: found.observers.contains(broker), ..TargetBroker::plain(*broker) });
+    }
+}
+
+/// Returns the entry of a broker, which is added if it is missing. Never returns `None`.
+fn entry<'b, 'g>(
+    brokers: &'b mut TargetBrokers<'g>,
+    broker: BrokerIndex,
+    is_counted: bool,
+) -> Option<&'b mut TargetBroker<'g>> {
+    if let Some(position) = brokers.iter().position(|known| known.target.broker == broker) {
+        return brokers.get_mut(position);
+    }
+    brokers.push(TargetBroker { target: TargetGroups::plain(broker), plain: false, observes: false, is_counted });
+    brokers.last_mut()
+}
+
+/// Returns false for the publisher itself, unless it wants its own messages.
+fn may_receive(session: &SessionHandle, publisher: &SessionHandle) -> bool {
+    publisher.echo() || session.id() != publisher.id()
+}

@@ -1,0 +1,167 @@
+//! Third step of a publish: collects the copies in the batch. Copies for other brokers that may have to be sent again are also
+//! stored; [`crate::deliver::reliable`] takes care of them from then on.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::Wanted;
+use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
+use glocal_core::mesh::routes::Routes;
+use glocal_core::table::Match;
+use glocal_core::time::Time;
+use smallvec::SmallVec;
+
+use super::awaited::Awaited;
+use super::choose::{Sessions, TargetBroker, TargetBrokers};
+use super::{Progress, Publisher};
+use crate::deliver::batch::Batch;
+use crate::deliver::forward::relay_to;
+use crate::deliver::local::Stop;
+use crate::deliver::reliable;
+use crate::message::{Message, TargetGroups};
+use crate::shared::Shared;
+use crate::shared::flows::{Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage};
+
+/// Collects the copies for sessions here, after those that `local` has counted already.
+///
+/// # Errors
+/// [`Stop::Paused`].
+#[inline]
+pub(super) fn for_sessions(
+    shared: &Shared,
+    sessions: Sessions<'_>,
+    message: &Message<'_>,
+    local: &mut LocalDelivery,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Stop> {
+    let is_complete = local.deliver(sessions.pieces(), message, batch, |batch| reliable::goes_on(batch, shared, now));
+    if is_complete { Ok(()) } else { Err(Stop::Paused) }
+}
+
+/// Collects the copies for other brokers, and empties `brokers`. Returns the number of reached brokers that count for the
+/// publisher.
+pub(super) fn for_brokers(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    message: &Message<'_>,
+    brokers: &mut TargetBrokers<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> usize {
+    let counted = brokers.iter().filter(|broker| broker.counts()).count();
+    let has_parts = found.groups.len() > TARGET_GROUPS_MAX;
+    if has_parts {
+        let subscribed = brokers.iter().filter(|broker| !broker.observes);
+        progress.counted_brokers.extend(subscribed.map(|broker| broker.target.broker));
+    }
+    progress.awaited.expect_answers(publisher, message, brokers);
+
+    if message.destination.class().is_reliable() {
+        batch.work.add(WORK_KEPT);
+        progress.reached.pending |= brokers.iter().any(|broker| !broker.observes);
+        acknowledged(publisher, &found.routes, message, brokers, &mut progress.awaited, now, batch);
+        // A stored copy counts even if it cannot be sent now.
+        return counted;
+    }
+
+    progress.reached.wanted |= counted > 0;
+    if let Some(requester) = progress.awaited.requester() {
+        keep_request(publisher.shared, requester, message, brokers, now, batch);
+    }
+    let targets = brokers.drain(..).map(|broker| TargetGroups { counts: broker.counts(), ..broker.target }).collect();
+    relay_to(publisher.shared, &found.routes, targets, message, batch)
+}
+
+/// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now. Empties
+/// `brokers`.
+pub(super) fn acknowledged(
+    publisher: &Publisher<'_>,
+    routes: &Routes,
+    message: &Message<'_>,
+    brokers: &mut TargetBrokers<'_>,
+    awaited: &mut Awaited,
+    now: Time,
+    batch: &mut Batch,
+) {
+    let shared = publisher.shared;
+    let flows = shared.reliable.flows(message.tenant.key());
+    let flow = flows.of(message.destination.class());
+    let bytes = message.stored_bytes();
+    let receipt = awaited.receipt(flow, publisher);
+    let requester = awaited.requester().cloned();
+    let stored = Arc::new(StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) });
+
+    drop_congested_observers(flow, message, bytes, brokers);
+    let wanted: SmallVec<[Wanted; 4]> = brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
+    let counted = brokers.iter().filter(|broker| broker.counts()).count();
+
+    let mut outgoing = flow.outgoing.lock();
+    outgoing.reaches(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
+    let (seq, steps) = outgoing.accept(stored, bytes, &wanted, receipt, &flow.budget, now);
+    drop(outgoing);
+
+    // A copy without a step cannot be sent now. A later tick sends it.
+    let with_steps = brokers.drain(..).zip(steps);
+    let targets = with_steps.filter_map(|(broker, step)| Some(TargetGroups { step: step?, ..broker.target })).collect();
+    // Between brokers, the sequence number is that of the flow and not that of the session.
+    relay_to(shared, routes, targets, &Message { seq, ..*message }, batch);
+}
+
+/// Removes the brokers that only observe and have no room for `bytes`, and counts their copies as lost.
+fn drop_congested_observers(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mut TargetBrokers<'_>) {
+    brokers.retain(|broker| {
+        let fits = !broker.observes || flow.outgoing.lock().room([broker.target.broker], bytes, &flow.budget);
+        if !fits {
+            message.counters().dropped(DropReason::Congested, 1);
+        }
+        fits
+    });
+}
+
+/// Returns a target in the form in which a flow stores it.
+fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &TargetBroker<'_>) -> Wanted {
+    let index = broker.target.broker;
+    Wanted {
+        broker: index,
+        groups: broker.target.owned_groups(),
+        plain: broker.plain,
+        counts: !broker.observes,
+        incarnation: shared.reliable.incarnation(index),
+        way: reliable::way(shared, routes, message.tenant.key(), index),
+    }
+}
+
+/// Stores a request in an unacknowledged class for a moment, in case a target has no subscriber left.
+fn keep_request(
+    shared: &Shared,
+    requester: &Requester,
+    message: &Message<'_>,
+    brokers: &[TargetBroker<'_>],
+    now: Time,
+    batch: &mut Batch,
+) {
+    let mut targets = SmallVec::new();
+    for TargetBroker { target, plain, .. } in brokers.iter().filter(|broker| !broker.observes) {
+        targets.push(RequestTarget { broker: target.broker, plain: *plain, groups: target.owned_groups() });
+    }
+    if targets.is_empty() {
+        return;
+    }
+    let requester = Some(requester.clone());
+    let stored = Arc::new(StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) });
+    let class = message.destination.class().code();
+    let key = RequestKey { class, session: message.sender.info.session, seq: message.seq };
+    let bytes = message.stored_bytes();
+
+    let flows = shared.reliable.flows(message.tenant.key());
+    let mut requests = flows.requests.lock();
+    requests.shrink(REQUESTS_KEPT_MAX - 1, REQUESTS_BYTES_MAX.saturating_sub(bytes), now);
+    // Without memory the request is still sent. It only cannot be redirected.
+    if requests.reserve(message.tenant, bytes) {
+        requests.bytes += bytes;
+        requests.order.push_back((now, key));
+        requests.kept.insert(key, Kept { stored, targets, bytes });
+    }
+}

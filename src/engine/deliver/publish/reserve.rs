@@ -1,0 +1,60 @@
+//! Second step of a publish in a reliable class: makes sure that every receiver has room before any of them gets a copy.
+//!
+//! The room is taken when the copies are queued. So a publish that fails here has nothing to give back.
+
+use std::sync::Arc;
+
+use glocal_core::time::Time;
+
+use super::Publisher;
+use super::choose::{Sessions, TargetBroker};
+use crate::deliver::batch::Batch;
+use crate::message::{Full, Message};
+use crate::shared::Shared;
+
+/// Checks that the lanes of the sessions have room for the message.
+///
+/// # Errors
+/// [`Full`].
+pub(super) fn in_lanes(
+    shared: &Shared,
+    sessions: Sessions<'_>,
+    message: &Message<'_>,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Full> {
+    if batch.have_room(sessions.needing_room(), message, now) {
+        return Ok(());
+    }
+    // The frames in the batch count against the lanes, and the sessions cannot write them before they are pushed.
+    batch.push(shared, now);
+    if batch.have_room(sessions.needing_room(), message, now) { Ok(()) } else { Err(Full) }
+}
+
+/// Checks that the windows towards the brokers have room for the message.
+///
+/// # Errors
+/// [`Full`]. Then the publisher is woken when there may be room.
+pub(super) fn in_windows(
+    publisher: &Publisher<'_>,
+    brokers: &[TargetBroker<'_>],
+    message: &Message<'_>,
+) -> Result<(), Full> {
+    if brokers.is_empty() {
+        return Ok(());
+    }
+    let flows = publisher.shared.reliable.flows(message.tenant.key());
+    let flow = flows.of(message.destination.class());
+    // Observers never slow a publisher. Their copies are dropped if they have no room.
+    let needing_room = brokers.iter().filter(|broker| !broker.observes).map(|broker| broker.target.broker);
+
+    let outgoing = flow.outgoing.lock();
+    if outgoing.room(needing_room, message.stored_bytes(), &flow.budget) {
+        return Ok(());
+    }
+    if publisher.session.wait() {
+        // Registered under the lock of the windows, so that no wake-up is missed.
+        flow.waiters.lock().push(Arc::clone(publisher.session));
+    }
+    Err(Full)
+}
