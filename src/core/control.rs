@@ -19,7 +19,7 @@ use crate::mesh::routes::{BrokerIndex, Brokers};
 use crate::mesh::topology::{LinkCrypto, LinkError, LinkMessage, NeighbourMessage, Topology};
 use crate::name::{Class, NodeId, QueueGroup};
 use crate::policy::{Permit, Read};
-use crate::queue::port::{SessionHandle, Subscription};
+use crate::queue::session::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
 use crate::time::Time;
 
@@ -153,7 +153,7 @@ impl Control {
     /// memory left.
     pub fn subscribe(
         &mut self,
-        port: &Arc<SessionHandle>,
+        session: &Arc<SessionHandle>,
         sid: u32,
         tag: Box<[u8]>,
         permit: Permit<Read>,
@@ -161,7 +161,7 @@ impl Control {
         local_only: bool,
     ) -> Result<(), Deny> {
         let tenants = &self.mesh.tables.tenants;
-        let sub = Subscription::new(Arc::clone(port), sid, &permit.object().0, queue, permit.rule().is_observer());
+        let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
         let reach = Reach::new(permit.scope(), tenants, !local_only);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
         if record.reach.is_everywhere() && self.interest.observe(&record.interest()) {
@@ -194,7 +194,7 @@ impl Control {
             }
         } else if let Some(record) = self.subscriptions.remove(session, sid) {
             if record.sub.is_over() {
-                record.sub.port().end(Arc::clone(&record.sub));
+                record.sub.session().end(Arc::clone(&record.sub));
             }
             self.forget(&record);
         }
@@ -224,7 +224,7 @@ impl Control {
     /// Removes a subscription from one tenant's table and interest.
     fn stop_reaching(&mut self, tenant: TenantKey, record: &SubRecord) {
         if let Some(table) = self.mesh.tables.change(tenant) {
-            table.remove_local(record.sub.raw(), record.sub.port().id(), record.sub.sid());
+            table.remove_local(record.sub.raw(), record.sub.session().id(), record.sub.sid());
         }
         if record.reach.is_announced() {
             self.interest.remove(tenant, record.interest());

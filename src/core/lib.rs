@@ -4,6 +4,24 @@
 //! which subscribers and brokers receive a message, and in which order bytes leave. Nothing is routed without a
 //! [`policy::Permit`]. Everything is deterministic: the time is an argument. The crate uses no sockets, files, clocks, threads or
 //! random numbers.
+//!
+//! The crate is internal to Glocal, and its API may change in any release. Programs use `glocal-client`.
+//!
+//! Each row uses only the rows above it, and modules of its own row:
+//!
+//! | modules | contents |
+//! | --- | --- |
+//! | [`limits`], [`time`], [`guard`], [`text`], [`mod@format`] | constants, and values without dependencies |
+//! | [`name`], [`headers`], [`home`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`quota`] | shares of rate, memory and processor time |
+//! | [`access`] | principals, the signed bundle, and rules about names |
+//! | [`queue`] | lanes of sessions and edges, and their schedulers |
+//! | [`mesh`] | edges, topology, routes, and the interest of other brokers |
+//! | [`delivery`] | acknowledgements between brokers, reply routes, and loss reports |
+//! | [`table`] | routing table of one tenant |
+//! | [`tenant`] | all state of one tenant |
+//! | [`policy`] | the only source of permits |
+//! | [`control`] | owner of subscriptions, interest and topology; it publishes the tables |
 
 pub mod access;
 pub mod control;

@@ -2,6 +2,6 @@
 
 pub mod claims;
 pub mod inbox;
-pub mod port;
 pub mod pulls;
 pub mod sched;
+pub mod session;

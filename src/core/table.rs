@@ -15,7 +15,7 @@ use crate::home::is_for_home;
 use crate::limits::{HOME_COPIES_MAX, OWN_SEARCH_NODES_MAX, SEARCH_WORK_MIN};
 use crate::mesh::routes::{BrokerIndex, Routes};
 use crate::name::{Class, RawFilter, RawName};
-use crate::queue::port::Subscription;
+use crate::queue::session::Subscription;
 use crate::quota::work::Work;
 
 mod choose;
@@ -29,7 +29,7 @@ pub use choose::{Member, choose, choose_local};
 use leaf::Leaf;
 pub use leaf::RemoteInterest;
 use matching::Search;
-pub use matching::{Found, GroupMatch, Match, PortTarget, RemoteMembers};
+pub use matching::{Found, GroupMatch, Match, RemoteMembers, SessionTarget};
 use trie::{Place, Trie, Visitor};
 pub use withheld::{Withheld, Withholding};
 

@@ -14,6 +14,9 @@ pub use timers::Timers;
 pub struct Time(pub u64);
 
 impl Time {
+    /// Deadline that has always passed, for work that is due at once.
+    pub const IMMEDIATELY: Self = Self(0);
+
     /// Returns the instant `millis` milliseconds after the start.
     #[must_use]
     pub const fn from_millis(millis: u64) -> Self {

@@ -18,8 +18,8 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mesh::topology::{LinkError, LinkMessage};
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Permit, Read};
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::{Pushed, QueuedFrame};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use glocal_wire::control as wire;
 
@@ -47,7 +47,7 @@ pub enum Command {
     /// Add a permitted subscription.
     Subscribe {
         /// Session.
-        port: Arc<SessionHandle>,
+        session: Arc<SessionHandle>,
         /// Client's subscription number.
         sid: u32,
         /// Client's text for the subscription, if the client does not use numbers.
@@ -249,11 +249,11 @@ impl Driver {
     /// Applies one command. Its effects become visible with [`Driver::commit`].
     pub fn apply(&mut self, command: Command) -> Outcome {
         match command {
-            Command::Subscribe { port, sid, tag, permit, queue, local_only } => {
+            Command::Subscribe { session, sid, tag, permit, queue, local_only } => {
                 let filter = permit.object().0.to_string();
-                match self.control.subscribe(&port, sid, tag, permit, queue, local_only) {
-                    Ok(()) => self.answers.push((port, wire::Subscribed { sid }.into())),
-                    Err(reason) => self.refuse_subscription(port, sid, filter, reason),
+                match self.control.subscribe(&session, sid, tag, permit, queue, local_only) {
+                    Ok(()) => self.answers.push((session, wire::Subscribed { sid }.into())),
+                    Err(reason) => self.refuse_subscription(session, sid, filter, reason),
                 }
             }
             Command::Unsubscribe { session, sid, max } => self.control.unsubscribe(session, sid, max),
@@ -333,8 +333,8 @@ impl Driver {
     }
 
     /// Counts and answers the refusal of a subscription, or the end of one that is no longer permitted.
-    fn refuse_subscription(&mut self, port: Arc<SessionHandle>, sid: u32, filter: String, reason: Deny) {
-        let tenant = port.principal().tenant().as_str();
+    fn refuse_subscription(&mut self, session: Arc<SessionHandle>, sid: u32, filter: String, reason: Deny) {
+        let tenant = session.principal().tenant().as_str();
         if let Some(tenant) = self.shared.tenant(tenant) {
             tenant.counters().deny(Access::Read, reason);
         }
@@ -346,7 +346,7 @@ impl Driver {
             text: reason.text(tenant),
             retry_after_ms: None,
         };
-        self.answers.push((port, denied.into()));
+        self.answers.push((session, denied.into()));
     }
 
     /// Publishes the changes, then sends the answers, then the records.
@@ -365,8 +365,8 @@ impl Driver {
             self.shared.reliable.pullers.wake(&rerouted);
             self.shared.reliable.home.note_rerouted();
         }
-        for (port, answer) in self.answers.drain(..) {
-            encoder::answer(&port, &answer);
+        for (session, answer) in self.answers.drain(..) {
+            encoder::answer(&session, &answer);
         }
         for record in outgoing {
             self.pending.entry((record.edge, record.tenant)).or_default().push_back(record);

@@ -12,8 +12,8 @@ use glocal_core::mesh::edge::{Edge, EdgeKey, TenantSet};
 use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement};
 use glocal_core::name::{Class, Filter};
 use glocal_core::policy::{Policy, Read};
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::{Drops, HdwrrConfig};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
@@ -234,14 +234,14 @@ impl Node {
 
     /// Subscribes a client to many filters at once, without the limits of a session.
     pub(crate) fn subscribe_many(&mut self, client: &Client, filters: impl Iterator<Item = String>) {
-        let port = client.session.port().unwrap();
+        let handle = client.session.handle().unwrap();
         for (sid, filter) in (0..).zip(filters) {
-            let filter = Filter::qualify(port.principal().tenant(), filter.as_bytes()).unwrap();
-            let permit = self.shared.policy().authorize(port.principal(), Read(filter)).unwrap();
-            let port = Arc::clone(port);
+            let filter = Filter::qualify(handle.principal().tenant(), filter.as_bytes()).unwrap();
+            let permit = self.shared.policy().authorize(handle.principal(), Read(filter)).unwrap();
+            let handle = Arc::clone(handle);
             let tag = Box::default();
             let queue = None;
-            self.driver.apply(Command::Subscribe { port, sid, tag, permit, queue, local_only: false });
+            self.driver.apply(Command::Subscribe { session: handle, sid, tag, permit, queue, local_only: false });
         }
         self.driver.commit(NOW);
     }
@@ -355,10 +355,10 @@ impl<M: Machine> Client<M> {
             let used = self.session.on_bytes(&self.buffer, now, &mut self.effects)?;
             let waiting = !self.effects.commands.is_empty();
             let _ = self.buffer.split_to(used);
-            if let Some(port) = self.session.port()
+            if let Some(handle) = self.session.handle()
                 && let Some(replies) = take_replies(&mut self.effects)
             {
-                port.inbox().push_batch(|lanes| lanes.push_control(replies)).unwrap().unwrap();
+                handle.inbox().push_batch(|lanes| lanes.push_control(replies)).unwrap().unwrap();
             }
             for command in self.effects.commands.drain(..) {
                 node.driver.apply(command);
@@ -375,8 +375,8 @@ impl<M: Machine> Client<M> {
     /// Returns all received bytes.
     pub(crate) fn read_bytes(&mut self) -> Vec<u8> {
         let mut bytes = self.effects.replies.split().to_vec();
-        if let Some(port) = self.session.port() {
-            bytes.extend(take(port));
+        if let Some(handle) = self.session.handle() {
+            bytes.extend(take(handle));
         }
         bytes
     }
@@ -406,9 +406,9 @@ impl Client {
 }
 
 /// Takes the queued bytes of a session.
-pub(crate) fn take(port: &SessionHandle) -> Vec<u8> {
+pub(crate) fn take(handle: &SessionHandle) -> Vec<u8> {
     let mut parts = Vec::new();
-    port.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut Drops::new()));
+    handle.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut Drops::new()));
     parts.concat()
 }
 

@@ -19,8 +19,8 @@ use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::limits::{
     BUNDLE_GRACE_SECONDS, RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK,
 };
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::{DropReason, Drops};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Charge, Reading, Room};
 use glocal_core::quota::rate::Rest;
 use glocal_core::quota::work::Work;
@@ -28,7 +28,7 @@ use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::event::Event as Advisory;
-use glocal_engine::session::machine::{Farewell, Machine};
+use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
 use tokio::sync::watch;
 
@@ -201,14 +201,14 @@ where
         let mut changes = self.context.changes.subscribe();
         // The bundle may have changed since the handshake, or the shutdown may have begun.
         changes.mark_changed();
-        let hello_until = began.plus_millis(self.machine.patience_ms());
+        let hello_until = began.plus_millis(self.machine.handshake_timeout_ms());
         self.looks_at = hello_until.min(self.next_look(self.context.clock.now()));
         // Timer and change notification are created once and not for each message, because they rarely fire.
         let mut armed = self.looks_at;
         let mut timer = pin!(tokio::time::sleep_until(self.context.clock.instant(armed)));
         let mut changed = pin!(next_change(changes));
         loop {
-            let port = self.machine.port().map(Arc::clone);
+            let port = self.machine.handle().map(Arc::clone);
             let due = [self.leaving, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
             if std::mem::replace(&mut armed, due) != due {
                 timer.as_mut().reset(self.context.clock.instant(due));
@@ -274,7 +274,7 @@ where
 
     /// Does the work for the session's pulls.
     fn tend(&mut self, now: Time) {
-        if self.machine.port().is_some_and(|port| port.pulls().is_some()) {
+        if self.machine.handle().is_some_and(|port| port.pulls().is_some()) {
             self.tends_at = self.machine.tend(now, &mut self.effects);
             self.effects.flush(&self.context.shared, now);
         }
@@ -389,13 +389,13 @@ where
     async fn carry_out(&mut self, now: Time) {
         let Self { pump, machine, effects, context, remote, .. } = self;
         let source = Source { principal: machine.principal(), session: machine.id(), remote: *remote };
-        let port = machine.port();
+        let port = machine.handle();
         effects::carry_out(context, &source, effects, now, |replies| reply(port, pump, replies)).await;
     }
 
     /// Sends advisories to the tenant: that the session is open, and the number of messages lost by slow reading.
     fn advise(&mut self, now: Time) {
-        let Some(port) = self.machine.port() else { return };
+        let Some(port) = self.machine.handle() else { return };
         let lost = port.lost.value();
         let event = match self.reported_losses {
             None => Advisory::Connect,
@@ -412,8 +412,8 @@ where
         self.leaving = Some(now.plus_millis(grace_ms));
         let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
         let mut frame = BytesMut::new();
-        self.machine.leaving(grace, &mut frame);
-        reply(self.machine.port(), &mut self.pump, frame.freeze());
+        self.machine.write_shutdown(grace, &mut frame);
+        reply(self.machine.handle(), &mut self.pump, frame.freeze());
     }
 
     /// Does the work that depends on time only: deadline of the hello, probes, expiry of the certificate, and shutdown.
@@ -421,8 +421,8 @@ where
         if self.leaving.is_some_and(|at| now >= at) {
             return Err(End::Ours(Deny::ShuttingDown));
         }
-        if self.machine.port().is_none() {
-            let patience = self.machine.patience_ms();
+        if self.machine.handle().is_none() {
+            let patience = self.machine.handshake_timeout_ms();
             return if now >= began.plus_millis(patience) { Err(End::NoHello(patience)) } else { Ok(()) };
         }
         self.retain()?;
@@ -434,7 +434,7 @@ where
             self.pump.enlarge(false, &mut self.buffer);
             let mut frame = BytesMut::new();
             self.machine.probe(u64::from(self.pings), &mut frame);
-            reply(self.machine.port(), &mut self.pump, frame.freeze());
+            reply(self.machine.handle(), &mut self.pump, frame.freeze());
         }
         Ok(())
     }
@@ -472,13 +472,13 @@ where
         match end {
             End::Protocol(end) => {
                 self.context.counters.protocol_errors.add(1);
-                self.machine.reproach(end, &mut last);
+                self.machine.write_error(end, &mut last);
             }
-            End::Ours(reason) => self.machine.farewell(Farewell::Deny(*reason), &mut last),
-            End::Silent => self.machine.farewell(Farewell::Silent, &mut last),
+            End::Ours(reason) => self.machine.write_close(CloseReason::Deny(*reason), &mut last),
+            End::Silent => self.machine.write_close(CloseReason::Silent, &mut last),
             End::NoHello(_) => {
                 self.context.counters.handshakes_failed.add(1);
-                self.machine.farewell(Farewell::Late, &mut last);
+                self.machine.write_close(CloseReason::Late, &mut last);
             }
             // The layer below the session, such as a WebSocket, has refused the client's bytes.
             End::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
@@ -486,7 +486,7 @@ where
             }
             End::Closed | End::Io(_) | End::NotReading => {}
         }
-        let port = self.machine.port().map(Arc::clone);
+        let port = self.machine.handle().map(Arc::clone);
         if let Some(port) = &port {
             let close = Command::CloseSession { session: port.id() };
             self.context.control_for(self.machine.principal(), vec![close]).await;

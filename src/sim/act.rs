@@ -112,10 +112,10 @@ impl World {
             view.alive = false;
             view.tenant
         });
-        if let Some(port) = client.session.port() {
-            port.inbox().close();
+        if let Some(handle) = client.session.handle() {
+            handle.inbox().close();
             let mut drops = Drops::new();
-            port.inbox().with(|lanes| lanes.clear_classes(&mut drops));
+            handle.inbox().with(|lanes| lanes.clear_classes(&mut drops));
             // Small messages leave a lane together, so the client may have read some of these.
             self.faulted |= !drops.is_empty();
             self.lose(client.node, tenant, &drops);

@@ -274,7 +274,7 @@ impl World {
             .collect();
         ensure!(groups == members, "{place}: groups are {groups:?}, should be {members:?}");
         let here = self.subs(node, tenant).into_iter().filter(|(_, s)| s.wants(tenant, class, name)).count();
-        let locals = found.ports.iter().map(|p| p.subs.len()).sum::<usize>()
+        let locals = found.sessions.iter().map(|p| p.subs.len()).sum::<usize>()
             + found.groups.iter().map(|g| g.locals.len()).sum::<usize>();
         ensure!(here == locals, "{place}: {locals} subscriptions here, should be {here}");
         Ok(())

@@ -178,7 +178,7 @@ impl Client {
 
     /// Returns true if nothing is in transit in either direction and no command is pending.
     pub(crate) fn is_quiet(&self) -> bool {
-        let idle = self.session.port().is_some_and(|port| port.inbox().with(|lanes| lanes.is_empty()));
+        let idle = self.session.handle().is_some_and(|handle| handle.inbox().with(|lanes| lanes.is_empty()));
         let is_read = self.written.is_empty() && self.arrived.is_empty() && !self.effects.more;
         is_read && self.waiting == 0 && !self.held && idle
     }
@@ -198,8 +198,8 @@ impl Client {
     pub(crate) fn read(&mut self, max_bytes: usize, now: Time) -> Result<(Vec<Got>, Drops), Violation> {
         let mut parts = Vec::new();
         let mut drops = Drops::new();
-        if let Some(port) = self.session.port() {
-            port.inbox().with(|lanes| lanes.fill(max_bytes, now, &mut parts, &mut drops));
+        if let Some(handle) = self.session.handle() {
+            handle.inbox().with(|lanes| lanes.fill(max_bytes, now, &mut parts, &mut drops));
         }
         parts.iter().for_each(|part| self.received.extend_from_slice(part));
         let mut out = Vec::new();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::limits::SESSION_SUBSCRIPTIONS_MAX;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 
 use crate::filters::site::Site;
 use crate::graph::Ends;
@@ -124,14 +124,14 @@ impl World {
         let target = self.target();
         let now = self.net.now;
         let Some(site) = self.net.sites.get_mut(target) else { return Ok(()) };
-        let mut port = None;
+        let mut handle = None;
         for number in 0..self.shape.subscriptions {
             let sid = u32::try_from(number % OF_EACH).unwrap_or(0);
             if sid == 0 {
-                port = site.session(tenant);
+                handle = site.session(tenant);
             }
-            let Some(port) = &port else { continue };
-            site.subscribe(port, sid, number, now)?;
+            let Some(handle) = &handle else { continue };
+            site.subscribe(handle, sid, number, now)?;
         }
         self.passing = site.session(tenant);
         site.commit(now);
@@ -166,12 +166,12 @@ impl World {
     /// more.
     fn warm_up(&mut self, pair: usize) -> Result<(), Violation> {
         let Some((publisher, input)) = self.publishers.get_mut(pair) else { return Ok(()) };
-        let port = self.subscribers.get(pair).and_then(Peer::port);
+        let handle = self.subscribers.get(pair).and_then(Peer::handle);
         for bytes in &*input {
             self.net.feed(publisher, 0, bytes)?;
             self.net.run_until_idle()?;
-            if let Some(port) = port {
-                self.net.read(port);
+            if let Some(handle) = handle {
+                self.net.read(handle);
             }
         }
         let first = input.first().cloned().unwrap_or_default();
@@ -228,7 +228,7 @@ impl World {
 
     /// Reads all bytes for a subscriber. Returns their number.
     fn read(&mut self, pair: usize) -> u64 {
-        self.subscribers.get(pair).and_then(Peer::port).map_or(0, |port| self.net.read(port))
+        self.subscribers.get(pair).and_then(Peer::handle).map_or(0, |handle| self.net.read(handle))
     }
 
     /// Makes and ends a subscription in another session of the tenant. Both changes are published at once.
@@ -238,12 +238,12 @@ impl World {
     pub fn change(&mut self) -> Result<(), Violation> {
         let target = self.target();
         let now = self.net.now;
-        let (Some(site), Some(port)) = (self.net.sites.get_mut(target), &self.passing) else { return Ok(()) };
+        let (Some(site), Some(handle)) = (self.net.sites.get_mut(target), &self.passing) else { return Ok(()) };
         let number = self.shape.subscriptions + self.passed;
         self.passed += 1;
-        site.subscribe(port, PASSING_SID, number, now)?;
+        site.subscribe(handle, PASSING_SID, number, now)?;
         site.commit(now);
-        site.unsubscribe(port, PASSING_SID, now);
+        site.unsubscribe(handle, PASSING_SID, now);
         site.commit(now);
         if self.shape.far { self.net.cross() } else { Ok(()) }
     }

@@ -207,8 +207,8 @@ impl World {
             }
         }
         self.trace.number(used as u64);
-        if let (Some(replies), Some(port)) = (take_replies(&mut client.effects), client.session.port()) {
-            let _ = port.inbox().push_batch(|lanes| lanes.push_control(replies));
+        if let (Some(replies), Some(handle)) = (take_replies(&mut client.effects), client.session.handle()) {
+            let _ = handle.inbox().push_batch(|lanes| lanes.push_control(replies));
         }
         client.effects.denials.clear();
         client.effects.allowances.clear();

@@ -18,7 +18,7 @@ use glocal_core::limits::{
 };
 use glocal_core::name::RawFilter;
 use glocal_core::quota::memory::{Account, Reserved};
-use glocal_core::quota::turns::Turns;
+use glocal_core::quota::turns::{Turns, Usage};
 use glocal_core::time::{Time, Timers};
 
 use crate::Now;
@@ -289,7 +289,7 @@ impl Home {
         {
             let (weight, cost) = self.turn(tenant, now).unwrap_or_default();
             self.visit(tenant, now.time);
-            self.turns.finish(Some(tenant), (Some(tenant), weight), cost, None);
+            self.turns.finish(Some(tenant), Usage { payer: Some(tenant), weight, nanos: cost }, None);
             self.turns.release();
         }
         if self.next.tenants.is_empty() {
@@ -363,7 +363,7 @@ impl Home {
             && let Some((weight, cost)) = self.turn(tenant, now)
         {
             *self.next.late.entry(tenant).or_default() += cost;
-            self.turns.charge((Some(tenant), weight), cost);
+            self.turns.charge(Usage { payer: Some(tenant), weight, nanos: cost });
         }
     }
 
@@ -472,7 +472,7 @@ impl Home {
             };
             let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };
             let (deleted, written) = member.keeper.changes();
-            self.turns.charge((Some(tenant), member.weight), member.keeper.take_cost());
+            self.turns.charge(Usage { payer: Some(tenant), weight: member.weight, nanos: member.keeper.take_cost() });
             let answers = std::mem::take(&mut member.keeper.output.answers);
             self.running.insert(tenant, (std::mem::take(&mut member.decided), answers));
             backlogs += usize::from(member.has_turn);

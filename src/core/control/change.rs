@@ -14,14 +14,14 @@ use crate::keys::TenantKey;
 use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
 use crate::mesh::routes::Brokers;
 use crate::policy::Policy;
-use crate::queue::port::SessionHandle;
+use crate::queue::session::SessionHandle;
 use crate::time::Time;
 
 /// Existing subscription that the newer policy refuses. It has ended.
 #[derive(Debug)]
 pub struct Refused {
     /// The session.
-    pub port: Arc<SessionHandle>,
+    pub session: Arc<SessionHandle>,
     /// The client's number for the subscription.
     pub sid: u32,
     /// Its filter.
@@ -168,10 +168,10 @@ impl Control {
             match answer {
                 Ok(reach) => self.rescope(&record, reach.tenants()),
                 Err(reason) => {
-                    let port = Arc::clone(record.sub.port());
+                    let session = Arc::clone(record.sub.session());
                     let filter = record.sub.filter().to_string();
                     self.forget(&record);
-                    refused.push(Refused { port, sid: record.sub.sid(), filter, reason });
+                    refused.push(Refused { session, sid: record.sub.sid(), filter, reason });
                 }
             }
         }

@@ -152,7 +152,7 @@ impl Interests {
         let state = self.tenants.entry(tenant).or_default();
         if let Some(change) = change(&mut state.local) {
             state.streams.changed(change);
-            self.visits.wake(tenant, Time::default());
+            self.visits.wake(tenant, Time::IMMEDIATELY);
             self.busy.insert(tenant);
         }
     }
@@ -248,7 +248,7 @@ impl Interests {
             if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
                 following.publishers.remove(&session);
                 following.idle = now;
-                self.visits.wake(tenant, Time::default());
+                self.visits.wake(tenant, Time::IMMEDIATELY);
             }
         }
     }
@@ -265,7 +265,7 @@ impl Interests {
         pull: Pull,
     ) -> Result<(), RecordError> {
         let state = self.tenants.entry(tenant).or_default();
-        self.visits.wake(tenant, Time::default());
+        self.visits.wake(tenant, Time::IMMEDIATELY);
         if !std::mem::replace(&mut state.joined, true) {
             // No broker follows the list yet.
             self.observers.after(None).for_each(|(interest, _)| drop(state.local.add(interest.clone())));
@@ -294,7 +294,7 @@ impl Interests {
         let Taken { changes, list: number, answer, overfull, .. } = taken;
         mesh.tables.change_remote(ListId { tenant, origin, number }, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
-        self.visits.wake(tenant, Time::default());
+        self.visits.wake(tenant, Time::IMMEDIATELY);
         if overfull {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
         }
@@ -333,7 +333,7 @@ impl Interests {
                 followed.observes = unsynced.binary_search(&origin).is_err();
             }
             self.curious.insert(tenant);
-            self.visits.wake(tenant, Time::default());
+            self.visits.wake(tenant, Time::IMMEDIATELY);
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|f| !f.pulled.is_complete()));
         }
         let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started();

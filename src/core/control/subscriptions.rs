@@ -9,7 +9,7 @@ use crate::keys::TenantKey;
 use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
 use crate::mesh::interest::Interest;
 use crate::policy::{Policy, Read, Scope};
-use crate::queue::port::{SessionHandle, Subscription};
+use crate::queue::session::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
 
 /// One subscription with its reach.
@@ -76,10 +76,10 @@ impl Reach {
 }
 
 /// Gives the classes of a session the weights that its tenant has, or the default ones.
-fn weigh(tenants: &Tenants, port: &SessionHandle) {
-    let tenant = tenants.by_id(port.principal().tenant().as_str());
+fn weigh(tenants: &Tenants, session: &SessionHandle) {
+    let tenant = tenants.by_id(session.principal().tenant().as_str());
     let weights = tenant.map_or(EdgeTerms::DEFAULT, |tenant| tenant.section().terms).class_weights;
-    port.inbox().with(|lanes| lanes.set_weights(weights));
+    session.inbox().with(|lanes| lanes.set_weights(weights));
 }
 
 /// All subscriptions, by session and number.
@@ -95,17 +95,17 @@ impl Subscriptions {
     /// [`Deny::Limit`] if the session has too many, or already one with this number; [`Deny::Memory`] if its tenant has no
     /// memory left.
     pub(super) fn add(&mut self, mut sub: Subscription, reach: Reach, tenants: &Tenants) -> Result<SubRecord, Deny> {
-        let port = Arc::clone(sub.port());
-        let subs = self.sessions.entry(port.id()).or_default();
+        let session = Arc::clone(sub.session());
+        let subs = self.sessions.entry(session.id()).or_default();
         if subs.len() >= SESSION_SUBSCRIPTIONS_MAX || subs.contains_key(&sub.sid()) {
             return Err(Deny::Limit);
         }
         if !sub.reserve() {
-            port.end(Arc::new(sub));
+            session.end(Arc::new(sub));
             return Err(Deny::Memory);
         }
         if subs.is_empty() {
-            weigh(tenants, &port);
+            weigh(tenants, &session);
         }
         let record = SubRecord { sub: Arc::new(sub), reach };
         subs.insert(record.sub.sid(), record.clone());
@@ -144,23 +144,25 @@ impl Subscriptions {
     pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<Reach, Deny>)> {
         let mut changed = Vec::new();
         for subs in self.sessions.values_mut() {
-            subs.retain(|_, record| match policy.authorize(record.sub.port().principal(), Read(record.sub.filter())) {
-                Ok(permit) => {
-                    let is_announced = record.reach.is_announced() || record.reach.is_everywhere();
-                    let reach = Reach::new(permit.scope(), policy.tenants(), is_announced);
-                    if reach.tenants() != record.reach.tenants() {
-                        changed.push((record.clone(), Ok(reach.clone())));
+            subs.retain(|_, record| {
+                match policy.authorize(record.sub.session().principal(), Read(record.sub.filter())) {
+                    Ok(permit) => {
+                        let is_announced = record.reach.is_announced() || record.reach.is_everywhere();
+                        let reach = Reach::new(permit.scope(), policy.tenants(), is_announced);
+                        if reach.tenants() != record.reach.tenants() {
+                            changed.push((record.clone(), Ok(reach.clone())));
+                        }
+                        record.reach = reach;
+                        true
                     }
-                    record.reach = reach;
-                    true
-                }
-                Err(reason) => {
-                    changed.push((record.clone(), Err(reason)));
-                    false
+                    Err(reason) => {
+                        changed.push((record.clone(), Err(reason)));
+                        false
+                    }
                 }
             });
             if let Some(record) = subs.values().next() {
-                weigh(policy.tenants(), record.sub.port());
+                weigh(policy.tenants(), record.sub.session());
             }
         }
         changed

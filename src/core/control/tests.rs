@@ -230,8 +230,8 @@ impl World {
         Arc::new(SessionHandle::new(self.sessions, principal, true, inbox))
     }
 
-    fn subscribe(&mut self, node: usize, port: &Arc<SessionHandle>, sid: u32, filter: &str, queue: Option<&str>) {
-        self.try_subscribe(node, port, sid, filter, queue).unwrap();
+    fn subscribe(&mut self, node: usize, session: &Arc<SessionHandle>, sid: u32, filter: &str, queue: Option<&str>) {
+        self.try_subscribe(node, session, sid, filter, queue).unwrap();
         self.run();
     }
 
@@ -239,23 +239,23 @@ impl World {
     fn try_subscribe(
         &mut self,
         node: usize,
-        port: &Arc<SessionHandle>,
+        session: &Arc<SessionHandle>,
         sid: u32,
         filter: &str,
         queue: Option<&str>,
     ) -> Result<(), Deny> {
         let policy = Policy::new(1, Arc::clone(&self.tenants[node]));
-        let filter = Filter::qualify(port.principal().tenant(), filter.as_bytes()).unwrap();
-        let permit = policy.authorize(port.principal(), Read(filter)).unwrap();
+        let filter = Filter::qualify(session.principal().tenant(), filter.as_bytes()).unwrap();
+        let permit = policy.authorize(session.principal(), Read(filter)).unwrap();
         let queue = queue.map(|q| QueueGroup::parse(q).unwrap());
-        self.nodes[node].subscribe(port, sid, Box::default(), permit, queue, false)
+        self.nodes[node].subscribe(session, sid, Box::default(), permit, queue, false)
     }
 
     /// Returns a new session with one subscription.
     fn subscriber(&mut self, node: usize, tenant: &str, filter: &str) -> Arc<SessionHandle> {
-        let port = self.session(tenant, Role::Tenant);
-        self.subscribe(node, &port, 1, filter, None);
-        port
+        let session = self.session(tenant, Role::Tenant);
+        self.subscribe(node, &session, 1, filter, None);
+        session
     }
 
     fn find(&self, node: usize, tenant: &str, name: &str) -> Match {
@@ -394,11 +394,11 @@ fn limits_hold_and_maxima_end_subscriptions() {
     world.nodes[0].unsubscribe(a.id(), 1, Some(2));
     world.run();
     let found = world.find(0, "tenantA", "x");
-    let sub = &found.ports[0].subs[0];
+    let sub = &found.sessions[0].subs[0];
     assert_eq!([(); 3].map(|()| sub.deliver(1)), [(1, false), (1, true), (0, false)]);
     world.nodes[0].unsubscribe(a.id(), 1, Some(2));
     world.run();
-    assert!(world.find(0, "tenantA", "x").ports.is_empty(), "reached before: ends at once");
+    assert!(world.find(0, "tenantA", "x").sessions.is_empty(), "reached before: ends at once");
     world.nodes[0].unsubscribe(a.id(), 99, None);
 }
 

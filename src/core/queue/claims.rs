@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::limits::UNCHARGED_LISTS_MAX;
-use crate::queue::port::SessionHandle;
+use crate::queue::session::SessionHandle;
 
 /// Queue of claims, oldest first.
 #[derive(Debug, Default)]
@@ -34,13 +34,13 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Joins a queue. The session `port` is woken when the claim is due.
+    /// Joins a queue. `session` is woken when the claim is due.
     #[must_use]
-    pub fn new(queue: &Arc<Claims>, port: Option<&Arc<SessionHandle>>) -> Self {
+    pub fn new(queue: &Arc<Claims>, session: Option<&Arc<SessionHandle>>) -> Self {
         let mut waiting = queue.0.lock();
         waiting.newest += 1;
         let number = waiting.newest;
-        waiting.claims.push_back((number, port.cloned()));
+        waiting.claims.push_back((number, session.cloned()));
         Self { queue: Arc::clone(queue), number }
     }
 
@@ -57,11 +57,11 @@ impl Drop for Claim {
         let Ok(place) = claims.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
         let ended = claims.remove(place);
         let next = claims.get(UNCHARGED_LISTS_MAX - 1).filter(|_| place < UNCHARGED_LISTS_MAX);
-        let next = next.and_then(|(_, port)| port.clone());
+        let next = next.and_then(|(_, session)| session.clone());
         drop(waiting);
         drop(ended);
-        if let Some(port) = next {
-            port.retry();
+        if let Some(session) = next {
+            session.retry();
         }
     }
 }
@@ -76,16 +76,16 @@ mod tests {
     #[test]
     fn claims_are_due_in_order_and_the_next_session_is_woken() {
         let queue = Arc::default();
-        let port = |id| {
+        let session = |id| {
             let principal = Arc::new(Principal::internal(crate::name::TenantId::parse("a").unwrap()));
             Arc::new(SessionHandle::new(id, principal, true, Inbox::new(SessionLanes::default())))
         };
-        let ports: Vec<_> = (0..4).map(port).collect();
-        let mut claims: Vec<_> = ports.iter().map(|port| Some(Claim::new(&queue, Some(port)))).collect();
+        let sessions: Vec<_> = (0..4).map(session).collect();
+        let mut claims: Vec<_> = sessions.iter().map(|session| Some(Claim::new(&queue, Some(session)))).collect();
         let mut due = |ended: Option<usize>| -> (Vec<bool>, Vec<bool>) {
             ended.into_iter().for_each(|ended| claims[ended] = None);
             let due = claims.iter().map(|claim| claim.as_ref().is_some_and(Claim::is_due));
-            (due.collect(), ports.iter().map(|port| port.take_retry()).collect())
+            (due.collect(), sessions.iter().map(|session| session.take_retry()).collect())
         };
         let only = |n| (0..4).map(|at| at == n).collect::<Vec<_>>();
         assert_eq!(due(None), (only(0), only(9)));

@@ -17,8 +17,6 @@ mod lane;
 mod pace;
 mod patience;
 mod session;
-#[cfg(test)]
-mod tests;
 mod window;
 
 use bytes::Bytes;
@@ -223,3 +221,6 @@ impl Drops {
         self.records.push(DropRecord { tenant, class, reason, frames: lost.frames, bytes: lost.bytes });
     }
 }
+
+#[cfg(test)]
+mod tests;

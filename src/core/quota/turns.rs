@@ -18,6 +18,17 @@ use crate::keys::TenantKey;
 /// Account that pays for a turn: a tenant, or `None` for all clients together whose tenant is not known yet.
 pub type Payer = Option<TenantKey>;
 
+/// Processor time that a payer has used.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    /// Account that pays.
+    pub payer: Payer,
+    /// Weight of the payer. Zero counts as one.
+    pub weight: u32,
+    /// Processor time in nanoseconds.
+    pub nanos: u64,
+}
+
 /// Processor time divided by the weight, in nanoseconds with 20 fractional bits. So even a turn of a microsecond counts
 /// for the largest weight.
 type Taken = u128;
@@ -51,9 +62,14 @@ impl<C> Turns<C> {
     /// Returns empty queues. At most `places` connections run at once.
     #[must_use]
     pub fn new(places: usize) -> Self {
-        let payers = HashMap::new();
-        let order = BinaryHeap::new();
-        Self { places, admitted: 0, payers, order, level: 0, payers_max: Self::PAYERS_MIN }
+        Self {
+            places,
+            admitted: 0,
+            payers: HashMap::new(),
+            order: BinaryHeap::new(),
+            level: 0,
+            payers_max: Self::PAYERS_MIN,
+        }
     }
 
     /// Appends a connection to the queue of its payer. A payer gains nothing from idle time: it then counts as having
@@ -94,26 +110,30 @@ impl<C> Turns<C> {
         }
     }
 
-    /// Ends a turn of `nanos` of processor time, for which `payer` pays. `admitted` is the payer in whose queue the
-    /// connection has waited. The two differ if the tenant became known in this turn. A connection that has more to do
-    /// is passed as `again`. The place stays taken until [`Self::release`].
-    pub fn finish(&mut self, admitted: Payer, (payer, weight): (Payer, u32), nanos: u64, again: Option<C>) {
+    /// Ends a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It differs from
+    /// the payer of the turn if the tenant became known in this turn. A connection that has more to do is passed as `again`. The
+    /// place stays taken until [`Self::release`].
+    pub fn finish(&mut self, admitted: Payer, usage: Usage, again: Option<C>) {
+        // Queued while the payer still counts as running. Otherwise it would be treated as having been idle.
         if let Some(connection) = again {
-            self.wait(payer, connection);
+            self.wait(usage.payer, connection);
         }
         if let Some(queue) = self.payers.get_mut(&admitted) {
             queue.running = queue.running.saturating_sub(1);
         }
-        self.charge((payer, weight), nanos);
+        self.charge(usage);
     }
 
     /// Charges processor time to a payer outside of its turns.
-    pub fn charge(&mut self, (payer, weight): (Payer, u32), nanos: u64) {
+    pub fn charge(&mut self, usage: Usage) {
+        let Usage { payer, weight, nanos } = usage;
         let level = self.level;
         let new = || Queue { taken: level, waiting: VecDeque::new(), running: 0 };
         let queue = self.payers.entry(payer).or_insert_with(new);
         queue.taken += (Taken::from(nanos) << 20) / Taken::from(weight.max(1));
+
         if self.payers.len() > self.payers_max {
+            // An idle payer at or below the level would be raised to it anyway, so its entry holds no information.
             self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.taken > level);
             self.payers_max = Self::PAYERS_MIN.max(2 * self.payers.len());
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::GroupMatch;
 use crate::mesh::routes::BrokerIndex;
-use crate::queue::port::Subscription;
+use crate::queue::session::Subscription;
 
 /// The one member of a queue group that gets a message.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use super::tree::Value;
 use crate::mesh::interest::Members;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::{ClassSet, QueueGroup};
-use crate::queue::port::Subscription;
+use crate::queue::session::Subscription;
 
 /// Interest of a remote broker in one filter; a broker has at most one entry for each distinct value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,7 +56,7 @@ pub(super) struct Many {
 pub(super) type SubKey = (u64, u32);
 
 pub(super) fn key(sub: &Subscription) -> SubKey {
-    (sub.port().id(), sub.sid())
+    (sub.session().id(), sub.sid())
 }
 
 fn beyond<K>(after: Option<K>) -> (Bound<K>, Bound<K>) {
@@ -131,7 +131,7 @@ impl Leaf {
     /// Returns the subscriptions of one session, by number.
     pub(super) fn of_session(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
         let before = session.checked_sub(1).map(|before| (before, u32::MAX));
-        self.locals_after(before).take_while(move |sub| sub.port().id() == session)
+        self.locals_after(before).take_while(move |sub| sub.session().id() == session)
     }
 
     /// Returns the interest of remote brokers after `after`, in order.

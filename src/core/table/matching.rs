@@ -18,14 +18,14 @@ use crate::home::HomeGroup;
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
 use crate::name::{Class, NameForm, QueueGroup, RawName};
-use crate::queue::port::{SessionHandle, Subscription};
+use crate::queue::session::{SessionHandle, Subscription};
 use crate::quota::work::Work;
 
 /// Session with its plain subscriptions that matched.
 #[derive(Debug)]
-pub struct PortTarget {
+pub struct SessionTarget {
     /// The session.
-    pub port: Arc<SessionHandle>,
+    pub session: Arc<SessionHandle>,
     /// Form in which these subscriptions expect names.
     pub form: NameForm,
     /// The subscriptions.
@@ -76,7 +76,7 @@ pub struct Match {
     /// The table's generation.
     pub generation: u64,
     /// Sessions with plain subscriptions.
-    pub ports: Vec<PortTarget>,
+    pub sessions: Vec<SessionTarget>,
     /// Queue groups. One member of each receives the message.
     pub groups: Vec<GroupMatch>,
     group_places: Places<QueueGroup>,
@@ -115,7 +115,12 @@ impl Match {
     /// Returns the approximate number of entries in all lists.
     pub fn weight(&self) -> usize {
         let withheld = self.withheld.as_ref().map_or(0, |withheld| 3 + 2 * withheld.group_count());
-        1 + self.subscriptions + self.ports.len() + self.groups.len() + self.edges.len() + self.homes.len() + withheld
+        1 + self.subscriptions
+            + self.sessions.len()
+            + self.groups.len()
+            + self.edges.len()
+            + self.homes.len()
+            + withheld
     }
 
     /// Frees a part of the memory, until the budget of `work` is spent. Returns true if more is left.
@@ -123,10 +128,10 @@ impl Match {
         /// Number of subscriptions that are freed between two checks of the budget.
         const PIECE: usize = 64;
         while !work.is_spent() {
-            let dropped = if let Some(port) = self.ports.last_mut() {
-                let left = port.subs.len().saturating_sub(PIECE);
-                let dropped = port.subs.drain(left..).len();
-                self.ports.truncate(self.ports.len() - usize::from(left == 0));
+            let dropped = if let Some(session) = self.sessions.last_mut() {
+                let left = session.subs.len().saturating_sub(PIECE);
+                let dropped = session.subs.drain(left..).len();
+                self.sessions.truncate(self.sessions.len() - usize::from(left == 0));
                 dropped
             } else if let Some(group) = self.groups.last_mut() {
                 let left = group.locals.len().saturating_sub(PIECE);
@@ -147,7 +152,7 @@ impl Match {
 
     /// Returns the approximate memory on the heap, in bytes.
     pub fn bytes(&self) -> usize {
-        self.weight() * size_of::<PortTarget>().div_ceil(2)
+        self.weight() * size_of::<SessionTarget>().div_ceil(2)
     }
 }
 
@@ -204,7 +209,7 @@ pub struct Found {
     /// The result, as far as it is known. `unreached` counts only groups here.
     matched: Match,
     /// Index of the sessions by number and form of names.
-    port_places: Places<(u64, NameForm)>,
+    session_places: Places<(u64, NameForm)>,
     brokers: Vec<BrokerIndex>,
     responding: Vec<BrokerIndex>,
     unreached: BTreeSet<BrokerIndex>,
@@ -219,7 +224,7 @@ impl Found {
             after_local: None,
             after_remote: None,
             matched: Match::new(Arc::clone(routes)),
-            port_places: Places::default(),
+            session_places: Places::default(),
             brokers: Vec::new(),
             responding: Vec::new(),
             unreached: BTreeSet::new(),
@@ -309,7 +314,7 @@ impl<'t> Search<'t> {
         if !sub.classes().contains(self.class) {
             return;
         }
-        if let Err(reason) = self.section.check_delivery(sub.port().principal(), self.raw) {
+        if let Err(reason) = self.section.check_delivery(sub.session().principal(), self.raw) {
             return self.found.matched.withhold(sub, reason);
         }
         self.found.matched.responders |= !sub.is_observer();
@@ -401,7 +406,7 @@ impl Match {
     const fn new(routes: Arc<Routes>) -> Self {
         Self {
             generation: 0,
-            ports: Vec::new(),
+            sessions: Vec::new(),
             groups: Vec::new(),
             group_places: Places(Vec::new()),
             edges: Vec::new(),
@@ -420,7 +425,7 @@ impl Match {
 
     #[cold]
     fn withhold(&mut self, sub: &Subscription, reason: Deny) {
-        let copy = Withholding { reason, subscriber: Arc::clone(sub.port().principal()), copies: 1 };
+        let copy = Withholding { reason, subscriber: Arc::clone(sub.session().principal()), copies: 1 };
         let is_served = sub.queue().is_some_and(|name| self.group(name).is_some());
         let withheld = self.withheld.get_or_insert_default();
         match sub.queue() {
@@ -455,15 +460,15 @@ impl Found {
     }
 
     fn add_plain(&mut self, sub: &Arc<Subscription>) {
-        let ports = &mut self.matched.ports;
-        let key = |target: &PortTarget| (target.port.id(), target.form);
-        let wanted = (sub.port().id(), sub.form());
-        let known = self.port_places.find(ports, &wanted, |target| key(target) == wanted);
-        if let Some(target) = known.and_then(|place| ports.get_mut(place)) {
+        let sessions = &mut self.matched.sessions;
+        let key = |target: &SessionTarget| (target.session.id(), target.form);
+        let wanted = (sub.session().id(), sub.form());
+        let known = self.session_places.find(sessions, &wanted, |target| key(target) == wanted);
+        if let Some(target) = known.and_then(|place| sessions.get_mut(place)) {
             return target.subs.push(Arc::clone(sub));
         }
         let subs = SmallVec::from_iter([Arc::clone(sub)]);
-        ports.push(PortTarget { port: Arc::clone(sub.port()), form: wanted.1, subs });
-        self.port_places.add_last(ports, key);
+        sessions.push(SessionTarget { session: Arc::clone(sub.session()), form: wanted.1, subs });
+        self.session_places.add_last(sessions, key);
     }
 }

@@ -47,7 +47,7 @@ struct Arriving {
 }
 
 #[derive(Debug)]
-struct Leaving {
+struct Sending {
     digest: [u8; 32],
     bytes: Bytes,
     offset: usize,
@@ -72,7 +72,7 @@ pub struct Gossip {
     since: Time,
     arriving: Option<Arriving>,
     requests: VecDeque<[u8; 32]>,
-    leaving: Option<Leaving>,
+    sending: Option<Sending>,
     out: VecDeque<Control>,
     /// Number of requests for sections that this edge may not carry.
     pub refused: u64,
@@ -95,7 +95,7 @@ impl Gossip {
             since: now,
             arriving: None,
             requests: VecDeque::new(),
-            leaving: None,
+            sending: None,
             out: VecDeque::new(),
             refused: 0,
         }
@@ -235,32 +235,32 @@ impl Gossip {
         if let Some(control) = self.out.pop_front() {
             return Some(control);
         }
-        if self.leaving.is_none() {
+        if self.sending.is_none() {
             let digest = self.requests.pop_front()?;
             let Some(bytes) = self.read(&digest, holding, configured) else {
                 return Some(BundlePart { digest, total: 0, offset: 0, bytes: Vec::new() }.into());
             };
-            self.leaving = Some(Leaving { digest, bytes, offset: 0 });
+            self.sending = Some(Sending { digest, bytes, offset: 0 });
         }
-        let leaving = self.leaving.as_mut()?;
-        let rest = leaving.bytes.get(leaving.offset..).unwrap_or_default();
+        let sending = self.sending.as_mut()?;
+        let rest = sending.bytes.get(sending.offset..).unwrap_or_default();
         let part = rest.get(..rest.len().min(BUNDLE_PART_BYTES_MAX)).unwrap_or_default();
         let body = BundlePart {
-            digest: leaving.digest,
-            total: u32::try_from(leaving.bytes.len()).unwrap_or(u32::MAX),
-            offset: u32::try_from(leaving.offset).unwrap_or(u32::MAX),
+            digest: sending.digest,
+            total: u32::try_from(sending.bytes.len()).unwrap_or(u32::MAX),
+            offset: u32::try_from(sending.offset).unwrap_or(u32::MAX),
             bytes: part.to_vec(),
         };
-        leaving.offset += part.len();
-        if leaving.offset >= leaving.bytes.len() {
-            self.leaving = None;
+        sending.offset += part.len();
+        if sending.offset >= sending.bytes.len() {
+            self.sending = None;
         }
         Some(body.into())
     }
 
     /// Returns true if [`Self::next`] has a message.
     pub fn has_next(&self) -> bool {
-        !(self.out.is_empty() && self.requests.is_empty() && self.leaving.is_none())
+        !(self.out.is_empty() && self.requests.is_empty() && self.sending.is_none())
     }
 
     fn read(&mut self, digest: &[u8; 32], holding: &Holding, configured: impl Fn(&TenantId) -> bool) -> Option<Bytes> {

@@ -50,7 +50,7 @@ pub struct PathProbes {
     /// Total bytes written and transmitted when the newest answered probe was written.
     base: (u64, u64),
     /// Least time that a probe may be unanswered.
-    patience_micros: u64,
+    timeout_micros: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,13 +76,13 @@ impl PathProbes {
     /// them in data streams.
     #[must_use]
     pub fn new(transmitted: u64, tenants: usize) -> Self {
-        let patience_micros = (PATH_DEAD_MS_MIN * 1000).max(tenants as u64 * PATH_DEAD_TENANT_MICROS);
+        let timeout_micros = (PATH_DEAD_MS_MIN * 1000).max(tenants as u64 * PATH_DEAD_TENANT_MICROS);
         Self {
             streams: [PathProbe::default(); BRIDGE_STREAMS],
             newest: 0,
             written: 0,
             base: (0, transmitted),
-            patience_micros,
+            timeout_micros,
         }
     }
 
@@ -125,12 +125,12 @@ impl PathProbes {
 
     /// Returns true if the answer to a probe is overdue.
     pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        let patience = self.patience_micros.max(rtt_micros.saturating_mul(4));
+        let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(4));
         self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()).any(|asked| {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
             }
-            asked.left.is_some_and(|left| now >= left.plus_micros(patience))
+            asked.left.is_some_and(|left| now >= left.plus_micros(timeout))
         })
     }
 }

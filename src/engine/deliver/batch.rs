@@ -12,8 +12,8 @@ use glocal_core::limits::{
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, NameForm};
-use glocal_core::queue::port::{SessionHandle, Subscription};
 use glocal_core::queue::sched::Pushed;
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -44,9 +44,9 @@ use targets::{Target, Targets};
 pub struct Batch {
     /// Work done in the current turn, including that of the caller.
     pub work: Work,
-    ports: Targets<SessionHandle, ()>,
+    sessions: Targets<SessionHandle, ()>,
     links: Targets<Link, Handles>,
-    /// Frames for fan-out groups. They follow the frames that `ports` has for the same sessions.
+    /// Frames for fan-out groups. They follow the frames that `sessions` has for the same sessions.
     open: Option<Open>,
     /// True while copies of a message are collected for sessions outside its fan-out groups.
     beside: bool,
@@ -94,13 +94,13 @@ impl Batch {
 
     /// Returns true if nothing was collected.
     pub fn is_empty(&self) -> bool {
-        self.ports.is_empty() && self.links.is_empty() && self.open.is_none()
+        self.sessions.is_empty() && self.links.is_empty() && self.open.is_none()
     }
 
     /// Collects the message for the subscriptions of one session. Returns false if all of them have ended.
     pub(crate) fn deliver<'s>(
         &mut self,
-        port: &Arc<SessionHandle>,
+        session: &Arc<SessionHandle>,
         form: NameForm,
         subs: impl Iterator<Item = &'s Arc<Subscription>>,
         message: &Message<'_>,
@@ -115,14 +115,14 @@ impl Batch {
                 taking.push(sub);
             }
             if is_last {
-                self.finished.push((port.id(), sub.sid()));
+                self.finished.push((session.id(), sub.sid()));
             }
         }
         if taking.is_empty() {
             return false;
         }
-        let Some(target) = self.ports.of(port, &mut self.expected) else { return true };
-        let encoder = encoder::of(port);
+        let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
+        let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
         // Reliable classes need room, but observers never slow a publisher.
         let admitted = message.destination.class().is_reliable() && taking.iter().any(|sub| !sub.is_observer());
@@ -130,7 +130,7 @@ impl Batch {
             self.work.add(WORK_SESSION_COPY);
             self.work.add_many(subs.len() - 1, WORK_NAMED);
             self.work.add_bytes(copied);
-            let delivery = encoder::Delivery { port, form, subs, message };
+            let delivery = encoder::Delivery { session, form, subs, message };
             let encoded = encoder.encode(&delivery, &mut target.chunk, &mut self.scratch);
             self.held += collect(target, encoded, admitted, message);
         }
@@ -139,34 +139,34 @@ impl Batch {
 
     /// Collects the message for one subscription. Returns false if the subscription takes nothing more.
     pub(crate) fn deliver_to(&mut self, sub: &Arc<Subscription>, message: &Message<'_>) -> bool {
-        self.deliver(sub.port(), sub.form(), std::iter::once(sub), message)
+        self.deliver(sub.session(), sub.form(), std::iter::once(sub), message)
     }
 
     /// Returns true if the lanes of all sessions have room. All are asked, since each full one begins its own timeout.
     pub(crate) fn have_room<'p>(
         &mut self,
-        ports: impl Iterator<Item = &'p Arc<SessionHandle>>,
+        sessions: impl Iterator<Item = &'p Arc<SessionHandle>>,
         message: &Message<'_>,
         now: Time,
     ) -> bool {
         let mut all = true;
-        for port in ports {
-            all &= self.has_room(port, message, now);
+        for session in sessions {
+            all &= self.has_room(session, message, now);
         }
         all
     }
 
     /// Returns true if a session's lane has room for one more message in a reliable class, after the collected ones.
-    fn has_room(&mut self, port: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
+    fn has_room(&mut self, session: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
         /// Allowance for the other parts of a delivery: head, extensions, qualified name.
         const AROUND_BYTES: usize = 512;
         let class = message.destination.class();
         let parts = message.payload.len() + message.headers.len() + message.reply.len();
         let bytes = parts + 2 * message.destination.raw().as_str().len() + AROUND_BYTES + QUEUED_FRAME_OVERHEAD_BYTES;
-        let Some(target) = self.ports.of(port, &mut self.expected) else { return true };
+        let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let (reserved, free) = target.reliable(class);
         if *free < bytes {
-            *free = port.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
+            *free = session.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
         }
         *free >= bytes
     }
@@ -213,11 +213,11 @@ impl Batch {
         self.begin();
         self.scatter();
         self.held = 0;
-        if !(self.ports.is_empty() && self.links.is_empty()) {
+        if !(self.sessions.is_empty() && self.links.is_empty()) {
             self.slow.clear();
         }
-        self.room.anywhere |= !self.ports.is_empty();
-        for mut target in self.ports.drain() {
+        self.room.anywhere |= !self.sessions.is_empty();
+        for mut target in self.sessions.drain() {
             let (mut chunk, items) = target.take();
             items.iter().for_each(|item| item.counters().delivered.add(u64::from(item.frames)));
             let mut items = Some(items);
@@ -233,7 +233,7 @@ impl Batch {
                 lanes.slows_publishers(now)
             });
             if pushed == Some(true) {
-                self.slow.push(Slow::Port(target.to));
+                self.slow.push(Slow::Session(target.to));
             } else if pushed.is_none() {
                 items.into_iter().flatten().for_each(|item| item.count_dropped());
             }
@@ -379,7 +379,7 @@ impl Refused {
 /// Target of the last flush with a nearly full `live` lane.
 #[derive(Debug)]
 enum Slow {
-    Port(Arc<SessionHandle>),
+    Session(Arc<SessionHandle>),
     Link(Arc<Link>),
 }
 
@@ -387,10 +387,10 @@ impl Slow {
     /// Returns true while publishers of `tenant` must wait. A lane slows only publishers of its own tenant.
     fn slows(&self, tenant: &Tenant, now: Time) -> bool {
         match self {
-            Self::Port(port) => {
-                port.principal().tenant() == tenant.id()
-                    && !port.inbox().is_closed()
-                    && port.inbox().with(|lanes| lanes.slows_publishers(now))
+            Self::Session(session) => {
+                session.principal().tenant() == tenant.id()
+                    && !session.inbox().is_closed()
+                    && session.inbox().with(|lanes| lanes.slows_publishers(now))
             }
             Self::Link(link) => link.inbox().with(|lanes| lanes.sched().slows_publishers(tenant.key(), now)),
         }

@@ -13,8 +13,8 @@ use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName};
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::pulls::SessionPulls;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -85,49 +85,49 @@ pub(crate) fn accept(
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
     let table = message.tenant.table();
     let section = message.tenant.section();
-    let session = token(message.reply_token.unwrap_or(0), shared.incarnation());
+    let requester = token(message.reply_token.unwrap_or(0), shared.incarnation());
     let inbox = message.destination.raw();
     let class = message.destination.class();
-    let (subs, nodes) = table.subscriptions_of(session, class, inbox);
+    let (subs, nodes) = table.subscriptions_of(requester, class, inbox);
     batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
-    let Some(port) = subs.first().map(|sub| sub.port()) else { return Ok(false) };
+    let Some(session) = subs.first().map(|sub| sub.session()) else { return Ok(false) };
     // The home has checked the shown subject, too, but it may have an older bundle.
     let shown = message.shown.and_then(|shown| RawName::parse(shown.as_bytes()).ok());
     for name in shown.into_iter().chain([inbox]) {
-        if let Err(reason) = section.check_delivery(port.principal(), name) {
-            let copy = Withholding { reason, subscriber: Arc::clone(port.principal()), copies: 1 };
+        if let Err(reason) = section.check_delivery(session.principal(), name) {
+            let copy = Withholding { reason, subscriber: Arc::clone(session.principal()), copies: 1 };
             message.tenant.note_withheld(name, [&copy], now);
             return Ok(false);
         }
     }
-    if port.inbox().is_closed() || port.inbox().with(|lanes| lanes.is_stuck(now)) {
+    if session.inbox().is_closed() || session.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
     }
-    let moved = moved_pulls(port, message);
+    let moved = moved_pulls(session, message);
     if moved.is_some_and(|pulls| pulls.lock().keep_for_repeat(inbox.as_str())) {
-        port.retry();
+        session.retry();
         return Ok(true);
     }
     // Only the session's broker still knows the rest of such pulls.
     let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
     let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
     batch.begin();
-    if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(port), message, now) {
+    if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(session), message, now) {
         return Err(Full);
     }
-    count_answer(port, message);
+    count_answer(session, message);
     Ok(subs.iter().filter(|sub| batch.deliver_to(sub, message)).count() > 0)
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.
-fn moved_pulls<'p>(port: &'p SessionHandle, message: &Message<'_>) -> Option<&'p Mutex<SessionPulls>> {
+fn moved_pulls<'p>(session: &'p SessionHandle, message: &Message<'_>) -> Option<&'p Mutex<SessionPulls>> {
     let is_moved = message.shown == Some("") && Status::parse(message.headers) == Some(Status::Moved);
-    port.pulls().filter(|_| is_moved)
+    session.pulls().filter(|_| is_moved)
 }
 
 /// Counts an answer against the pulls of its inbox.
-fn count_answer(port: &SessionHandle, message: &Message<'_>) {
-    let Some(pulls) = port.pulls() else { return };
+fn count_answer(session: &SessionHandle, message: &Message<'_>) {
+    let Some(pulls) = session.pulls() else { return };
     let inbox = message.destination.raw().as_str();
     if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
         let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();

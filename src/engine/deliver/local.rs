@@ -10,9 +10,9 @@ use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
 use glocal_core::limits::WORK_GROUP_NAMED;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
-use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
-use glocal_core::table::{Match, PortTarget, choose_local};
+use glocal_core::table::{Match, SessionTarget, choose_local};
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
@@ -22,7 +22,7 @@ use crate::shared::flows::LocalDelivery;
 
 /// Subscriptions of one session that get a message in one step.
 pub(crate) struct Piece<'f> {
-    port: &'f Arc<SessionHandle>,
+    session: &'f Arc<SessionHandle>,
     form: NameForm,
     subs: &'f [Arc<Subscription>],
     /// True if this is the first piece for the session.
@@ -31,15 +31,15 @@ pub(crate) struct Piece<'f> {
 
 impl<'f> Piece<'f> {
     /// Returns the pieces for the plain subscriptions of a session.
-    pub(crate) fn plain(target: &'f PortTarget) -> impl Iterator<Item = Self> {
-        let PortTarget { port, form, subs } = target;
-        let pieces = subs.chunks(encoder::of(port).turn_subs_max()).enumerate();
-        pieces.map(move |(at, subs)| Self { port, form: *form, subs, is_first: at == 0 })
+    pub(crate) fn plain(target: &'f SessionTarget) -> impl Iterator<Item = Self> {
+        let SessionTarget { session, form, subs } = target;
+        let pieces = subs.chunks(encoder::of(session).turn_subs_max()).enumerate();
+        pieces.map(move |(at, subs)| Self { session, form: *form, subs, is_first: at == 0 })
     }
 
     /// Returns the piece for the chosen member of a queue group.
     pub(crate) fn member(sub: &'f Arc<Subscription>) -> Self {
-        Self { port: sub.port(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true }
+        Self { session: sub.session(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true }
     }
 }
 
@@ -95,13 +95,13 @@ impl LocalDelivery {
         mut goes_on: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
-        for Piece { port, form, subs, is_first } in pieces.skip(self.pieces) {
+        for Piece { session, form, subs, is_first } in pieces.skip(self.pieces) {
             if !may_follow {
                 return false;
             }
             self.pieces += 1;
             self.is_counted &= !is_first;
-            if batch.deliver(port, form, subs.iter(), message) {
+            if batch.deliver(session, form, subs.iter(), message) {
                 let counts = subs.iter().any(|sub| !sub.is_observer());
                 self.sessions += usize::from(counts && !self.is_counted);
                 self.is_counted |= counts;

@@ -20,7 +20,7 @@ use glocal_core::home::HomeGroup;
 use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::Destination;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 

@@ -150,7 +150,7 @@ pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: B
 /// Acknowledges completed publishes to their sessions.
 fn acknowledge_publishes(finished: impl IntoIterator<Item = Finished<Waiting>>) {
     for Finished { to, targets } in finished {
-        encoder::answer(&to.port, &Ack { seq: to.number, targets: to.reported_targets.unwrap_or(targets) }.into());
+        encoder::answer(&to.session, &Ack { seq: to.number, targets: to.reported_targets.unwrap_or(targets) }.into());
     }
 }
 

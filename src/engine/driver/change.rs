@@ -12,7 +12,7 @@ use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::routes::Brokers;
 use glocal_core::mesh::topology::LinkCrypto;
 use glocal_core::policy::{DenyLine, Policy};
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 
 use super::{Command, Driver};
@@ -126,15 +126,15 @@ impl Driver {
     }
 
     fn end_subscription(&mut self, refused: Refused, now: Time) {
-        let Refused { port, sid, filter, reason } = refused;
+        let Refused { session, sid, filter, reason } = refused;
         let tenants = self.shared.tenants();
-        if tenants.ever(port.principal().tenant().as_str()).is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let principal = port.principal();
+        if tenants.ever(session.principal().tenant().as_str()).is_some_and(|tenant| tenant.lines().denials.allow(now)) {
+            let principal = session.principal();
             let destination = filter.as_bytes();
             let line = DenyLine { access: Access::Read, destination, principal, reason }.to_string();
-            self.denials.push((Arc::clone(&port), line));
+            self.denials.push((Arc::clone(&session), line));
         }
-        self.refuse_subscription(port, sid, filter, reason);
+        self.refuse_subscription(session, sid, filter, reason);
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use glocal_core::limits::SHARED_PAYLOAD_BYTES_MIN;
 use glocal_core::name::NameForm;
-use glocal_core::queue::port::{Dialect, SessionHandle, Subscription};
+use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate, TailLengths};
 use glocal_wire::ext::ExtBuilder;
@@ -21,7 +21,7 @@ mod nats;
 
 /// Message for some subscriptions of one session.
 pub(crate) struct Delivery<'d, 'm> {
-    pub(crate) port: &'d SessionHandle,
+    pub(crate) session: &'d SessionHandle,
     /// Form in which the subscriptions expect names.
     pub(crate) form: NameForm,
     pub(crate) subs: &'d [&'d Arc<Subscription>],
@@ -54,8 +54,8 @@ pub(crate) trait Encoder {
 }
 
 /// Returns the encoder for a session.
-pub(crate) fn of(port: &SessionHandle) -> &'static dyn Encoder {
-    match port.dialect() {
+pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
+    match session.dialect() {
         Dialect::Native => &native::Native,
         Dialect::Nats { headers: true } => &nats::Nats { headers: true },
         Dialect::Nats { headers: false } => &nats::Nats { headers: false },
@@ -63,11 +63,11 @@ pub(crate) fn of(port: &SessionHandle) -> &'static dyn Encoder {
 }
 
 /// Sends an answer to a session, ahead of its messages. The session's own task closes it if too many answers wait.
-pub(crate) fn answer(port: &SessionHandle, answer: &Control) {
+pub(crate) fn answer(session: &SessionHandle, answer: &Control) {
     let mut frame = BytesMut::new();
-    of(port).answer_into(&mut frame, answer);
+    of(session).answer_into(&mut frame, answer);
     if !frame.is_empty() {
-        let _ = port.inbox().push_batch(|lanes| lanes.push_control(frame.freeze()));
+        let _ = session.inbox().push_batch(|lanes| lanes.push_control(frame.freeze()));
     }
 }
 

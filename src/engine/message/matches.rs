@@ -11,7 +11,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
 use glocal_core::name::{Class, OwnedName, RawName};
 use glocal_core::queue::claims::{Claim, Claims};
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Account;
 use glocal_core::quota::work::Work;
 use glocal_core::table::{Found, Match, Table};
@@ -125,8 +125,8 @@ impl<V: Value> MatchCache<V> {
 
     /// Returns true if a list may exist without memory. Otherwise the session is woken when it may.
     fn is_due(&mut self) -> bool {
-        let (queue, port) = &self.queue;
-        self.claim.get_or_insert_with(|| Claim::new(queue, port.as_ref())).is_due()
+        let (queue, session) = &self.queue;
+        self.claim.get_or_insert_with(|| Claim::new(queue, session.as_ref())).is_due()
     }
 
     /// Drops removed entries and the one that is not charged. Returns true if another turn is needed.

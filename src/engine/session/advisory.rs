@@ -12,7 +12,7 @@ use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::ADVISORIES_PER_SECOND;
 use glocal_core::name::{Class, Label};
-use glocal_core::queue::port::Dialect;
+use glocal_core::queue::session::Dialect;
 use glocal_core::quota::rate::LineLimit;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;

@@ -14,8 +14,8 @@ use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, TURN_REPLIES_BYTES_MAX, WORK_OPE
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Read, Rule};
 use glocal_core::queue::inbox::Inbox;
-use glocal_core::queue::port::{Dialect, SessionHandle};
 use glocal_core::queue::sched::SessionLanes;
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -186,7 +186,7 @@ pub(crate) struct Published {
 /// Session that may subscribe and publish.
 #[derive(Debug)]
 pub(crate) struct Client {
-    port: Arc<SessionHandle>,
+    session: Arc<SessionHandle>,
     sender: Arc<Sender>,
     default_class: Class,
     seqs: [u64; 4],
@@ -224,17 +224,17 @@ impl Client {
         let handle = shared.numbers.sender();
         let account = Some(Arc::clone(tenant.memory()));
         let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
-        let port = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
+        let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
         let accepted = Accepted::new(tenant.key());
         let lists = Arc::clone(tenant.claims());
-        let port = Arc::new(port.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
+        let session = Arc::new(session.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
         Self {
             sender: Sender::local(handle, shared.own, identity.id, &identity.principal),
-            port: Arc::clone(&port),
+            session: Arc::clone(&session),
             default_class,
             seqs: [0; 4],
             turn: u64::from(handle),
-            cache: MatchCache::new(account, (lists, Some(port))),
+            cache: MatchCache::new(account, (lists, Some(session))),
             waiting: None,
             owes_wait: false,
             begun: None,
@@ -248,8 +248,8 @@ impl Client {
     }
 
     /// Returns the session's handle, which has its lanes.
-    pub(crate) const fn port(&self) -> &Arc<SessionHandle> {
-        &self.port
+    pub(crate) const fn handle(&self) -> &Arc<SessionHandle> {
+        &self.session
     }
 
     /// Returns the class of publishes that name none.
@@ -287,8 +287,8 @@ impl Client {
         if let Some(tenant) = permit.tenant().filter(|_| permit.rule().is_observer()) {
             tenant.counters().foreign_subscribed.add(1);
         }
-        let port = Arc::clone(&self.port);
-        effects.commands.push(Command::Subscribe { port, sid, tag: Box::from(tag), permit, queue, local_only });
+        let session = Arc::clone(&self.session);
+        effects.commands.push(Command::Subscribe { session, sid, tag: Box::from(tag), permit, queue, local_only });
         Ok(())
     }
 
@@ -309,7 +309,7 @@ impl Client {
         if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
             return false;
         }
-        let found = self.cache.prepared(shared, (&self.sender, &self.port), class, name);
+        let found = self.cache.prepared(shared, (&self.sender, &self.session), class, name);
         let Some((route, prepared)) = found.filter(|_| Prepared::takes(body.payload)) else { return false };
         let tenant = &route.tenant;
         let class = route.class;
@@ -468,7 +468,7 @@ impl Client {
         };
         let message = outgoing.message(route, &self.sender, shared.incarnation(), begun.seq);
         let is_granted = matches!(route.rule, Rule::Grant(_));
-        let publisher = Publisher { shared, session: &self.port, number: outgoing.number, is_granted };
+        let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
         let home = route.home.as_ref();
         let reached = match publish(&publisher, &route.found, home, &message, &mut begun, now, &mut effects.batch) {
             Ok(reached) => reached,

@@ -17,8 +17,8 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, RawFilter, RawName};
 use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::SessionLanes;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -133,10 +133,10 @@ impl Port {
             // Policy refuses only if the tenant has left the bundle.
             let Some(permit) = permit else { continue };
             self.last_sid = self.last_sid.wrapping_add(1);
-            let port = Arc::clone(&self.session);
+            let session = Arc::clone(&self.session);
             let sid = self.last_sid;
             let queue = Some(group.name().clone());
-            commands.push(Command::Subscribe { port, sid, tag: Box::default(), permit, queue, local_only: false });
+            commands.push(Command::Subscribe { session, sid, tag: Box::default(), permit, queue, local_only: false });
             self.subscribed.push(((group, raw), sid));
         }
         // Old filters end last, so a name that an old and a new one match is never without subscription.

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 
@@ -15,7 +15,7 @@ use crate::session::client::Effects;
 
 /// Reason to end a session that did not break its protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum CloseReason {
     /// Catalogued reason: expired certificate, revocation, shutdown of this node.
     Deny(Deny),
     /// The client did not answer probes.
@@ -35,11 +35,11 @@ pub trait Machine: Send {
     /// Returns the authenticated principal of the client.
     fn principal(&self) -> &Arc<Principal>;
 
-    /// Returns the session's outgoing queue, once the handshake is complete.
-    fn port(&self) -> Option<&Arc<SessionHandle>>;
+    /// Returns the session's handle with its outgoing queue, once the handshake is complete.
+    fn handle(&self) -> Option<&Arc<SessionHandle>>;
 
     /// Returns the time limit for the handshake in milliseconds.
-    fn patience_ms(&self) -> u64 {
+    fn handshake_timeout_ms(&self) -> u64 {
         HANDSHAKE_MS_MAX
     }
 
@@ -63,11 +63,11 @@ pub trait Machine: Send {
     fn probe(&self, number: u64, out: &mut BytesMut);
 
     /// Appends the announcement that the node shuts down in `grace_ms`.
-    fn leaving(&self, grace_ms: u32, out: &mut BytesMut);
+    fn write_shutdown(&self, grace_ms: u32, out: &mut BytesMut);
 
     /// Appends the error message for a protocol error of the client.
-    fn reproach(&self, end: &Self::End, out: &mut BytesMut);
+    fn write_error(&self, end: &Self::End, out: &mut BytesMut);
 
     /// Appends the message that the node ends the session for `reason`.
-    fn farewell(&self, reason: Farewell, out: &mut BytesMut);
+    fn write_close(&self, reason: CloseReason, out: &mut BytesMut);
 }

@@ -14,7 +14,7 @@ use glocal_core::limits::{
     CONTROL_BYTES_MAX, QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
 };
 use glocal_core::name::Class;
-use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::FrameError;
@@ -28,7 +28,7 @@ use crate::driver::Command;
 use crate::message::Body;
 use crate::message::encoder::append;
 use crate::session::client::{Client, Identity, Outgoing, Published, Unpublished};
-use crate::session::machine::{Farewell, Machine};
+use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
 pub use crate::session::client::Effects;
@@ -94,8 +94,8 @@ impl Machine for NativeSession {
         &self.identity.principal
     }
 
-    fn port(&self) -> Option<&Arc<SessionHandle>> {
-        self.client.as_ref().map(Client::port)
+    fn handle(&self) -> Option<&Arc<SessionHandle>> {
+        self.client.as_ref().map(Client::handle)
     }
 
     /// Stops before a data frame or a ping while commands are waiting, so that earlier subscriptions take effect first.
@@ -120,22 +120,22 @@ impl Machine for NativeSession {
         append(out, &Ping { token: number }.into());
     }
 
-    fn leaving(&self, grace_ms: u32, out: &mut BytesMut) {
+    fn write_shutdown(&self, grace_ms: u32, out: &mut BytesMut) {
         goodbye(Deny::ShuttingDown.code(), Deny::ShuttingDown.template(), grace_ms, out);
     }
 
-    fn reproach(&self, end: &SessionEnd, out: &mut BytesMut) {
+    fn write_error(&self, end: &SessionEnd, out: &mut BytesMut) {
         let text = end.to_string();
         append(out, &Error { code: end.code().to_owned(), text: clip(text.as_bytes(), TEXT_BYTES_MAX) }.into());
     }
 
-    fn farewell(&self, reason: Farewell, out: &mut BytesMut) {
+    fn write_close(&self, reason: CloseReason, out: &mut BytesMut) {
         match reason {
-            Farewell::Deny(reason) => {
+            CloseReason::Deny(reason) => {
                 goodbye(reason.code(), &reason.text(self.identity.principal.tenant().as_str()), 0, out);
             }
-            Farewell::Silent => goodbye("silent", "silent for too long", 0, out),
-            Farewell::Late => {
+            CloseReason::Silent => goodbye("silent", "silent for too long", 0, out),
+            CloseReason::Late => {
                 append(out, &Error { code: "no-hello".to_owned(), text: "no hello in time".to_owned() }.into());
             }
         }

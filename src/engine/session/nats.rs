@@ -18,7 +18,7 @@ use glocal_core::limits::{
     WORK_TABLE_NODE, WORK_USER_INFO,
 };
 use glocal_core::name::{Class, Label, REPLY_TOKEN, RawName};
-use glocal_core::queue::port::{Dialect, SessionHandle};
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::nats::{
@@ -29,7 +29,7 @@ use glocal_wire::nats::{
 use crate::driver::Command;
 use crate::message::Body;
 use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
-use crate::session::machine::{Farewell, Machine};
+use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
 /// Server version in INFO. Clients derive features from it. Above 2.10 they would use features that this node does not
@@ -202,7 +202,7 @@ impl NatsSession {
 
     /// Forgets subscriptions that were refused or have reached their maximum. The client may then reuse their ids.
     fn forget_ended(&mut self) {
-        let ended = self.client.as_ref().map_or_else(Vec::new, |client| client.port().take_ended());
+        let ended = self.client.as_ref().map_or_else(Vec::new, |client| client.handle().take_ended());
         for sub in ended {
             if self.subscriptions.get(sub.tag()).is_some_and(|known| *known == sub.sid()) {
                 self.subscriptions.remove(sub.tag());
@@ -305,7 +305,7 @@ impl NatsSession {
         let Some(client) = &self.client else { return };
         effects.flush(&self.identity.shared, now);
         // If the answers overflow, the session's task closes the session.
-        let _ = client.port().inbox().push_batch(|lanes| lanes.push_answer(class, answer, now));
+        let _ = client.handle().inbox().push_batch(|lanes| lanes.push_answer(class, answer, now));
     }
 
     /// Sends a second INFO with the addresses of other brokers, once, if the client supports it.
@@ -351,11 +351,11 @@ impl Machine for NatsSession {
         &self.identity.principal
     }
 
-    fn port(&self) -> Option<&Arc<SessionHandle>> {
-        self.client.as_ref().map(Client::port)
+    fn handle(&self) -> Option<&Arc<SessionHandle>> {
+        self.client.as_ref().map(Client::handle)
     }
 
-    fn patience_ms(&self) -> u64 {
+    fn handshake_timeout_ms(&self) -> u64 {
         NATS_CONNECT_MS_MAX
     }
 
@@ -388,27 +388,27 @@ impl Machine for NatsSession {
         out.extend_from_slice(PING);
     }
 
-    fn leaving(&self, _grace_ms: u32, out: &mut BytesMut) {
+    fn write_shutdown(&self, _grace_ms: u32, out: &mut BytesMut) {
         let info = ServerInfo { ldm: true, ..self.info.clone() };
         let encoded = info.encode_into(out);
         debug_assert!(encoded.is_ok(), "INFO is plain JSON: {encoded:?}");
     }
 
-    fn reproach(&self, end: &NatsError, out: &mut BytesMut) {
+    fn write_error(&self, end: &NatsError, out: &mut BytesMut) {
         end.refusal().encode_into(out);
     }
 
-    fn farewell(&self, reason: Farewell, out: &mut BytesMut) {
+    fn write_close(&self, reason: CloseReason, out: &mut BytesMut) {
         let refusal = match reason {
-            Farewell::Silent => Refusal::StaleConnection,
-            Farewell::Late => Refusal::AuthenticationTimeout,
+            CloseReason::Silent => Refusal::StaleConnection,
+            CloseReason::Late => Refusal::AuthenticationTimeout,
             // Clients know about the shutdown from lame duck mode, so the close needs no message.
-            Farewell::Deny(Deny::ShuttingDown) => return,
-            Farewell::Deny(Deny::CertExpired | Deny::BundleExpired) => Refusal::AuthenticationExpired,
-            Farewell::Deny(Deny::CertRevoked) => Refusal::AuthenticationRevoked,
-            Farewell::Deny(Deny::Limit) => Refusal::TooManyTenantConnections,
-            Farewell::Deny(Deny::Memory) => Refusal::InsufficientResources,
-            Farewell::Deny(_) => Refusal::AuthorizationViolation,
+            CloseReason::Deny(Deny::ShuttingDown) => return,
+            CloseReason::Deny(Deny::CertExpired | Deny::BundleExpired) => Refusal::AuthenticationExpired,
+            CloseReason::Deny(Deny::CertRevoked) => Refusal::AuthenticationRevoked,
+            CloseReason::Deny(Deny::Limit) => Refusal::TooManyTenantConnections,
+            CloseReason::Deny(Deny::Memory) => Refusal::InsufficientResources,
+            CloseReason::Deny(_) => Refusal::AuthorizationViolation,
         };
         refusal.encode_into(out);
     }

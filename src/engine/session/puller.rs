@@ -18,8 +18,8 @@ use glocal_core::limits::{
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName};
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ struct Note<'a> {
 pub(crate) struct Puller {
     shared: Arc<Shared>,
     tenant: Arc<Tenant>,
-    port: Arc<SessionHandle>,
+    session: Arc<SessionHandle>,
     sender: Arc<Sender>,
     pulls: Arc<Mutex<SessionPulls>>,
     /// `None` while no route leads to the home.
@@ -77,16 +77,16 @@ impl Puller {
     pub(crate) fn new(
         shared: &Arc<Shared>,
         tenant: &Arc<Tenant>,
-        port: &Arc<SessionHandle>,
+        session: &Arc<SessionHandle>,
         sender: &Arc<Sender>,
     ) -> Self {
-        shared.reliable.pullers.add(tenant.key(), port);
+        shared.reliable.pullers.add(tenant.key(), session);
         Self {
             shared: Arc::clone(shared),
             tenant: Arc::clone(tenant),
-            port: Arc::clone(port),
+            session: Arc::clone(session),
             sender: Arc::clone(sender),
-            pulls: Arc::clone(port.open_pulls(tenant.memory())),
+            pulls: Arc::clone(session.open_pulls(tenant.memory())),
             reach: None,
             era: 0,
             reviewed: None,
@@ -114,7 +114,7 @@ impl Puller {
 
     /// Returns the size of the deliveries that the home may have under way to this session.
     pub(crate) fn window_bytes(&self) -> u64 {
-        self.port.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2
+        self.session.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2
     }
 
     /// Takes back a pull that was not sent.
@@ -169,7 +169,7 @@ impl Puller {
     }
 
     fn give_credit(&mut self, now: Time, batch: &mut Batch) {
-        if let Some(bytes) = self.port.credit() {
+        if let Some(bytes) = self.session.credit() {
             self.pulls.lock().credited(bytes);
             self.credit_bytes += bytes;
         }
@@ -239,7 +239,7 @@ impl Puller {
     fn is_subscribed(&self, inbox: &str, batch: &mut Batch) -> bool {
         let Ok(name) = RawName::parse(inbox.as_bytes()) else { return false };
         let table = self.tenant.table();
-        let (subs, nodes) = table.subscriptions_of(self.port.id(), Class::Bulk, name);
+        let (subs, nodes) = table.subscriptions_of(self.session.id(), Class::Bulk, name);
         batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
         !subs.is_empty()
     }
@@ -248,7 +248,7 @@ impl Puller {
     fn tell_client(&self, inbox: &str, unfilled: Amount, now: Time, batch: &mut Batch) -> Result<(), Full> {
         let Ok(name) = RawName::parse(inbox.as_bytes()) else { return Ok(()) };
         let headers = timeout(unfilled);
-        let reply_token = Some(token(self.port.id(), self.shared.incarnation()));
+        let reply_token = Some(token(self.session.id(), self.shared.incarnation()));
         let pattern = self.pattern(Class::Bulk, name);
         let status = Message { headers: headers.as_bytes(), reply_token, shown: Some(""), ..pattern };
         deliver(&self.shared, &status, now, batch).map(drop)
@@ -261,14 +261,14 @@ impl Puller {
         let (Some(reach), Ok(name)) = (self.reach, RawName::parse(subject.as_bytes())) else { return Ok(()) };
         let shared = &*self.shared;
         let pattern = self.pattern(Class::Ctrl, name);
-        let reply_token = Some(self.port.id());
+        let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
         batch.work.add(WORK_KEPT);
         if reach.home == shared.own {
             return shared.reliable.home.push(&message, None, now);
         }
         let home = TargetBroker::home(reach.home, HomeGroup::Serves);
-        publish_to_broker(shared, &self.port, self.tenant.table().routes(), home, &message, now, batch)
+        publish_to_broker(shared, &self.session, self.tenant.table().routes(), home, &message, now, batch)
     }
 
     fn pattern<'m>(&'m self, class: Class, name: RawName<'m>) -> Message<'m> {
@@ -279,6 +279,6 @@ impl Puller {
 
 impl Drop for Puller {
     fn drop(&mut self) {
-        self.shared.reliable.pullers.remove(self.tenant.key(), &self.port);
+        self.shared.reliable.pullers.remove(self.tenant.key(), &self.session);
     }
 }

@@ -16,7 +16,7 @@ use glocal_core::limits::{RELIABLE_NODE_BYTES_MAX, REQUESTS_BYTES_MAX, REQUESTS_
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::queue::claims::Claims;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account, MemoryBounds, Pool, Reserved};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -70,7 +70,7 @@ pub(crate) struct LocalDelivery {
 /// Session that has sent a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Requester {
-    pub(crate) port: Arc<SessionHandle>,
+    pub(crate) session: Arc<SessionHandle>,
     /// Client's own number for the request.
     pub(crate) number: u64,
     /// Number of possible answers: one for the plain subscribers of each broker, one for each group, and one until all
@@ -79,8 +79,8 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(crate) fn new(port: &Arc<SessionHandle>, number: Option<u64>) -> Self {
-        Self { port: Arc::clone(port), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
+    pub(crate) fn new(session: &Arc<SessionHandle>, number: Option<u64>) -> Self {
+        Self { session: Arc::clone(session), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
     }
 
     /// Notes that `lost` possible answers will not come. Returns true if none is left.
@@ -149,7 +149,7 @@ impl StoredMessage {
 /// A native session that waits for the acknowledgement of its publish.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    pub(crate) port: Arc<SessionHandle>,
+    pub(crate) session: Arc<SessionHandle>,
     /// Client's own number for the publish.
     pub(crate) number: u64,
     /// Number of targets in the acknowledgement, if the session must not learn the real one.
@@ -213,8 +213,8 @@ impl Flow {
 
     /// Wakes all sessions that wait for room.
     pub(crate) fn wake(&self) {
-        for port in std::mem::take(&mut *self.waiters.lock()) {
-            port.retry();
+        for session in std::mem::take(&mut *self.waiters.lock()) {
+            session.retry();
         }
     }
 }

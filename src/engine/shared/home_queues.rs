@@ -13,7 +13,7 @@ use glocal_core::limits::{
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -179,8 +179,8 @@ impl Queues {
                 tenants.queues.remove(&tenant);
             }
         });
-        for port in waiters {
-            port.retry();
+        for session in waiters {
+            session.retry();
         }
         arrivals.sort_by_key(|queued| queued.number);
         Taken { arrivals: arrivals.into_iter().map(|queued| queued.arrival).collect(), ..taken }
@@ -247,7 +247,7 @@ impl Queues {
                 lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });
                 queue.charge.set_held(queue.ctrl.bytes + queue.bulk.bytes);
             } else if now < queue.full_since.get_or_insert(now).plus_millis(SLOW_CONSUMER_MS_MAX) {
-                queue.waiters.extend(waiter.filter(|port| port.wait()).cloned());
+                queue.waiters.extend(waiter.filter(|session| session.wait()).cloned());
                 return Err(Full);
             } else {
                 // A home that takes nothing must not stop the other subscribers.

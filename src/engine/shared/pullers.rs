@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use parking_lot::Mutex;
 
 /// Sessions of this broker that have pulled, by tenant and number.
@@ -24,8 +24,8 @@ impl Pullers {
     pub(crate) fn wake(&self, tenants: &[TenantKey]) {
         let sessions = self.0.lock();
         for tenant in tenants {
-            for (_, port) in sessions.range((*tenant, 0)..=(*tenant, u64::MAX)) {
-                port.retry();
+            for (_, session) in sessions.range((*tenant, 0)..=(*tenant, u64::MAX)) {
+                session.retry();
             }
         }
     }

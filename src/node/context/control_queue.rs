@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_QUEUE_MAX;
-use glocal_core::quota::turns::Turns;
+use glocal_core::quota::turns::{Turns, Usage};
 use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -162,7 +162,7 @@ impl ControlQueue {
     pub(crate) fn finish(&self, tenant: TenantKey, weight: u32, nanos: u64, rest: Option<Job>) {
         if let Some(turns) = &mut *self.sessions.turns.lock() {
             let payer = Some(tenant);
-            turns.finish(payer, (payer, weight), nanos, rest.map(|job| (tenant, job)));
+            turns.finish(payer, Usage { payer, weight, nanos }, rest.map(|job| (tenant, job)));
             turns.release();
         }
     }
@@ -170,7 +170,7 @@ impl ControlQueue {
     /// Charges a tenant for time that was spent on it outside of its turns.
     pub(crate) fn charge(&self, tenant: TenantKey, weight: u32, nanos: u64) {
         if let Some(turns) = &mut *self.sessions.turns.lock() {
-            turns.charge((Some(tenant), weight), nanos);
+            turns.charge(Usage { payer: Some(tenant), weight, nanos });
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
 use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX};
-use glocal_core::quota::turns::{Payer, Turns as Order};
+use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -83,7 +83,7 @@ impl Turns {
                 admitted.push(connection);
             } else {
                 // The connection has ended while it waited.
-                order.finish(connection.payer(), (connection.payer(), 1), 0, None);
+                order.finish(connection.payer(), Usage { payer: connection.payer(), weight: 1, nanos: 0 }, None);
                 order.release();
             }
         }
@@ -138,7 +138,7 @@ impl Connection {
         let looks = SINCE_LOOK.get() + nanos > TURNS_NANOS_MAX;
         SINCE_LOOK.set(if looks { 0 } else { SINCE_LOOK.get() + nanos });
         self.turns.change(|order| {
-            order.finish(admitted, (self.payer(), weight), nanos, is_woken.then(|| Arc::clone(self)));
+            order.finish(admitted, Usage { payer: self.payer(), weight, nanos }, is_woken.then(|| Arc::clone(self)));
             if !looks {
                 order.release();
             }
@@ -217,7 +217,7 @@ impl<F> Drop for InTurns<F> {
         if self.connection.state.swap(GONE, Ordering::AcqRel) == ADMITTED {
             let payer = self.connection.payer();
             self.connection.turns.change(|order| {
-                order.finish(payer, (payer, 1), 0, None);
+                order.finish(payer, Usage { payer, weight: 1, nanos: 0 }, None);
                 order.release();
             });
         }

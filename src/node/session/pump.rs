@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::Drops;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Reserved};
 use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

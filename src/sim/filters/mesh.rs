@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, FOLLOW_MS};
 
@@ -113,12 +113,12 @@ impl Mesh {
         for tenant in 0..self.tenants {
             for node in self.origins(tenant) {
                 let Some(site) = self.sites.get_mut(node) else { continue };
-                let Some(port) = site.session(tenant) else { continue };
+                let Some(handle) = site.session(tenant) else { continue };
                 for (sid, number) in (0u32..).zip(0..of_each) {
-                    site.subscribe(&port, sid, filters + number, self.now)?;
+                    site.subscribe(&handle, sid, filters + number, self.now)?;
                 }
                 filters += of_each;
-                self.sessions.push((tenant, node, port));
+                self.sessions.push((tenant, node, handle));
             }
         }
         self.sites.iter_mut().for_each(|site| site.commit(self.now));
@@ -127,10 +127,10 @@ impl Mesh {
 
     /// Adds one filter of the first tenant, at its first broker.
     fn add_one(&mut self, number: u64, sid: u32) -> Result<(), Violation> {
-        let Some((_, node, port)) = self.sessions.first().cloned() else { return Ok(()) };
+        let Some((_, node, handle)) = self.sessions.first().cloned() else { return Ok(()) };
         let now = self.now;
         if let Some(site) = self.sites.get_mut(node) {
-            site.subscribe(&port, sid, number, now)?;
+            site.subscribe(&handle, sid, number, now)?;
             site.commit(now);
             self.wires.write(site, node, now);
         }
@@ -141,8 +141,8 @@ impl Mesh {
         let now = self.now;
         let Some(site) = self.sites.get_mut(node) else { return };
         for number in 0..tenants {
-            let Some((port, tenant)) = site.session(number).zip(site.tenant(number)) else { continue };
-            site.driver.apply(Command::PublishFrom { session: port.id(), tenant: tenant.key() });
+            let Some((handle, tenant)) = site.session(number).zip(site.tenant(number)) else { continue };
+            site.driver.apply(Command::PublishFrom { session: handle.id(), tenant: tenant.key() });
         }
         site.commit(now);
         self.wires.write(site, node, now);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::name::{Class, RawName};
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 
 use super::site::{Site, sites};
@@ -62,17 +62,17 @@ impl Subscribers {
     /// Opens enough sessions of `tenant` for `filters` filters.
     pub(crate) fn join(&mut self, tenant: usize, filters: u64) {
         let sessions = filters.div_ceil(SESSION_FILTERS);
-        let ports = (0..sessions).filter_map(|_| self.site.session(tenant)).collect();
-        self.tenants.push((tenant, filters, ports));
+        let handles = (0..sessions).filter_map(|_| self.site.session(tenant)).collect();
+        self.tenants.push((tenant, filters, handles));
     }
 
     /// Subscribes all joined tenants to their filters from `from` to `to`. The tenants take turns. Fails if a
     /// subscription is refused.
     pub(crate) fn subscribe(&mut self, from: u64, to: u64) -> Result<(), Violation> {
         for number in from..to {
-            for (tenant, filters, ports) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
-                let Some((port, sid)) = place(ports, number) else { continue };
-                self.site.subscribe(port, sid, *tenant as u64 * *filters + number, Time::default())?;
+            for (tenant, filters, handles) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
+                let Some((handle, sid)) = place(handles, number) else { continue };
+                self.site.subscribe(handle, sid, *tenant as u64 * *filters + number, Time::default())?;
             }
         }
         self.site.commit(Time::default());
@@ -83,9 +83,9 @@ impl Subscribers {
     pub(crate) fn unsubscribe(&mut self) {
         let most = self.tenants.iter().map(|(_, filters, _)| *filters).max().unwrap_or(0);
         for number in 0..most {
-            for (_, _, ports) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
-                let Some((port, sid)) = place(ports, number) else { continue };
-                self.site.unsubscribe(port, sid, Time::default());
+            for (_, _, handles) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
+                let Some((handle, sid)) = place(handles, number) else { continue };
+                self.site.unsubscribe(handle, sid, Time::default());
             }
         }
         self.site.commit(Time::default());
@@ -113,7 +113,7 @@ impl Subscribers {
             let begun = gauge.nanos();
             let found = tenant.table().find(Class::Live, raw, &tenant.section());
             measured.push(gauge.nanos() - begun);
-            let count: usize = found.ports.iter().map(|port| port.subs.len()).sum();
+            let count: usize = found.sessions.iter().map(|target| target.subs.len()).sum();
             ensure!(count == hits.count(), "{name} hits {count} filters, not {}", hits.count());
         }
         Ok(quantiles(&mut measured))
@@ -121,9 +121,9 @@ impl Subscribers {
 }
 
 /// Returns the session of filter `number` of a tenant, and the subscription's number in it.
-fn place(ports: &[Arc<SessionHandle>], number: u64) -> Option<(&Arc<SessionHandle>, u32)> {
-    let port = ports.get(usize::try_from(number / SESSION_FILTERS).ok()?)?;
-    Some((port, u32::try_from(number % SESSION_FILTERS).ok()?))
+fn place(handles: &[Arc<SessionHandle>], number: u64) -> Option<(&Arc<SessionHandle>, u32)> {
+    let handle = handles.get(usize::try_from(number / SESSION_FILTERS).ok()?)?;
+    Some((handle, u32::try_from(number % SESSION_FILTERS).ok()?))
 }
 
 /// Creates `filters` filters of `tenants` tenants on one broker, matches names, and removes the filters.

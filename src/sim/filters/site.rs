@@ -8,8 +8,8 @@ use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::{Filter, Label, NodeId, QueueGroup, TenantId};
 use glocal_core::policy::{Permit, Read};
 use glocal_core::queue::inbox::Inbox;
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::{Drops, HdwrrConfig, SessionLanes};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver};
@@ -48,7 +48,7 @@ pub(crate) struct Site {
     pub(crate) driver: Driver,
     /// Indexes of its edges in the fabric, in the order of their keys.
     pub(crate) edges: Vec<usize>,
-    ports: Vec<Arc<SessionHandle>>,
+    handles: Vec<Arc<SessionHandle>>,
     uncommitted: usize,
     touched: Vec<Arc<SessionHandle>>,
 }
@@ -58,7 +58,7 @@ impl Site {
         let tenants = Arc::new(Tenants::new(sections.iter().cloned()));
         let (edges, own) = fabric::edges_of(head, name);
         let (shared, driver) = fabric::start(head, name, 1, &tenants, own, &HdwrrConfig::default())?;
-        Some(Self { shared, driver, edges, ports: Vec::new(), uncommitted: 0, touched: Vec::new() })
+        Some(Self { shared, driver, edges, handles: Vec::new(), uncommitted: 0, touched: Vec::new() })
     }
 
     /// Returns a tenant by its number.
@@ -73,36 +73,37 @@ impl Site {
 
     /// Opens a session of a tenant.
     pub(crate) fn session(&mut self, tenant: usize) -> Option<Arc<SessionHandle>> {
-        let number = u32::try_from(self.ports.len()).ok()?;
+        let number = u32::try_from(self.handles.len()).ok()?;
         let id = TenantId::parse(&format!("tenant{tenant:06}")).ok()?;
         let principal = client_principal(&id, &self.shared.node, number, Role::Tenant)?;
         let inbox = Inbox::new(SessionLanes::default());
-        let port = Arc::new(SessionHandle::new(self.shared.numbers.session(), principal, false, inbox));
-        self.ports.push(Arc::clone(&port));
-        Some(port)
+        let handle = Arc::new(SessionHandle::new(self.shared.numbers.session(), principal, false, inbox));
+        self.handles.push(Arc::clone(&handle));
+        Some(handle)
     }
 
     /// Subscribes a session to filter `number` as subscription `sid`. Commits if enough commands have accumulated.
     /// Fails if policy refuses the subscription.
     pub(crate) fn subscribe(
         &mut self,
-        port: &Arc<SessionHandle>,
+        handle: &Arc<SessionHandle>,
         sid: u32,
         number: u64,
         now: Time,
     ) -> Result<(), Violation> {
-        let (permit, queue) = permit(&self.shared, port, number)?;
-        let port = Arc::clone(port);
-        self.touched.push(Arc::clone(&port));
-        let command = Command::Subscribe { port, sid, tag: Box::default(), permit, queue, local_only: false };
+        let (permit, queue) = permit(&self.shared, handle, number)?;
+        let handle = Arc::clone(handle);
+        self.touched.push(Arc::clone(&handle));
+        let command =
+            Command::Subscribe { session: handle, sid, tag: Box::default(), permit, queue, local_only: false };
         self.driver.apply(command);
         self.count(now);
         Ok(())
     }
 
     /// Ends one subscription. Commits if enough commands have accumulated.
-    pub(crate) fn unsubscribe(&mut self, port: &SessionHandle, sid: u32, now: Time) {
-        self.driver.apply(Command::Unsubscribe { session: port.id(), sid, max: None });
+    pub(crate) fn unsubscribe(&mut self, handle: &SessionHandle, sid: u32, now: Time) {
+        self.driver.apply(Command::Unsubscribe { session: handle.id(), sid, max: None });
         self.count(now);
     }
 
@@ -123,8 +124,8 @@ impl Site {
         self.uncommitted = 0;
         self.driver.commit(now);
         let mut parts = Vec::new();
-        for port in self.touched.drain(..) {
-            port.inbox().with(|lanes| lanes.fill(usize::MAX, now, &mut parts, &mut Drops::new()));
+        for handle in self.touched.drain(..) {
+            handle.inbox().with(|lanes| lanes.fill(usize::MAX, now, &mut parts, &mut Drops::new()));
             parts.clear();
         }
     }
@@ -149,10 +150,14 @@ impl Site {
     }
 }
 
-fn permit(shared: &Shared, port: &SessionHandle, number: u64) -> Result<(Permit<Read>, Option<QueueGroup>), Violation> {
+fn permit(
+    shared: &Shared,
+    handle: &SessionHandle,
+    number: u64,
+) -> Result<(Permit<Read>, Option<QueueGroup>), Violation> {
     let (text, queue) = filter(number);
     let bad = |what: String| Violation(format!("filter {text}: {what}"));
-    let principal = port.principal();
+    let principal = handle.principal();
     let parsed = Filter::qualify(principal.tenant(), text.as_bytes()).map_err(|error| bad(error.to_string()))?;
     let permit = shared.policy().authorize(principal, Read(parsed)).map_err(|reason| bad(format!("{reason:?}")))?;
     let queue = queue.map(|queue| QueueGroup::parse(&queue)).transpose().map_err(|error| bad(error.to_string()))?;

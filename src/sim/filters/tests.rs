@@ -52,7 +52,7 @@ fn a_name_finds_the_filters_of_its_own_tenant_alone() {
     let name = Hits::Several.name(350);
     let raw = glocal_core::name::RawName::parse(name.as_bytes()).unwrap();
     let found = |tenant: &glocal_core::tenant::Tenant| {
-        tenant.table().find(glocal_core::name::Class::Live, raw, &tenant.section()).ports.len()
+        tenant.table().find(glocal_core::name::Class::Live, raw, &tenant.section()).sessions.len()
     };
     assert_eq!((found(&own), found(&foreign)), (0, 1));
 }

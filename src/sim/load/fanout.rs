@@ -55,7 +55,7 @@ impl FanOut {
         let copies = copies.collect::<Vec<_>>().chunks(2).map(|both| both.iter().sum()).collect();
         let mut delivered = 0;
         for subscriber in &self.subscribers {
-            self.net.read(subscriber.port().unwrap());
+            self.net.read(subscriber.handle().unwrap());
             delivered += Protocol::Native.count(&self.net.text(), payload_bytes).unwrap();
         }
         (delivered, copies)

@@ -1,8 +1,8 @@
 //! Brokers with bridges between them, and a clock.
 
 use bytes::Bytes;
-use glocal_core::queue::port::SessionHandle;
 use glocal_core::queue::sched::Drops;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use glocal_engine::driver::FOLLOW_MS;
 use glocal_engine::session::native::Effects;
@@ -47,12 +47,12 @@ impl Net {
     }
 
     /// Reads all bytes for a session into `parts`. Returns their number.
-    pub(super) fn read(&mut self, port: &SessionHandle) -> u64 {
+    pub(super) fn read(&mut self, handle: &SessionHandle) -> u64 {
         self.parts.clear();
         let mut bytes = 0;
         let mut drops = Drops::new();
         loop {
-            match port.inbox().with(|lanes| lanes.fill(WRITE_BYTES, self.now, &mut self.parts, &mut drops)) {
+            match handle.inbox().with(|lanes| lanes.fill(WRITE_BYTES, self.now, &mut self.parts, &mut drops)) {
                 0 => return bytes,
                 filled => bytes += filled as u64,
             }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::access::identity::Role;
 use glocal_core::limits::MAX_PAYLOAD_BYTES_CEILING;
 use glocal_core::name::TenantId;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::{Effects, NativeSession};
@@ -139,10 +139,10 @@ impl Peer {
     }
 
     /// Returns the session's egress, if it has received its hello.
-    pub(super) fn port(&self) -> Option<&Arc<SessionHandle>> {
+    pub(super) fn handle(&self) -> Option<&Arc<SessionHandle>> {
         match self {
-            Self::Native(session) => session.port(),
-            Self::Nats(session) => session.port(),
+            Self::Native(session) => session.handle(),
+            Self::Nats(session) => session.handle(),
         }
     }
 

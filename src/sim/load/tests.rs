@@ -45,9 +45,9 @@ fn unrelated_tenants_and_subscriptions_do_not_affect_deliveries() {
 #[test]
 fn a_message_that_does_not_come_is_found_out() {
     let mut world = World::new(Shape::default()).unwrap();
-    let port = Arc::clone(world.subscribers[0].port().unwrap());
+    let handle = Arc::clone(world.subscribers[0].handle().unwrap());
     world.carry().unwrap();
-    world.net.sites[0].unsubscribe(&port, 1, world.net.now);
+    world.net.sites[0].unsubscribe(&handle, 1, world.net.now);
     world.net.sites[0].commit(world.net.now);
     let error = world.carry().unwrap_err();
     assert_eq!(error.0, format!("pair 0: 0 bytes of {} have come", 64 * world.delivery_bytes()));

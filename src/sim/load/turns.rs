@@ -146,9 +146,9 @@ impl Run<'_, '_> {
 
     fn close(&mut self, who: Who) -> Result<(), Violation> {
         let session = self.sessions.remove(&who);
-        let Some(port) = session.as_ref().and_then(|session| session.peer.port()) else { return Ok(()) };
-        self.command(who.broker, vec![Command::CloseSession { session: port.id() }])?;
-        port.inbox().close();
+        let Some(handle) = session.as_ref().and_then(|session| session.peer.handle()) else { return Ok(()) };
+        self.command(who.broker, vec![Command::CloseSession { session: handle.id() }])?;
+        handle.inbox().close();
         self.pass()
     }
 
@@ -219,12 +219,12 @@ impl Run<'_, '_> {
         let net = &mut self.net;
         net.now = net.now.plus_millis(1);
         for session in self.sessions.values().filter(|session| session.reads) {
-            let (Some(port), mut filled) = (session.peer.port(), 1) else { continue };
+            let (Some(handle), mut filled) = (session.peer.handle(), 1) else { continue };
             while filled > 0 {
                 let now = net.now;
                 let parts = &mut net.parts;
                 (self.meter)(Kind::Write, &mut || {
-                    filled = port.inbox().with(|lanes| lanes.fill(SESSION_BYTES, now, parts, &mut Drops::new()));
+                    filled = handle.inbox().with(|lanes| lanes.fill(SESSION_BYTES, now, parts, &mut Drops::new()));
                     0
                 });
                 parts.clear();

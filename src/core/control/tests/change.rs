@@ -161,13 +161,13 @@ fn existing_subscriptions_are_authorized_again() {
     world.renew(1, granting(true));
     let reader = world.subscriber(1, "tenantA", "T.tenantB.*.open.>");
     world.subscribe(1, &reader, 2, "own", None);
-    assert_eq!(world.find(1, "tenantB", "open.x").ports.len(), 1);
+    assert_eq!(world.find(1, "tenantB", "open.x").sessions.len(), 1);
     let (refused, _) = world.renew(1, granting(false));
     world.run();
     let told: Vec<_> = refused.iter().map(|r| (r.sid, r.reason)).collect();
     assert_eq!(told, [(1, Deny::CrossTenant)]);
-    assert!(world.find(1, "tenantB", "open.x").ports.is_empty());
-    assert_eq!(world.find(1, "tenantA", "own").ports.len(), 1, "what is still permitted goes on");
+    assert!(world.find(1, "tenantB", "open.x").sessions.is_empty());
+    assert_eq!(world.find(1, "tenantA", "own").sessions.len(), 1, "what is still permitted goes on");
     assert_eq!(world.nodes[1].subscriptions(), 1);
 }
 
@@ -180,14 +180,14 @@ fn a_superusers_filter_reaches_new_tenants_and_leaves_old_ones() {
     let (refused, _) = world.renew(1, sections(&[("tenantA", &BOTH), ("tenantC", &BOTH), ("cresco-system", &[])]));
     world.run();
     assert_eq!(refused.iter().map(|r| r.reason).collect::<Vec<_>>(), [Deny::UnknownTenant]);
-    assert_eq!(world.find(1, "tenantC", "x").ports.len(), 1);
-    assert_eq!(world.find(1, "tenantA", "x").ports.len(), 1);
+    assert_eq!(world.find(1, "tenantC", "x").sessions.len(), 1);
+    assert_eq!(world.find(1, "tenantA", "x").sessions.len(), 1);
     let removed = world.tenants[1].ever("tenantB").unwrap();
     assert_eq!(removed.table().filters(), 0, "nothing of a tenant that has left is kept");
     assert!(world.nodes[1].close_session(god.id()));
     assert!(world.nodes[1].close_session(own.id()));
     world.run();
-    assert_eq!(world.find(1, "tenantC", "x").ports.len(), 0);
+    assert_eq!(world.find(1, "tenantC", "x").sessions.len(), 0);
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(crate) struct Pulled {
     asked: Time,
     /// Time of the last message from the origin, or of the last renewal.
     since: Time,
-    patience_ms: u64,
+    retry_ms: u64,
     /// True if the origin has not answered the last renewal yet.
     renewing: bool,
 }
@@ -85,8 +85,8 @@ impl Pulled {
         self.ended.extend(self.staging.take());
         self.asked = now;
         self.since = now;
-        self.patience_ms = if self.patience_ms == 0 { INTEREST_RETRY_MS } else { self.patience_ms * 2 };
-        self.patience_ms = self.patience_ms.min(INTEREST_RETRY_MS_MAX);
+        self.retry_ms = if self.retry_ms == 0 { INTEREST_RETRY_MS } else { self.retry_ms * 2 };
+        self.retry_ms = self.retry_ms.min(INTEREST_RETRY_MS_MAX);
         // The origin can confirm only a list without large groups. The sum of any other one must not fit.
         let no_list = Sum { digest: 0, count: u64::MAX };
         let have = if self.list.large_groups > 0 { no_list } else { self.list.sum() };
@@ -147,7 +147,7 @@ impl Pulled {
         if let Some(sum) = update.complete {
             if list.sum() == sum {
                 self.complete = true;
-                self.patience_ms = 0;
+                self.retry_ms = 0;
                 let old = self.staging.take().map(|new| std::mem::replace(&mut self.list, new));
                 self.ended.extend(old);
             } else {
@@ -164,7 +164,7 @@ impl Pulled {
     /// Returns true if a new stream is due: there is none, or the last one has stalled before its list was complete.
     pub(crate) fn is_due(&self, now: Time) -> bool {
         let from = if self.stream == 0 { self.asked } else { self.asked.max(self.since) };
-        !self.complete && now >= from.plus_millis(self.patience_ms)
+        !self.complete && now >= from.plus_millis(self.retry_ms)
     }
 
     /// Returns an acknowledgement or a renewal if it is due. If the origin has not answered a renewal in time, it may
@@ -221,7 +221,7 @@ impl Pulled {
 
     /// Returns the time of the next request or acknowledgement, or an earlier one.
     pub(crate) fn wakes_at(&self) -> Time {
-        if self.is_quiet() { self.since.plus_millis(INTEREST_RENEW_MS) } else { Time::default() }
+        if self.is_quiet() { self.since.plus_millis(INTEREST_RENEW_MS) } else { Time::IMMEDIATELY }
     }
 
     /// Returns the list.

@@ -75,7 +75,7 @@ struct Stream {
     is_complete_sent: bool,
     lease: Time,
     sent_at: Time,
-    patience_ms: u64,
+    resend_ms: u64,
 }
 
 impl Stream {
@@ -91,7 +91,7 @@ impl Stream {
             is_complete_sent: false,
             lease: now.plus_millis(INTEREST_LEASE_MS),
             sent_at: now,
-            patience_ms: INTEREST_RESEND_MS,
+            resend_ms: INTEREST_RESEND_MS,
         };
         if !kept {
             stream.restart(change);
@@ -113,7 +113,7 @@ impl Stream {
         let is_renewal = pull.taken == self.acked;
         if pull.taken > self.acked && pull.taken <= self.sent {
             self.acked = pull.taken;
-            self.patience_ms = INTEREST_RESEND_MS;
+            self.resend_ms = INTEREST_RESEND_MS;
         }
         let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.sent;
         if is_up_to_date && pull.have != sum {
@@ -229,8 +229,8 @@ impl Streams {
         let head = self.head();
         self.streams.retain(|_, stream| stream.lease > now);
         for stream in self.streams.values_mut() {
-            if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.patience_ms) {
-                stream.patience_ms = (stream.patience_ms * 2).min(INTEREST_RETRY_MS_MAX);
+            if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.resend_ms) {
+                stream.resend_ms = (stream.resend_ms * 2).min(INTEREST_RETRY_MS_MAX);
                 stream.sent_at = now;
                 stream.restart(head);
             }
@@ -259,7 +259,7 @@ impl Streams {
 
     /// Returns the time of the next work of [`Self::tick`] or [`Self::send`], or an earlier one.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
-        if self.is_quiet() { self.streams.values().map(|stream| stream.lease).min() } else { Some(Time::default()) }
+        if self.is_quiet() { self.streams.values().map(|stream| stream.lease).min() } else { Some(Time::IMMEDIATELY) }
     }
 
     /// Returns the brokers that have not acknowledged the current subjects of stored streams.

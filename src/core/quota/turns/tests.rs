@@ -8,7 +8,7 @@ const fn tenant(key: u32) -> Payer {
 
 /// Ends the turn of a connection that has nothing more to do.
 fn rest(turns: &mut Turns<u32>, payer: Payer, nanos: u64) {
-    turns.finish(payer, (payer, 1), nanos, None);
+    turns.finish(payer, Usage { payer, weight: 1, nanos }, None);
     turns.release();
 }
 
@@ -36,7 +36,7 @@ fn there_are_as_many_turns_at_once_as_places() {
         (Some(0), Some(1), None),
         "a tenant alone has every place"
     );
-    turns.finish(tenant(1), (tenant(1), 1), 5, None);
+    turns.finish(tenant(1), Usage { payer: tenant(1), weight: 1, nanos: 5 }, None);
     assert_eq!(turns.admit(), None, "the place is not free yet");
     turns.release();
     assert_eq!((turns.admit(), turns.admit()), (Some(2), None));
@@ -70,7 +70,7 @@ fn clients_pay_together_until_their_tenants_are_known() {
     let mut turns = Turns::new(1);
     turns.wait(None, 0);
     assert_eq!(turns.admit(), Some(0));
-    turns.finish(None, (tenant(7), 1), 1_000, Some(0));
+    turns.finish(None, Usage { payer: tenant(7), weight: 1, nanos: 1_000 }, Some(0));
     turns.release();
     turns.wait(None, 1);
     assert_eq!(turns.admit(), Some(1), "the tenant has paid, and strangers have not");
@@ -114,8 +114,8 @@ proptest! {
             let (end, _, _, key, length) = running.pop_first().unwrap();
             now = end;
 let at = key as usize;
-let weight = weights[key as usize];
-            turns.finish(tenant(key), (tenant(key), weight), length, Some(key));
+            let weight = weights[at];
+            turns.finish(tenant(key), Usage { payer: tenant(key), weight, nanos: length }, Some(key));
             turns.release();
             taken[at] += length as f64 / f64::from(weight);
             for (other, least) in taken.iter().enumerate() {

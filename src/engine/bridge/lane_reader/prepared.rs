@@ -144,7 +144,7 @@ impl Lane {
         } else {
             None
         };
-        let mut prepared = Prepared::new(here.iter().flat_map(|found| &found.ports), message)?;
+        let mut prepared = Prepared::new(here.iter().flat_map(|found| &found.sessions), message)?;
         let onward: SmallVec<[BrokerIndex; 4]> =
             targets.iter().map(|(broker, ..)| *broker).filter(|broker| !is_here(broker)).collect();
         if !onward.is_empty() {

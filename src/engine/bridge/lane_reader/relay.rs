@@ -326,8 +326,9 @@ impl Lane {
             self.find(message.tenant, message.destination.raw(), &mut batch.work)
         };
         let given = found.filter(|found| {
-            let ports = found.ports.iter().filter(|_| !message.groups_only);
-            local.deliver(ports.flat_map(Piece::plain), message, batch, |batch| reliable::goes_on(batch, shared, now))
+            let sessions = found.sessions.iter().filter(|_| !message.groups_only);
+            local
+                .deliver(sessions.flat_map(Piece::plain), message, batch, |batch| reliable::goes_on(batch, shared, now))
         });
         let Some(found) = given else {
             let sender = Arc::clone(message.sender);

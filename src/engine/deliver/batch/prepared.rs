@@ -17,9 +17,9 @@ use glocal_core::limits::{
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::queue::port::Subscription;
 use glocal_core::queue::sched::QueuedFrame;
-use glocal_core::table::PortTarget;
+use glocal_core::queue::session::Subscription;
+use glocal_core::table::SessionTarget;
 use glocal_core::tenant::Tenant;
 use glocal_wire::data::DataTemplate;
 use hashbrown::HashMap;
@@ -91,16 +91,19 @@ pub(crate) struct Prepared {
 impl Prepared {
     /// Prepares copies for sessions. `pattern` has the fields that all messages have in common. Returns `None` if a
     /// frame cannot be encoded, or if there are too many copies for one turn.
-    pub(crate) fn new<'p>(ports: impl Iterator<Item = &'p PortTarget> + Clone, pattern: &Message<'_>) -> Option<Self> {
-        if ports.clone().map(|target| target.subs.len()).sum::<usize>() > PREPARED_COPIES_MAX {
+    pub(crate) fn new<'p>(
+        sessions: impl Iterator<Item = &'p SessionTarget> + Clone,
+        pattern: &Message<'_>,
+    ) -> Option<Self> {
+        if sessions.clone().map(|target| target.subs.len()).sum::<usize>() > PREPARED_COPIES_MAX {
             return None;
         }
         let mut prepared = Self { incarnation: pattern.incarnation, ..Self::default() };
-        for PortTarget { port, form, subs } in ports {
-            let encoder = encoder::of(port);
+        for SessionTarget { session, form, subs } in sessions {
+            let encoder = encoder::of(session);
             for subs in subs.chunks(encoder.frame_subs_max()) {
                 let named: SmallVec<[&Arc<Subscription>; 4]> = subs.iter().collect();
-                let delivery = encoder::Delivery { port, form: *form, subs: &named, message: pattern };
+                let delivery = encoder::Delivery { session, form: *form, subs: &named, message: pattern };
                 let template = encoder.template(&delivery)?;
                 let is_wanted = subs.iter().any(|sub| !sub.is_observer());
                 prepared.sessions.push(SessionCopy { template, subs: subs.into(), is_wanted });
@@ -116,7 +119,7 @@ impl Prepared {
 
     /// Moves sessions with equal copies into fan-out groups.
     fn form_groups(&mut self) {
-        let id = |copy: &SessionCopy| copy.subs.first().map_or(0, |sub| sub.port().id());
+        let id = |copy: &SessionCopy| copy.subs.first().map_or(0, |sub| sub.session().id());
         let mut copies: HashMap<u64, u32> = HashMap::new();
         self.sessions.iter().for_each(|copy| *copies.entry(id(copy)).or_default() += 1);
         let joins = |copy: &SessionCopy| {
@@ -225,7 +228,8 @@ impl Batch {
                 continue;
             }
             is_wanted |= copy.is_wanted;
-            let Some(target) = copy.subs.first().and_then(|sub| self.ports.of(sub.port(), &mut self.expected)) else {
+            let Some(target) = copy.subs.first().and_then(|sub| self.sessions.of(sub.session(), &mut self.expected))
+            else {
                 continue;
             };
             let bytes = copy.template.write_into(&mut target.chunk, message);
@@ -248,7 +252,7 @@ impl Batch {
     #[cold]
     fn deliver_whole(&mut self, copy: &SessionCopy, message: &Message<'_>) -> bool {
         let Some(sub) = copy.subs.first() else { return false };
-        self.deliver(sub.port(), sub.form(), copy.subs.iter(), message) && copy.is_wanted
+        self.deliver(sub.session(), sub.form(), copy.subs.iter(), message) && copy.is_wanted
     }
 
     /// Writes a message once for each group. Copies of the same message for other sessions may follow.
@@ -285,10 +289,10 @@ impl Batch {
                 // All of them, unless the subscription has got a maximum in the meantime.
                 let (taken, is_last) = sub.deliver(sizes.len() as u64);
                 if is_last {
-                    self.finished.push((sub.port().id(), sub.sid()));
+                    self.finished.push((sub.session().id(), sub.sid()));
                 }
                 let taken = usize::try_from(taken).unwrap_or(sizes.len());
-                let Some(target) = self.ports.of(sub.port(), &mut self.expected) else { continue };
+                let Some(target) = self.sessions.of(sub.session(), &mut self.expected) else { continue };
                 target.items.extend(first(&runs, &sizes, taken).map(|frame| Item::shared(class, &tenant, frame)));
             }
         }

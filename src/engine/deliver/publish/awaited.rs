@@ -72,7 +72,7 @@ impl Awaited {
 
         // Under a grant, the sender must not learn how many subscribers the other tenant has.
         let reported_targets = publisher.is_granted.then_some(1);
-        let waiting = Waiting { port: Arc::clone(publisher.session), number, reported_targets };
+        let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets };
         let receipt = flow.outgoing.lock().receipt(waiting, 0);
         self.receipt = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
         receipt

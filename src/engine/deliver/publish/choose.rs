@@ -6,9 +6,9 @@ use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::queue::port::{SessionHandle, Subscription};
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
-use glocal_core::table::{self, Match, PortTarget};
+use glocal_core::table::{self, Match, SessionTarget};
 use glocal_core::time::Time;
 use smallvec::SmallVec;
 
@@ -32,7 +32,7 @@ pub(super) type Members = SmallVec<[Member; 2]>;
 /// Receivers on this broker.
 #[derive(Clone, Copy)]
 pub(super) struct Sessions<'s> {
-    plain: &'s [PortTarget],
+    plain: &'s [SessionTarget],
     members: &'s [Member],
     publisher: &'s SessionHandle,
 }
@@ -41,7 +41,7 @@ impl<'s> Sessions<'s> {
     /// Returns the sessions that need room in a reliable class. Observers never slow a publisher.
     pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
         let plain = self.plain().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
-        plain.map(|target| &target.port).chain(self.members().map(|sub| sub.port()))
+        plain.map(|target| &target.session).chain(self.members().map(|sub| sub.session()))
     }
 
     /// Returns all subscriptions. The order is the same in every turn, so that a delivery can continue after a pause.
@@ -49,9 +49,9 @@ impl<'s> Sessions<'s> {
         self.plain().flat_map(Piece::plain).chain(self.members().map(Piece::member))
     }
 
-    fn plain(self) -> impl Iterator<Item = &'s PortTarget> {
+    fn plain(self) -> impl Iterator<Item = &'s SessionTarget> {
         let publisher = self.publisher;
-        self.plain.iter().filter(move |target| may_receive(&target.port, publisher))
+        self.plain.iter().filter(move |target| may_receive(&target.session, publisher))
     }
 
     fn members(self) -> impl Iterator<Item = &'s Arc<Subscription>> {
@@ -98,7 +98,7 @@ impl TargetBroker<'_> {
 /// Chooses a member of each queue group of the current part, and stores them in `progress`.
 pub(super) fn members(publisher: &Publisher<'_>, found: &Match, progress: &mut Progress, work: &mut Work) {
     let publisher = publisher.session;
-    let takes = |sub: &Subscription| !sub.is_over() && may_receive(sub.port(), publisher);
+    let takes = |sub: &Subscription| !sub.is_over() && may_receive(sub.session(), publisher);
     let groups = found.groups.iter().enumerate().skip(progress.part * TARGET_GROUPS_MAX).take(TARGET_GROUPS_MAX);
 
     progress.members.clear();
@@ -131,7 +131,7 @@ pub(super) fn sessions<'s>(
     message: &Message<'_>,
     members: &'s [Member],
 ) -> Sessions<'s> {
-    let plain = if message.groups_only { &[] } else { found.ports.as_slice() };
+    let plain = if message.groups_only { &[] } else { found.sessions.as_slice() };
     Sessions { plain, members, publisher: publisher.session }
 }
 

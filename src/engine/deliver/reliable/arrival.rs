@@ -175,15 +175,15 @@ fn deliver(
     }
     batch.begin();
     let members: SmallVec<[Served<'_>; 2]> = members(found, groups, turn, &mut batch.work).collect();
-    let ports = if message.groups_only { &[] } else { found.ports.as_slice() };
+    let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
     if local.pieces == 0 {
-        let plain = ports.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
-        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.port()));
-        if !batch.have_room(plain.map(|target| &target.port).chain(members_of), message, now) {
+        let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
+        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.session()));
+        if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Stop::Full);
         }
     }
-    if !local.deliver(ports.iter().flat_map(Piece::plain), message, batch, goes_on) {
+    if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
         return Err(Stop::Paused);
     }
     local.finish(found, members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));

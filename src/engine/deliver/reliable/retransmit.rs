@@ -376,17 +376,17 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
         return;
     }
     let name = message.destination.raw().as_str().as_bytes();
-    let Some(headers) = encoder::of(&requester.port).no_responders(name) else {
+    let Some(headers) = encoder::of(&requester.session).no_responders(name) else {
         let subject = clip(name, QUALIFIED_BYTES_MAX);
         let reply = clip(message.reply, QUALIFIED_BYTES_MAX);
-        return encoder::answer(&requester.port, &NoResponders { seq: requester.number, subject, reply }.into());
+        return encoder::answer(&requester.session, &NoResponders { seq: requester.number, subject, reply }.into());
     };
     let Ok(raw) = RawName::parse(message.reply) else { return };
     let found = tenant.table().find(Class::Live, raw, &tenant.section());
     let destination = Destination::of(tenant.id(), Class::Live, raw);
     let status = Message { destination, reply: b"", headers: &headers, payload: b"", ..*message };
     batch.begin();
-    for target in found.ports.iter().filter(|target| target.port.id() == requester.port.id()) {
-        batch.deliver(&target.port, target.form, target.subs.iter(), &status);
+    for target in found.sessions.iter().filter(|target| target.session.id() == requester.session.id()) {
+        batch.deliver(&target.session, target.form, target.subs.iter(), &status);
     }
 }

@@ -307,7 +307,7 @@ fn a_full_window_stops_its_publisher_alone_and_refuses_in_the_end() {
     line.reconnect(1, [7, 7]);
     line.pass(RELIABLE_TIMEOUT_MS_MAX);
     line.pass(RELIABLE_TIMEOUT_MS_MAX);
-    assert!(other.session.port().unwrap().take_retry());
+    assert!(other.session.handle().unwrap().take_retry());
     other.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
     assert!(!other.effects.waits);
     line.pass(RELIABLE_TIMEOUT_MS_FIRST);

@@ -161,8 +161,8 @@ fn cached_decisions_and_standing_subscriptions_do_not_outlive_a_bundle() {
 
 /// Fills two classes of a session, and returns the number of `bulk` bytes in the first 27 packets.
 fn of_bulk(reader: &crate::testing::Client) -> usize {
-    let port = reader.session.port().unwrap();
-    port.inbox().with(|lanes| {
+    let handle = reader.session.handle().unwrap();
+    handle.inbox().with(|lanes| {
         for (class, byte) in [(Class::Live, b'l'), (Class::Bulk, b'b')] {
             for _ in 0..64 {
                 let frame = QueuedFrame::new(Bytes::from(vec![byte; 1024]));

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::BytesMut;
 use glocal_core::access::identity::Role;
 use glocal_core::limits::DELIVERY_SUBS_MAX;
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate};
 use glocal_wire::ext::ExtBuilder;
@@ -55,16 +55,16 @@ const fn head(message: &Message<'_>) -> DataHead {
 }
 
 fn write_ext(ext: &mut ExtBuilder, delivery: &Delivery<'_, '_>) {
-    let Delivery { port, subs, message, .. } = *delivery;
+    let Delivery { session, subs, message, .. } = *delivery;
     ext.clear();
-    ext.subs(subs.iter().map(|sub| sub.sid())).sender_text(message.sender.text(viewer(port, message)));
+    ext.subs(subs.iter().map(|sub| sub.sid())).sender_text(message.sender.text(viewer(session, message)));
     ext.redelivered(message.redelivered).shown(message.shown.filter(|shown| !shown.is_empty()));
 }
 
 /// Returns the tenant that decides how the sender's name is shown: the session's own, or that of the message for a superuser.
-fn viewer<'m>(port: &'m SessionHandle, message: &'m Message<'_>) -> &'m str {
-    match port.principal().role() {
-        Role::Tenant | Role::Unchecked => port.principal().tenant().as_str(),
+fn viewer<'m>(session: &'m SessionHandle, message: &'m Message<'_>) -> &'m str {
+    match session.principal().role() {
+        Role::Tenant | Role::Unchecked => session.principal().tenant().as_str(),
         Role::Superuser | Role::Internal | Role::Node => message.tenant.id().as_str(),
     }
 }

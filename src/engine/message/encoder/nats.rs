@@ -68,12 +68,12 @@ impl Encoder for Nats {
 
 /// Returns the subject for a client, in the form of its filter. Advisories of its own tenant have an alias.
 fn subject<'d>(delivery: &Delivery<'d, '_>) -> Cow<'d, str> {
-    let Delivery { port, message, .. } = *delivery;
+    let Delivery { session, message, .. } = *delivery;
     if let Some(shown) = message.shown.filter(|shown| !shown.is_empty()) {
         return Cow::Borrowed(shown);
     }
     let own = delivery.form == NameForm::Qualified
-        && port.principal().tenant() == message.tenant.id()
+        && session.principal().tenant() == message.tenant.id()
         && message.destination.class() == Class::Ctrl;
     match message.destination.raw().as_str().strip_prefix("advisory.").filter(|_| own) {
         Some(rest) => Cow::Owned(format!("$ADV.{rest}")),

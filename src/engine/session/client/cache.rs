@@ -11,7 +11,7 @@ use glocal_core::home::HomeGroup;
 use glocal_core::limits::PREPARED_COPIES_MAX;
 use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
-use glocal_core::queue::port::SessionHandle;
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -134,13 +134,13 @@ impl Route {
 
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
-        let Match { ports, groups, edges, unreached, observers, .. } = &self.found;
+        let Match { sessions, groups, edges, unreached, observers, .. } = &self.found;
         if self.class.is_reliable() || !groups.is_empty() || *unreached > 0 || self.home.is_some() {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());
-        let ports = ports.iter().filter(|target| own.echo() || target.port.id() != own.id());
-        let mut prepared = Prepared::new(ports, &pattern)?;
+        let sessions = sessions.iter().filter(|target| own.echo() || target.session.id() != own.id());
+        let mut prepared = Prepared::new(sessions, &pattern)?;
         for edge in edges {
             prepared.add_edge(shared, &edge.edge, &edge.brokers, observers, &pattern)?;
         }
@@ -211,7 +211,7 @@ fn key(class: Class, text: &[u8]) -> Key<'_> {
 mod tests {
     use super::*;
     use crate::testing::{NOW, Node, principal};
-    use glocal_core::queue::port::SessionHandle;
+    use glocal_core::queue::session::SessionHandle;
 
     fn alice() -> Arc<SessionHandle> {
         let principal = principal("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
@@ -222,11 +222,11 @@ mod tests {
     #[test]
     fn cached_names_are_found_by_class_and_bytes_while_their_decision_holds() {
         let mut node = Node::new(1);
-        let port = alice();
+        let session = alice();
         let mut cache = MatchCache::new(None, Default::default());
         let mut fresh = |node: &Node, class, text: &str| {
             let (route, fresh) =
-                cache.route(&node.shared, port.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();
+                cache.route(&node.shared, session.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();
             assert_eq!((route.name.name().as_str(), route.class), (text.trim_start_matches("T.tenantA.ctrl."), class));
             fresh
         };
@@ -237,13 +237,13 @@ mod tests {
         for text in ["a", "c", "b", "b", "a"] {
             assert!(!fresh(&node, Class::Live, text), "{text}");
         }
-        let filter = glocal_core::name::Filter::qualify(port.principal().tenant(), b"b").unwrap();
-        let permit = node.shared.policy().authorize(port.principal(), glocal_core::policy::Read(filter)).unwrap();
+        let filter = glocal_core::name::Filter::qualify(session.principal().tenant(), b"b").unwrap();
+        let permit = node.shared.policy().authorize(session.principal(), glocal_core::policy::Read(filter)).unwrap();
         let sid = 1;
         let tag = Box::default();
         let queue = None;
-        let port = Arc::clone(&port);
-        node.driver.apply(crate::driver::Command::Subscribe { port, sid, tag, permit, queue, local_only: false });
+        let session = Arc::clone(&session);
+        node.driver.apply(crate::driver::Command::Subscribe { session, sid, tag, permit, queue, local_only: false });
         node.driver.commit(NOW);
         assert!(fresh(&node, Class::Live, "b") && !fresh(&node, Class::Live, "b"), "another generation");
         assert!(fresh(&node, Class::Live, "a") && !fresh(&node, Class::Live, "a"));

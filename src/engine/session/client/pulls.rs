@@ -38,7 +38,7 @@ impl Client {
             return self.publish(identity, outgoing, true, now, effects);
         };
         effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
-        let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.port, &self.sender));
+        let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.session, &self.sender));
         let puller = self.puller.get_or_insert_with(open);
         let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
             return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
@@ -56,14 +56,14 @@ impl Client {
     /// Notes that subscriptions end, so that their pulls end, too.
     pub(crate) fn unsubscribes(&mut self) {
         if let Some(puller) = &mut self.puller {
-            puller.review_at(Time::default());
+            puller.review_at(Time::IMMEDIATELY);
         }
     }
 
     /// See [`crate::session::machine::Machine::tend`].
     pub(crate) fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
         let puller = self.puller.as_mut()?;
-        if self.port.inbox().is_closed() && !std::mem::replace(&mut self.is_closed, true) {
+        if self.session.inbox().is_closed() && !std::mem::replace(&mut self.is_closed, true) {
             puller.review_at(now);
         }
         effects.batch.work.begin();

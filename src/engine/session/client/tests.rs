@@ -120,7 +120,7 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
     };
     let mut clients: Vec<_> = (0..READERS + 2 * GROUP_SESSIONS).map(client).collect();
     let identity = Identity::new(Arc::clone(&node.shared), alice(), None);
-    let ports: Vec<_> = clients.iter().map(|client| Arc::clone(client.port())).collect();
+    let handles: Vec<_> = clients.iter().map(|client| Arc::clone(client.handle())).collect();
     let subscribe = |client: &Client, filter: usize, sid: u32, group: bool, effects: &mut Effects| {
         let filter = FILTERS[filter].as_bytes();
         let group = group.then_some("g");
@@ -128,9 +128,9 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
     };
     let mut effects = Effects::default();
     let mut told = Vec::new();
-    let mut got = vec![Vec::new(); ports.len()];
+    let mut got = vec![Vec::new(); handles.len()];
     let read = |got: &mut Vec<Vec<u8>>| {
-        ports.iter().zip(got).for_each(|(port, got)| got.extend(take(port)));
+        handles.iter().zip(got).for_each(|(handle, got)| got.extend(take(handle)));
     };
     let mut number = 0_u8;
     let mut last_class = None;
@@ -166,7 +166,7 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
             Step::Change { session, filter, change } => {
                 let client = &clients[*session];
                 let sid = u32::try_from(*filter).unwrap();
-                let session = client.port().id();
+                let session = client.handle().id();
                 match change {
                     Change::Subscribe => subscribe(client, *filter, sid + 100, false, &mut effects),
                     Change::Unsubscribe => effects.commands.push(Command::Unsubscribe { session, sid, max: None }),
@@ -239,11 +239,11 @@ fn a_maximum_holds_for_messages_that_were_written_for_a_fanout_group_before_it()
         let outgoing = Outgoing { name: b"b", payload: b"payload", ..Outgoing::default() };
         assert_eq!(publish(&mut publisher, &identity, &outgoing, &mut effects), "accepted");
     }
-    let session = group[4].port().id();
+    let session = group[4].handle().id();
     node.driver.apply(Command::Unsubscribe { session, sid: 7, max: Some(2) });
     node.driver.commit(NOW);
     effects.flush(&node.shared, NOW);
-    let got = |client: &Client| take(client.port()).windows(7).filter(|window| window == b"payload").count();
+    let got = |client: &Client| take(client.handle()).windows(7).filter(|window| window == b"payload").count();
     let counts: Vec<_> = group.iter().map(got).collect();
     assert_eq!(counts, [3, 3, 3, 3, 2, 3, 3, 3, 3]);
     assert_eq!(effects.batch.finished, [(session, 7)]);
@@ -274,7 +274,7 @@ fn messages_of_two_publishers_in_one_batch_keep_their_order() {
     publish(&mut other, "b", "<4>");
     publish(&mut one, "a", "<5>");
     effects.flush(&node.shared, NOW);
-    let got = take(group[0].port());
+    let got = take(group[0].handle());
     let order: Vec<u8> = got.windows(3).filter(|w| w[0] == b'<' && w[2] == b'>').map(|w| w[1]).collect();
     assert_eq!(order, b"12345");
 }
@@ -299,6 +299,6 @@ fn observers_are_in_no_fanout_group_and_not_counted() {
     assert_eq!(publish(&mut publisher, &identity, &outgoing, &mut effects), "accepted");
     assert_eq!(sent_prepared() - before, 1);
     effects.flush(&node.shared, NOW);
-    let got = |client: &Client| take(client.port()).windows(3).filter(|window| window == b"<p>").count();
+    let got = |client: &Client| take(client.handle()).windows(3).filter(|window| window == b"<p>").count();
     assert!(readers.iter().all(|(_, client)| got(client) == 2));
 }

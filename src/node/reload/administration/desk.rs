@@ -123,7 +123,7 @@ impl Desk {
 
     /// Waits for the next request. Returns `None` if the session has ended.
     async fn next(&mut self) -> Option<Request> {
-        let port = Arc::clone(self.machine.port()?);
+        let port = Arc::clone(self.machine.handle()?);
         loop {
             match next_frame(&self.input, &FrameLimits::open(self.context.shared.max_payload_bytes)).ok()? {
                 Next::Control { frame_bytes, .. } => self.input.advance(frame_bytes),

@@ -112,8 +112,8 @@ fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
     node.subscribe_many(&bob, (0..MANY).map(|_| "x.y".to_owned()));
     let tenant = node.tenant("tenantA");
     while tenant.memory().reserve(100) {}
-    let port = Arc::clone(bob.session.port().unwrap());
-    let unlisted = Arc::strong_count(&port);
+    let handle = Arc::clone(bob.session.handle().unwrap());
+    let unlisted = Arc::strong_count(&handle);
     let mut arrivals = Arrivals::default();
     let lanes = 2..8;
     for lane in lanes.clone() {
@@ -125,11 +125,11 @@ fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
     let mut got = messages(&alice.read());
     let mut most = 0;
     while reader.is_behind() {
-        most = most.max(Arc::strong_count(&port) - unlisted);
+        most = most.max(Arc::strong_count(&handle) - unlisted);
         reader.catch_up(NOW, &mut arrivals).unwrap();
         node.carry_out(&mut arrivals);
         got.extend(messages(&alice.read()));
     }
     assert_eq!((most, got.len()), (UNCHARGED_LISTS_MAX, lanes.count()));
-    assert_eq!(Arc::strong_count(&port), unlisted);
+    assert_eq!(Arc::strong_count(&handle), unlisted);
 }

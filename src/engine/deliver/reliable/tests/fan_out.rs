@@ -90,10 +90,10 @@ fn without_memory_no_subscribers_are_kept_while_a_lane_is_full() {
         let deliveries = flows.ctrl.deliveries.lock();
         assert!(deliveries.len() == 1 && deliveries.values().all(|one| one.matches.entries.last().is_none()));
     }
-    let port = Arc::clone(far.session.port().unwrap());
-    let unlisted = Arc::strong_count(&port);
+    let handle = Arc::clone(far.session.handle().unwrap());
+    let unlisted = Arc::strong_count(&handle);
     carol.send(&mut line.nodes[B], &publish(Some(Class::Ctrl), Some(1), "x.y", "", &big));
-    assert!(carol.effects.waits && Arc::strong_count(&port) == unlisted, "nor while a publisher here waits for it");
+    assert!(carol.effects.waits && Arc::strong_count(&handle) == unlisted, "nor while a publisher here waits for it");
     assert_eq!(tenant.memory().reserved(), reserved);
     assert!(!slow.read().is_empty());
     line.pass(RELIABLE_TIMEOUT_MS_FIRST);

@@ -394,7 +394,7 @@ fn a_full_queue_slows_publishers_but_not_requests_and_not_for_ever() {
     assert_eq!(fill(&mut line, &mut alice), Some(HOME_QUEUE_BYTES_MAX / LARGE.len()));
     worker.publish(&mut line.nodes[B], ACK, b"");
     assert_eq!(line.subjects()[HOME_TAKEN_BYTES_MAX.div_ceil(LARGE.len())..], [ACK]);
-    assert!(alice.session.port().unwrap().take_retry());
+    assert!(alice.session.handle().unwrap().take_retry());
     fill(&mut line, &mut alice).unwrap();
     alice.feed_at(&mut line.nodes[B], b"", NOW.plus_millis(SLOW_CONSUMER_MS_MAX)).unwrap();
     assert_eq!((alice.effects.waits, line.drops(B, Class::Bulk, DropReason::Congested)), (false, 1));

@@ -4,7 +4,7 @@ use glocal_core::access::identity::Role;
 use glocal_core::limits::{
     DELIVERY_SUBS_MAX, HEADERS_BYTES_MAX, NAME_TOKENS_MAX, QUEUE_GROUP_BYTES_MAX, RAW_BYTES_MAX, TARGET_GROUPS_MAX,
 };
-use glocal_core::queue::port::Dialect;
+use glocal_core::queue::session::Dialect;
 use glocal_wire::data::{DataHead, DataKind};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -166,7 +166,7 @@ fn a_message_that_can_never_be_sent_is_given_up_alone_and_acknowledged_without_t
     line.carry();
     line.pass(RELIABLE_TICK_MS);
     assert_eq!(messages(&far.read()), ["x.y=1", "x.y=3"]);
-    assert_eq!(acks(&parse(&take(bob.port()))), [(1, 1), (2, 0), (3, 1)]);
+    assert_eq!(acks(&parse(&take(bob.handle()))), [(1, 1), (2, 0), (3, 1)]);
     assert!(line.is_idle());
 }
 

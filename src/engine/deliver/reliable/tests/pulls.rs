@@ -90,7 +90,7 @@ fn a_pull_ends_with_its_unfilled_part_when_the_home_returns() {
     line.carry();
     alice.read_bytes();
     line.cut_region_a();
-    assert!(alice.session.port().unwrap().take_retry(), "the session is woken");
+    assert!(alice.session.handle().unwrap().take_retry(), "the session is woken");
     assert_eq!(line.nats_text(&mut alice, NOW), "");
     line.reconnect(0, [7, 7]);
     let status = line.nats_text(&mut alice, NOW);

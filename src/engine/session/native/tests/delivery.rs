@@ -277,8 +277,8 @@ fn a_delivery_does_not_hold_the_memory_of_a_large_read() {
     (0..1_000).for_each(|_| burst.unsplit(publish(None, None, "nobody", "", &[0; 64])));
     a.feed(&mut node, &burst).unwrap();
     let mut parts = Vec::new();
-    let port = b.session.port().unwrap();
-    port.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut glocal_core::queue::sched::Drops::new()));
+    let handle = b.session.handle().unwrap();
+    handle.inbox().with(|lanes| lanes.fill(usize::MAX, NOW, &mut parts, &mut glocal_core::queue::sched::Drops::new()));
     let part = BytesMut::from(parts.pop().unwrap());
     assert!(parts.is_empty() && part.capacity() <= 2 * part.len(), "{} bytes for {}", part.capacity(), part.len());
 }

@@ -22,8 +22,8 @@ fn burst(node: &mut Node, publisher: &mut Client, name: &str, reads: usize, read
         while publisher.effects.waits {
             now = publisher.effects.until.unwrap();
             for reader in readers {
-                let port = reader.session.port().unwrap();
-                port.inbox().with(|lanes| lanes.fill(100_000, now, &mut Vec::new(), &mut Drops::new()));
+                let handle = reader.session.handle().unwrap();
+                handle.inbox().with(|lanes| lanes.fill(100_000, now, &mut Vec::new(), &mut Drops::new()));
             }
             publisher.feed_at(node, b"", now).unwrap();
         }

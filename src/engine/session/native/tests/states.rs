@@ -38,7 +38,7 @@ fn refused(node: &Node, client: &mut Client, bytes: &[u8], what: &str) {
     assert!(effects.denials.is_empty() && effects.allowances.is_empty(), "{what}");
     assert_eq!(before, state(), "{what}");
     let mut out = BytesMut::new();
-    client.session.reproach(&end.unwrap_err(), &mut out);
+    client.session.write_error(&end.unwrap_err(), &mut out);
     assert!(matches!(&parse(&out)[..], [Got::Control(Control::Error(_))]), "{what}");
 }
 
@@ -51,7 +51,7 @@ fn before_hello_everything_but_a_hello_ends_the_session() {
             continue;
         }
         refused(&node, &mut client, &encode(&control), control.name());
-        assert!(client.session.port().is_none());
+        assert!(client.session.handle().is_none());
     }
     for (name, frame) in samples("data-") {
         refused(&node, &mut node.connect("tenantA", "a", Role::Tenant), &frame, name);

@@ -121,8 +121,8 @@ fn without_memory_one_list_of_subscribers_exists_at_a_time_and_all_sessions_have
     let tenant = node.tenant("tenantA");
     while tenant.memory().reserve(100) {}
     let reserved = tenant.memory().reserved();
-    let port = Arc::clone(reader.session.port().unwrap());
-    let unlisted = Arc::strong_count(&port);
+    let handle = Arc::clone(reader.session.handle().unwrap());
+    let unlisted = Arc::strong_count(&handle);
     let input = |n: usize| (0..2).flat_map(|at| publish(None, None, "x", "", format!("{n} {at}").as_bytes())).collect();
     let mut left: Vec<Vec<u8>> = (0..PUBLISHERS).map(input).collect();
     let mut got = Vec::new();
@@ -130,12 +130,12 @@ fn without_memory_one_list_of_subscribers_exists_at_a_time_and_all_sessions_have
     let mut rounds = 0;
     while left.iter().any(|left| !left.is_empty()) {
         for (publisher, left) in publishers.iter_mut().zip(&mut left) {
-            let is_awake = !publisher.effects.waits || publisher.session.port().unwrap().take_retry();
+            let is_awake = !publisher.effects.waits || publisher.session.handle().unwrap().take_retry();
             if is_awake && (publisher.effects.more || !left.is_empty()) {
                 let used = publisher.session.on_bytes(left, NOW, &mut publisher.effects).unwrap();
                 left.drain(..used);
                 publisher.effects.flush(&node.shared, NOW);
-                most = most.max(Arc::strong_count(&port) - unlisted);
+                most = most.max(Arc::strong_count(&handle) - unlisted);
             }
         }
         got.extend(reader.read());
@@ -147,5 +147,5 @@ fn without_memory_one_list_of_subscribers_exists_at_a_time_and_all_sessions_have
     assert_eq!(given.len(), 2 * PUBLISHERS);
     assert!(given.values().all(|sids| sids.len() == MANY as usize && sids.values().all(|times| *times == 1)));
     publishers.iter_mut().for_each(|publisher| while publisher.session.forget(&mut Work::default()) {});
-    assert!(tenant.memory().reserved() == reserved && Arc::strong_count(&port) == unlisted, "nothing stays");
+    assert!(tenant.memory().reserved() == reserved && Arc::strong_count(&handle) == unlisted, "nothing stays");
 }

@@ -175,7 +175,7 @@ impl SessionHandle {
 /// Subscription of a session.
 #[derive(Debug)]
 pub struct Subscription {
-    port: Arc<SessionHandle>,
+    session: Arc<SessionHandle>,
     sid: u32,
     tag: Box<[u8]>,
     raw: RawFilter,
@@ -194,10 +194,16 @@ pub struct Subscription {
 impl Subscription {
     /// Returns a subscription without a maximum. An observer joins no queue group.
     #[must_use]
-    pub fn new(port: Arc<SessionHandle>, sid: u32, filter: &Filter, queue: Option<QueueGroup>, observer: bool) -> Self {
-        let is_own = matches!(filter.tenant(), TenantPattern::One(id) if id == port.principal.tenant());
+    pub fn new(
+        session: Arc<SessionHandle>,
+        sid: u32,
+        filter: &Filter,
+        queue: Option<QueueGroup>,
+        observer: bool,
+    ) -> Self {
+        let is_own = matches!(filter.tenant(), TenantPattern::One(id) if id == session.principal.tenant());
         Self {
-            port,
+            session,
             sid,
             tag: Box::default(),
             raw: filter.raw().clone(),
@@ -213,8 +219,8 @@ impl Subscription {
     }
 
     /// The session.
-    pub const fn port(&self) -> &Arc<SessionHandle> {
-        &self.port
+    pub const fn session(&self) -> &Arc<SessionHandle> {
+        &self.session
     }
 
     /// Returns the number that the client gave the subscription.
@@ -232,7 +238,7 @@ impl Subscription {
     /// Reserves its memory in the tenant's account until it is dropped. Returns false if there is no room.
     #[must_use]
     pub(crate) fn reserve(&mut self) -> bool {
-        let Some(account) = &self.port.account else { return true };
+        let Some(account) = &self.session.account else { return true };
         self.reserved = account.reserve(self.held_bytes());
         self.reserved
     }
@@ -250,7 +256,7 @@ impl Subscription {
 
     /// Returns the filter as the client sent it.
     pub fn filter(&self) -> Filter {
-        let own = || TenantPattern::One(self.port.principal.tenant().clone());
+        let own = || TenantPattern::One(self.session.principal.tenant().clone());
         let tenants = self.tenants.as_ref().map_or_else(own, |tenants| TenantPattern::clone(tenants));
         Filter::of(tenants, self.classes, self.raw.clone(), self.form)
     }
@@ -309,7 +315,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Some(account) = self.port.account.as_ref().filter(|_| self.reserved) {
+        if let Some(account) = self.session.account.as_ref().filter(|_| self.reserved) {
             account.release(self.held_bytes());
         }
     }
