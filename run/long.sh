@@ -71,7 +71,7 @@ tests_with_bounds() {
 }
 
 # Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
-BESIDE_SOAK=(run/tests/{cross_global,edge_filter,edge_tenants,federation_ring,isolation_matrix}_test.sh
+BESIDE_SOAK=(run/tests/{cross_global,edge_tenants,federation_ring,isolation_matrix}_test.sh
     run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
 SOAK=run/tests/streams_soak.sh
 

@@ -156,8 +156,6 @@ scripts() {
     export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
     for script in run/tests/*.sh; do
         name=$(basename "$script" .sh)
-        # It repeats five tests of the workspace with more messages, in 'run/long.sh release'.
-        [ "$name" != edge_filter_test ] || continue
         read -ra options <<<"${OPTIONS[$name]:-}"
         start_if_possible "${NEEDS[$name]:-}" "$script" "${options[@]}"
     done
