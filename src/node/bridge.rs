@@ -4,10 +4,12 @@
 //! have exchanged hellos and allowed sets. From then on, both ends check every lane against the effective set.
 
 mod accept;
+mod allowed;
 mod control_stream;
 mod conversation;
 mod dedicated;
 mod dial;
+mod ended;
 mod follow;
 mod path;
 mod reader;
@@ -19,19 +21,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::hmac;
 use glocal_core::access::identity::Principal;
-use glocal_core::keys::TenantKey;
-use glocal_core::limits::{DIAL_MS_MAX, HANDSHAKE_MS_MAX, TEXT_BYTES_MAX};
+use glocal_core::limits::{DIAL_MS_MAX, HANDSHAKE_MS_MAX};
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_engine::bridge::allowance::Allowance;
-use glocal_engine::bridge::handshake::{
-    EDGE_MODE_CODE, HandshakeError, Mac, PeerSet, allowed_frames, check_hello, hello,
-};
+use glocal_engine::bridge::handshake::{HandshakeError, check_hello, hello};
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
-use glocal_wire::control::{BridgeError, BridgeHello, Control, FEATURE_DEDICATED, Ready, clip};
+use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_DEDICATED, Ready};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -43,73 +41,42 @@ use crate::trust::{PeerChain, Usage};
 pub(crate) use accept::serve;
 pub(crate) use dial::start_diallers;
 
+use allowed::exchange_allowed;
 use control_stream::ControlStream;
+use conversation::Conversation;
 use dedicated::TenantConnections;
+use ended::{Ended, close, closed, refined};
 use follow::Follower;
 use path::Path;
-
-/// Label of the exported key for the codes of allowed tenants (RFC 8446 section 7.5).
-const EXPORTER_LABEL: &[u8] = b"EXPORTER-glocal-allowed-set";
-
-/// Reason why a bridge ended or never came up.
-#[derive(Clone, Debug)]
-pub(crate) struct Ended {
-    failure: Failure,
-    detail: String,
-    /// Edge of the bridge, if the hellos were exchanged.
-    edge: Option<EdgeKey>,
-}
-
-impl Ended {
-    /// Creates a reason. `detail` may quote the peer, so control characters are replaced, and long texts are cut.
-    pub(crate) fn new(failure: Failure, detail: impl ToString) -> Self {
-        let detail = clip(detail.to_string().as_bytes(), TEXT_BYTES_MAX);
-        Self { failure, detail: detail.replace(char::is_control, "\u{fffd}"), edge: None }
-    }
-}
-
-impl From<HandshakeError> for Ended {
-    fn from(error: HandshakeError) -> Self {
-        let failure = match error {
-            HandshakeError::Mode { .. } => Failure::EdgeMode,
-            HandshakeError::Version => Failure::Version,
-            _ => Failure::Handshake,
-        };
-        Self::new(failure, format!("{}: {error}", error.code()))
-    }
-}
-
-/// Converts an error frame that the peer sent during the handshake.
-fn reported_by_peer(error: &BridgeError) -> Ended {
-    if error.code == EDGE_MODE_CODE {
-        Ended::new(Failure::EdgeMode, format!("{EDGE_MODE_CODE}: the peer says: {}", error.text))
-    } else if error.code == Failure::Version.code() {
-        Ended::new(Failure::Version, &error.text)
-    } else {
-        Ended::new(Failure::Handshake, &error.text)
-    }
-}
 
 /// Connection that is not a bridge yet.
 struct Candidate {
     connection: quinn::Connection,
     principal: Arc<Principal>,
     chain: PeerChain,
-    /// Edge and dial number, or `None` if the peer dialled.
-    dialled: Option<(EdgeKey, u64)>,
+    /// `None` if the peer dialled.
+    dialled: Option<Dialled>,
+}
+
+/// Dial by this node.
+#[derive(Clone, Copy)]
+struct Dialled {
+    edge: EdgeKey,
+    number: u64,
 }
 
 impl Candidate {
     /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because
     /// that side can retry.
-    const fn patience(&self) -> Duration {
+    const fn handshake_timeout(&self) -> Duration {
         Duration::from_millis(if self.dialled.is_some() { DIAL_MS_MAX } else { HANDSHAKE_MS_MAX })
     }
 }
 
 /// Runs a connection as a bridge until it ends.
 async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlStream, BridgeHello)>) -> Ended {
-    let hello = tokio::time::timeout(candidate.patience(), exchange_hello(context, &candidate, accepted)).await;
+    let hello =
+        tokio::time::timeout(candidate.handshake_timeout(), exchange_hello(context, &candidate, accepted)).await;
     let introduction = match hello.unwrap_or_else(|_| Err(Ended::new(Failure::Silent, "no hello in time"))) {
         Ok(introduction) => introduction,
         Err(ended) => {
@@ -133,6 +100,7 @@ async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: I
     };
     let status = &status;
     let incarnation = introduction.peer.incarnation;
+    // The bridge would come up and end again, until an upgrade gives the peer a new incarnation.
     if *status.outdated_peer.lock() == Some(incarnation) {
         introduction.control.writer.send_last(&version::notice().into()).await;
         return version::outdated_peer();
@@ -154,7 +122,8 @@ async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: I
     if ended.failure == Failure::Version {
         *status.outdated_peer.lock() = Some(incarnation);
     }
-    status.holder.lock().take_if(|h| h.number == number);
+    // A newer bridge may hold the edge by now, and must keep it.
+    status.holder.lock().take_if(|holder| holder.number == number);
     ended
 }
 
@@ -179,10 +148,10 @@ async fn exchange_hello(
     let shared = &context.shared;
     let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no node name"))?;
     let connection = &candidate.connection;
-    let (mut control, edge, peer) = if let Some((edge, dial)) = candidate.dialled {
+    let (mut control, edge, peer) = if let Some(Dialled { edge, number }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&hello(shared, link.edge(), dial).into()).await?;
+        control.writer.send(&hello(shared, link.edge(), number).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -190,8 +159,7 @@ async fn exchange_hello(
         (control, edge, peer)
     } else {
         let (mut control, peer) = accepted.ok_or_else(|| Ended::new(Failure::Fault, "no hello"))?;
-        let checked = check_hello(shared, &peer, peer_node);
-        let edge = match checked {
+        let edge = match check_hello(shared, &peer, peer_node) {
             Ok(edge) => edge,
             Err(error) => {
                 // Tell the dialler the reason.
@@ -267,17 +235,18 @@ async fn serve_bridge(
     let Some(link) = context.shared.link(edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
-    let exchanged = exchange_allowed(context, &link, candidate, &mut introduction.control);
+    let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
     let exchanged = tokio::select! {
         biased;
         () = cancel.cancelled() => return replaced(),
-        exchanged = tokio::time::timeout(candidate.patience(), exchanged) => exchanged,
+        exchanged = tokio::time::timeout(candidate.handshake_timeout(), exchanged) => exchanged,
     };
     let allowance = match exchanged {
         Ok(Ok(allowance)) => allowance,
         Ok(Err(ended)) => return ended,
         Err(_) => return Ended::new(Failure::Silent, "the peer did not send its allowed tenants in time"),
     };
+
     let effective = allowance.accepts();
     let allowed = effective.len();
     let tenants = tenants_of(context, status, &link, candidate, &introduction, &effective);
@@ -286,6 +255,8 @@ async fn serve_bridge(
         Some(Outcome::Lists(lists)) => *lists,
         _ => return Ended::new(Failure::Closed, "the node is shutting down"),
     };
+
+    // The edge is up from here on, so every path must reach `EdgeDown`.
     let ended = match introduction.control.writer.send(&Ready { tenants: lists }.into()).await {
         Ok(()) => {
             let remote = candidate.connection.remote_address().to_string();
@@ -294,9 +265,9 @@ async fn serve_bridge(
             status.up(State { since, dialled, remote: remote.clone(), ..State::default() });
             tracing::info!(edge = %link.edge().name(), peer = %link.edge().peer(), %remote, tenants = allowed,
                 "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
-            let features = introduction.peer.features;
-            let parts = (introduction.control, allowance, tenants, features);
-            carry(context, status, &link, candidate, parts, cancel).await
+            let agreed =
+                Agreed { control: introduction.control, allowance, tenants, features: introduction.peer.features };
+            carry(context, status, &link, candidate, agreed, cancel).await
         }
         Err(ended) => {
             if let Some(tenants) = tenants {
@@ -331,65 +302,19 @@ fn tenants_of(
 /// Returns the dial that made a connection, from either side.
 fn dial_id(context: &Context, candidate: &Candidate, introduction: &Introduction) -> DialId {
     match candidate.dialled {
-        Some((_, number)) => DialId { incarnation: context.shared.incarnation(), number },
+        Some(Dialled { number, .. }) => DialId { incarnation: context.shared.incarnation(), number },
         None => DialId { incarnation: introduction.peer.incarnation, number: introduction.peer.dial },
     }
 }
 
-/// Exchanges the allowed sets of both sides.
-async fn exchange_allowed(
-    context: &Context,
-    link: &Link,
-    candidate: &Candidate,
-    control: &mut ControlStream,
-) -> Result<Allowance, Ended> {
-    // Read the epoch before the set, so that a change in between is noticed.
-    let revision = context.shared.policy().epoch();
-    let own = own_macs(context, link, &candidate.connection)?;
-    for frame in allowed_frames(own.iter().map(|(_, mac)| *mac).collect()) {
-        control.writer.send(&frame.into()).await?;
-    }
-    let mut peer = PeerSet::default();
-    while !peer.is_complete() {
-        match control.reader.receive().await? {
-            Control::AllowedSet(frame) => peer.add(frame)?,
-            Control::BridgeError(error) => return Err(reported_by_peer(&error)),
-            other => return Err(Ended::new(Failure::Fault, format!("unexpected {}", other.name()))),
-        }
-    }
-    Ok(Allowance::agreed(own, peer, revision, context.clock.now()))
-}
-
-/// Returns the tenants that configuration and bundle allow here, each with its code under this connection's key.
-fn own_macs(context: &Context, link: &Link, connection: &quinn::Connection) -> Result<Vec<(TenantKey, Mac)>, Ended> {
-    let key = exported_key(connection, EXPORTER_LABEL, link)?;
-    let name = link.edge().name();
-    let config = context.config();
-    let trust = context.trust();
-    let configured = config.edges.iter().find(|e| e.name == *name);
-    let tenants = context.shared.tenants();
-    let allowed = tenants.iter().filter(|tenant| {
-        trust.bundle().edge_allows(name, tenant.id().as_str())
-            && configured.is_some_and(|edge| edge.tenants.matches(tenant.id()))
-    });
-    Ok(allowed.map(|tenant| (tenant.key(), code_of(&key, tenant.id().as_str()))).collect())
-}
-
-/// Exports keying material for this edge from TLS.
-fn exported(connection: &quinn::Connection, label: &[u8], link: &Link) -> Result<[u8; 32], Ended> {
-    let mut secret = [0; 32];
-    let exported = connection.export_keying_material(&mut secret, label, link.edge().name().as_str().as_bytes());
-    exported.map(|()| secret).map_err(|_| Ended::new(Failure::Handshake, "the connection exports no key"))
-}
-
-/// Exports the keying material as an HMAC key.
-fn exported_key(connection: &quinn::Connection, label: &[u8], link: &Link) -> Result<hmac::Key, Ended> {
-    Ok(hmac::Key::new(hmac::HMAC_SHA256, &exported(connection, label, link)?))
-}
-
-/// Returns a tenant's code, an HMAC of its id.
-fn code_of(key: &hmac::Key, tenant: &str) -> Mac {
-    hmac::sign(key, tenant.as_bytes()).as_ref().first_chunk::<16>().copied().unwrap_or_default()
+/// Results of a complete handshake.
+struct Agreed {
+    control: ControlStream,
+    allowance: Allowance,
+    /// `Some` on a dedicated edge.
+    tenants: Option<TenantConnections>,
+    /// Features in the peer's hello.
+    features: u64,
 }
 
 /// Carries traffic until something ends the bridge. Then ends its streams and the tenants' connections.
@@ -398,9 +323,10 @@ async fn carry(
     status: &EdgeStatus,
     link: &Arc<Link>,
     candidate: &Candidate,
-    (control, allowance, tenants, features): (ControlStream, Allowance, Option<TenantConnections>, u64),
+    agreed: Agreed,
     cancel: CancellationToken,
 ) -> Ended {
+    let Agreed { control, allowance, tenants, features } = agreed;
     let connection = &candidate.connection;
     let edge = Arc::clone(link.edge());
     // On a dedicated edge, the bridge itself carries no tenant.
@@ -418,21 +344,20 @@ async fn carry(
             None => writer::run(context, connection, link, &path).await,
         }
     };
+    let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path };
     let mut readers = JoinSet::new();
+
     let ended = tokio::select! {
         biased;
         () = cancel.cancelled() => replaced(),
         ended = path.watch(context.clock, |rtt_micros| status.rtt(rtt_micros)) => ended,
-        ended = conversation::run(context, status, &mut follower, control, (&candidate.chain, usage), (&path, to_answer)) => ended,
-        ended = reader::run(context, connection, (&incoming, &path), &mut readers) => ended,
+        ended = conversation.run(&mut follower, control, to_answer) => ended,
+        ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
         ended = write => ended,
         reason = connection.closed() => closed(&reason),
     };
-    // The connection's close reason is more exact than a stream's error.
-    let ended = match connection.close_reason() {
-        Some(reason) if ended.failure == Failure::Closed => closed(&reason),
-        _ => ended,
-    };
+
+    let ended = refined(connection, ended);
     // Close now: the peer may still receive from this end, although this end receives nothing.
     close(connection, &ended);
     // No reader may still route for this bridge when the next bridge of the edge comes up.
@@ -441,40 +366,13 @@ async fn carry(
     ended
 }
 
-/// Converts the error of a lost connection.
-fn closed(error: &quinn::ConnectionError) -> Ended {
-    use quinn::ConnectionError as E;
-    match error {
-        E::ApplicationClosed(close) if close.reason == Failure::DuplicateNode.code().as_bytes() => Ended::new(
-            Failure::DuplicateNode,
-            "the peer is connected to another broker with this name and a \
-             different key",
-        ),
-        E::ApplicationClosed(close) if close.reason == Failure::EdgeMode.code().as_bytes() => {
-            Ended::new(Failure::EdgeMode, "edge-mode: the other end has a different mode for this edge")
-        }
-        E::ApplicationClosed(close) if close.reason == Failure::Clock.code().as_bytes() => {
-            Ended::new(Failure::Clock, "the clocks of the two ends differ by hours: correct the wrong clock")
-        }
-        E::ApplicationClosed(close) => {
-            Ended::new(Failure::Closed, format!("closed by the peer: {}", String::from_utf8_lossy(&close.reason)))
-        }
-        E::TimedOut => Ended::new(Failure::Silent, "the peer stopped answering"),
-        E::LocallyClosed => Ended::new(Failure::Closed, "closed by this broker"),
-        other => Ended::new(Failure::Closed, other),
-    }
-}
-
-fn close(connection: &quinn::Connection, ended: &Ended) {
-    connection.close(quinn::VarInt::from_u32(ended.failure as u32), ended.failure.code().as_bytes());
-}
-
 /// Records why a bridge ended, and logs it if the state of the edge has changed.
 fn note(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<SocketAddr>) {
     if ended.failure == Failure::Fault {
         context.counters.bridge_faults.add(1);
     }
     if status.edge().is_up() {
+        // Another bridge holds the edge, so the end of this one does not change its state.
         return;
     }
     let edge = status.edge();
@@ -482,17 +380,5 @@ fn note(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<So
         let remote = remote.map_or_else(String::new, |r| format!(" at {r}"));
         tracing::warn!(edge = %edge.name(), peer = %edge.peer(), state = ended.failure.code(),
             "bridge down: {}{remote}: {}", edge.peer(), ended.detail);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_of_a_peer_forges_no_log_line() {
-        let ended = Ended::new(Failure::Closed, format!("bye\nDENY READ 'x'\u{1b}[31m{}", "x".repeat(4096)));
-        assert!(ended.detail.starts_with("bye\u{fffd}DENY READ 'x'\u{fffd}[31mxxx"), "{:?}", ended.detail);
-        assert!(ended.detail.len() <= TEXT_BYTES_MAX + 4, "{}", ended.detail.len());
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::bridge;
 use crate::bridge::runtime::BridgeRuntime;
-use crate::config::Config;
+use crate::config::{Config, SOCKET};
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
 use crate::context::streams::{self, Streams};
@@ -24,8 +24,7 @@ use crate::context::{Changes, Context, NodeCounters};
 use crate::home;
 use crate::net::handshakes::Handshakes;
 use crate::net::sockets;
-use crate::ops::admin;
-use crate::ops::http as ops;
+use crate::ops::{admin, http};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
 use crate::os::state::{StateLock, write_atomically};
@@ -82,12 +81,14 @@ impl Node {
         let bridge_runtime = BridgeRuntime::start(config.bridge_threads).map_err(StartError::Threads)?;
         let bridge_threads = bridge_runtime.handle().clone();
         let (quic, bridges) = quic_endpoints(&config, &trust, &bridge_certificates, &bridge_threads)?;
-        let (socket, socket_path) = admin::bind(&config.state_dir).map_err(|(path, source)| StartError::Listen {
+        let socket_path = config.state_dir.join(SOCKET);
+        let socket = admin::bind(&socket_path).map_err(|source| StartError::Listen {
             key: "state_dir",
-            address: path.display().to_string(),
+            address: socket_path.display().to_string(),
             source,
         })?;
         let mut traces = Traces { socket: socket_path.clone(), ready_file: None };
+
         let (control, queue) = control_queue();
         let (streams, requests) = Streams::new(&config);
         let context = Context {
@@ -140,7 +141,7 @@ impl Node {
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
         if let Some(listener) = ops_listener {
-            context.tasks.spawn(ops::serve(context.clone(), listener));
+            context.tasks.spawn(http::serve(context.clone(), listener));
         }
         Ok(Self { broken, context, listening, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
     }

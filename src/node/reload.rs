@@ -21,7 +21,6 @@ use glocal_core::access::bundle::{Bundle, Holding, Piece, SignedHead, Standing};
 use glocal_core::limits::EDGE_KEYS_MAX;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::Brokers;
-use glocal_core::name::Label;
 use glocal_core::tenant::Tenants;
 use glocal_engine::driver::{Change, Command, Renewal};
 use glocal_engine::shared::link::Link;
@@ -64,14 +63,7 @@ impl Reloader {
     pub async fn add(&self, context: &Context, pieces: Vec<Piece>, from: &str) -> Result<bool, Refused> {
         let mut held = self.held.lock().await;
         let wanted: Vec<_> = pieces.into_iter().filter(|piece| held.holding.wants(&piece.digest)).collect();
-        let result = if wanted.is_empty() {
-            Ok(false)
-        } else {
-            match held.holding.with(wanted) {
-                Ok(next) => held.apply(context, next, None).await.map(|()| true),
-                Err(error) => Err(Refused::new(BundleRefusal::Malformed, error)),
-            }
-        };
+        let result = held.add(context, wanted).await;
         let result = self.record(&held, result, context, from);
         self.restore(context, &mut held).await;
         result
@@ -98,6 +90,7 @@ impl Reloader {
         let _ = self.record(&held, result, context, "outdated sections");
     }
 
+    /// Publishes a successful update to readers and connections, or records its refusal. Returns `result`.
     fn record(
         &self,
         held: &Held,
@@ -134,8 +127,8 @@ impl Held {
         }
         // An older file may contain a section that the current head lists, too. An older head from a neighbour contains
         // no sections.
-        let lags = standing == Standing::Older && (complete || !pieces.is_empty());
-        if let Some(reason) = BundleRefusal::of_standing(standing).filter(|_| !lags) {
+        let may_have_sections = standing == Standing::Older && (complete || !pieces.is_empty());
+        if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(standing) {
             let epoch = signed.head.epoch;
             let version = signed.head.version;
             let held = &self.holding.signed().head;
@@ -147,6 +140,15 @@ impl Held {
         if next.is_same(&self.holding) {
             return Ok(false);
         }
+        self.apply(context, next, None).await?;
+        Ok(true)
+    }
+
+    async fn add(&mut self, context: &Context, pieces: Vec<Piece>) -> Result<bool, Refused> {
+        if pieces.is_empty() {
+            return Ok(false);
+        }
+        let next = self.holding.with(pieces).map_err(|error| Refused::new(BundleRefusal::Malformed, error))?;
         self.apply(context, next, None).await?;
         Ok(true)
     }
@@ -165,6 +167,8 @@ impl Held {
         if head.max_payload_bytes != context.shared.max_payload_bytes {
             tracing::warn!(max_payload = head.max_payload_bytes, "the new max_payload takes effect at the next start");
         }
+
+        // Keys of edges, brokers and tenants are never used again while the node runs, so they can run out.
         let too_many = |what: &str| Refused::new(BundleRefusal::TooMany, format!("too many {what}: restart the node"));
         let new_edges = config.edges.iter().filter(|edge| find_link(&self.links, edge).is_none()).count();
         if self.links.len() + new_edges > EDGE_KEYS_MAX {
@@ -175,6 +179,7 @@ impl Held {
         let tenants = context.shared.tenants().renew(start::sections(&config, &bundle, unix_now()));
         let tenants = tenants.map_err(|error| Refused::new(BundleRefusal::TooMany, error))?;
         let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(&config)));
+
         // No step below can fail. A revocation must take effect even if the bundle cannot be stored.
         if !next.is_same(&self.holding) {
             store(context, &raw, &next);
@@ -186,9 +191,11 @@ impl Held {
         context.config.replace(Arc::new(config));
         context.edges.add(self.links.iter().skip(first_new).map(|link| Arc::clone(link.edge())));
         self.enforce(context, &bundle, tenants, brokers).await;
+        // A dialler needs the state and the link of its edge, which exist only now.
         for link in dialled {
             context.dial_requests.push(link.edge().key());
         }
+
         self.raw = raw;
         self.holding = next;
         let epoch = bundle.head().epoch;
@@ -230,41 +237,52 @@ impl Held {
         let mut kept = Vec::new();
         let mut dialled = Vec::new();
         for edge in &config.edges {
-            let shape = |e: &EdgeConfig| {
-                (e.rate_bits_per_second, e.tenant_rate_bits_per_second, e.lane_bytes_max, e.queue_bytes_max)
-            };
-            let known = before.edges.iter().find(|e| e.name == edge.name).map(shape);
             if let Some(link) = find_link(&self.links, edge) {
-                let was_retired = link.edge().is_retired();
-                link.edge().retire(false);
-                let is_dedicated = edge.mode == EdgeMode::Dedicated;
-                if link.edge().is_dedicated() != is_dedicated {
-                    // The next bridge uses the new mode.
-                    link.edge().set_dedicated(is_dedicated);
-                    end_bridge(context, link);
-                }
-                if known != Some(shape(edge)) {
-                    start::shape(link, edge, context.clock);
-                }
-                kept.push(link.edge().key());
-                if was_retired {
+                if link.edge().is_retired() {
                     // The dialler ended with the retired edge.
                     dialled.push(Arc::clone(link));
                 }
-                continue;
+                let known = before.edges.iter().find(|known| known.name == edge.name);
+                update_link(context, link, known, edge);
+                kept.push(link.edge().key());
+            } else {
+                let key = EdgeKey(u32::try_from(self.links.len()).unwrap_or(u32::MAX));
+                let link = start::link(edge, key, tenants, context.clock);
+                self.links.push(Arc::clone(&link));
+                kept.push(key);
+                dialled.push(link);
             }
-            let key = EdgeKey(u32::try_from(self.links.len()).unwrap_or(u32::MAX));
-            let link = start::link(edge, key, tenants, context.clock);
-            self.links.push(Arc::clone(&link));
-            kept.push(key);
-            dialled.push(link);
         }
+
+        // A retired link stays in the list, because keys of edges are indexes.
         for link in self.links.iter().filter(|link| !kept.contains(&link.edge().key())) {
             link.edge().retire(true);
             end_bridge(context, link);
         }
         dialled
     }
+}
+
+/// Applies the configuration of an edge to its existing link. `known` is the previous configuration.
+fn update_link(context: &Context, link: &Link, known: Option<&EdgeConfig>, edge: &EdgeConfig) {
+    link.edge().retire(false);
+    let is_dedicated = edge.mode == EdgeMode::Dedicated;
+    if link.edge().is_dedicated() != is_dedicated {
+        // The next bridge uses the new mode.
+        link.edge().set_dedicated(is_dedicated);
+        end_bridge(context, link);
+    }
+    // Shaping starts a new token bucket, so an edge with the same limits keeps its old one.
+    if !known.is_some_and(|known| has_same_limits(known, edge)) {
+        start::shape(link, edge, context.clock);
+    }
+}
+
+fn has_same_limits(a: &EdgeConfig, b: &EdgeConfig) -> bool {
+    a.rate_bits_per_second == b.rate_bits_per_second
+        && a.tenant_rate_bits_per_second == b.tenant_rate_bits_per_second
+        && a.lane_bytes_max == b.lane_bytes_max
+        && a.queue_bytes_max == b.queue_bytes_max
 }
 
 /// Returns the trust epoch for a bundle. If the bundle does not admit the current certificate, the files may contain a
@@ -275,7 +293,12 @@ fn next_trust(before: &Trust, bundle: &Arc<Bundle>, config: &Config) -> Result<T
     if !matches!(renewed, Err(TrustError::OwnCertificate { .. })) {
         return renewed;
     }
-    start::identity(config).ok().and_then(|identity| with(identity).ok()).map_or(renewed, Ok)
+    if let Ok(identity) = start::identity(config)
+        && let Ok(trust) = with(identity)
+    {
+        return Ok(trust);
+    }
+    renewed
 }
 
 /// Starts a trust epoch. A new certificate also requires a new incarnation.
@@ -289,14 +312,16 @@ fn put_in_force(context: &Context, trust: Trust) {
 
 /// Stores a bundle. A failed attempt is repeated later.
 fn store(context: &Context, config: &Config, holding: &Holding) {
-    let failed = stored::store(config, holding).err().map(|error| {
-        let directory = config.state_dir.display();
-        let head = &holding.signed().head;
-        format!("state_dir: {directory}: {error}: bundle {}.{} will be lost at a restart", head.epoch, head.version)
-    });
-    if context.reloader.pending.set_unstored(failed.clone())
-        && let Some(text) = failed
-    {
+    let pending = &context.reloader.pending;
+    let Err(error) = stored::store(config, holding) else {
+        pending.set_unstored(None);
+        return;
+    };
+    let directory = config.state_dir.display();
+    let head = &holding.signed().head;
+    let text =
+        format!("state_dir: {directory}: {error}: bundle {}.{} will be lost at a restart", head.epoch, head.version);
+    if pending.set_unstored(Some(text.clone())) {
         tracing::error!("{text}");
     }
 }
@@ -310,9 +335,4 @@ fn end_bridge(context: &Context, link: &Link) {
 
 fn find_link<'l>(links: &'l [Arc<Link>], edge: &EdgeConfig) -> Option<&'l Arc<Link>> {
     links.iter().find(|link| *link.edge().name() == edge.name && *link.edge().peer() == edge.peer)
-}
-
-/// Returns the names of the edges, for reports.
-fn names(edges: &[EdgeConfig]) -> Vec<&Label> {
-    edges.iter().map(|edge| &edge.name).collect()
 }

@@ -124,6 +124,7 @@ where
     session.pump.write(greeting.freeze());
     let end = match presence {
         Ok(ref presence) => {
+            // The session now has a place of its own, so another handshake may begin.
             drop(place);
             turns::pay_as(&presence.tenant);
             session.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
@@ -210,7 +211,8 @@ where
         loop {
             let port = self.machine.handle().map(Arc::clone);
             let due = [self.leaving, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
-            if std::mem::replace(&mut armed, due) != due {
+            if due != armed {
+                armed = due;
                 timer.as_mut().reset(self.context.clock.instant(due));
             }
             let doing = match self.waits {
@@ -218,6 +220,7 @@ where
                 None if self.effects.more => Doing::Working,
                 None => Doing::Reading,
             };
+
             let event = tokio::select! {
                 biased;
                 () = timer.as_mut() => Ok(Event::Timer),
@@ -237,6 +240,7 @@ where
             if let Err(end) = ended {
                 return end;
             }
+
             self.tend(now);
             self.advise(now);
             if port.is_some_and(|port| self.is_given_up(&port, now)) {
@@ -318,7 +322,11 @@ where
         self.on_read(now).await?;
         if !self.effects.more {
             let rest = self.rest.after(self.effects.batch.take_lost());
-            self.waits = self.waits.or(rest.map(|millis| now.plus_millis(millis)));
+            if self.waits.is_none()
+                && let Some(millis) = rest
+            {
+                self.waits = Some(now.plus_millis(millis));
+            }
         }
         if full || self.effects.more || self.spent >= TURN_WORK {
             self.spent = 0;
@@ -331,6 +339,7 @@ where
         loop {
             let used = self.machine.on_bytes(self.buffer.bytes(), now, &mut self.effects);
             let had_commands = !self.effects.commands.is_empty();
+            // Operations before a protocol error still take effect.
             self.carry_out(now).await;
             self.spent = self.spent.saturating_add(self.effects.batch.work.units());
             self.buffer.consume(*used.as_ref().unwrap_or(&0), self.effects.needs);
@@ -339,6 +348,7 @@ where
                 // The home must learn of an ended subscription before the client's next pull.
                 self.tend(now);
             }
+
             let until = self.effects.until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS));
             self.waits = self.effects.waits.then_some(until);
             if self.waits.is_some() {
@@ -360,7 +370,8 @@ where
     /// Charges the memory of a large message while it is read. Reserves memory for the whole message, or waits for it.
     fn take_room(&mut self, now: Time) -> Result<(), End<M::End>> {
         let Some(reading) = &mut self.reading else { return Ok(()) };
-        let lacks = self.buffer.lacks().filter(|_| self.waits.is_none());
+        // A session that waits reads nothing, so it needs no room for the rest of its message yet.
+        let lacks = if self.waits.is_none() { self.buffer.lacks() } else { None };
         let wanted = lacks.unwrap_or_else(|| self.buffer.held());
         if self.waits.is_some() || wanted <= reading.held() {
             reading.keep(wanted);
@@ -431,6 +442,7 @@ where
                 return Err(End::Silent);
             }
             self.pings += 1;
+            // A silent client returns its large buffers to its tenant.
             self.pump.enlarge(false, &mut self.buffer);
             let mut frame = BytesMut::new();
             self.machine.probe(u64::from(self.pings), &mut frame);
@@ -454,6 +466,7 @@ where
         let dead = self.context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
         let end = self.machine.principal().not_after().map_or(dead, |not_after| not_after.0.min(dead));
         let left = end.saturating_sub(crate::trust::unix_now().0).max(0).unsigned_abs();
+        // Expiries have whole seconds, so one more second ensures that the check finds them over.
         probe.min(now.plus_millis(left.saturating_mul(1000).saturating_add(1000)))
     }
 

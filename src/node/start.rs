@@ -2,10 +2,10 @@
 
 mod check;
 mod edges;
+mod error;
 pub(crate) mod older_file;
 pub(crate) mod stored;
 
-use std::error::Error;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -30,123 +30,15 @@ use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Note, Place, Probl
 use crate::context::reloader::{Files, Reloader};
 use crate::os::clock::Clock;
 use crate::os::live::Live;
-use crate::os::state::{self, StateError, StateLock};
+use crate::os::state::{self, StateLock};
 use crate::trust::{
-    self, BundleSigner, CredentialError, Flaw, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions, unix_now,
+    self, BundleSigner, CredentialError, Flaw, NamedPem, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions,
+    unix_now,
 };
 
 pub use check::{Findings, check_files};
 pub(crate) use edges::{remarks, with_known_edges};
-
-/// Reason why a node does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The system cannot start a thread for bridges.
-    #[error("bridge_threads: no thread can be started")]
-    Threads(#[source] std::io::Error),
-    /// A certificate or key file cannot be used.
-    #[error("{key}")]
-    Credential {
-        /// Configuration key.
-        key: &'static str,
-        /// Cause.
-        source: CredentialError,
-    },
-    /// The bundle cannot be used.
-    #[error("bundle: {file}")]
-    Bundle {
-        /// Bundle file.
-        file: String,
-        /// Cause.
-        source: trust::BundleFileError,
-    },
-    /// The trust epoch cannot begin.
-    #[error("{place}")]
-    Trust {
-        /// Configuration key with its file.
-        place: String,
-        /// Cause.
-        source: trust::TrustError,
-    },
-    /// The state directory cannot be used.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The state directory cannot be made or written.
-    #[error("state_dir: {}: cannot be made or written", dir.display())]
-    StateDir {
-        /// The directory.
-        dir: PathBuf,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// TLS cannot be configured.
-    #[error(transparent)]
-    Tls(#[from] trust::tls::TlsError),
-    /// A port or socket cannot be opened.
-    #[error("{key}: cannot listen on {address}")]
-    Listen {
-        /// Configuration key.
-        key: &'static str,
-        /// Address or path.
-        address: String,
-        /// Cause.
-        source: std::io::Error,
-    },
-    /// The certificate for a tenant's connection cannot be used.
-    #[error("{}:{line}: edges: '{edge}': certificates", file.display())]
-    TenantLeaf {
-        /// Configuration file.
-        file: PathBuf,
-        /// Line of the edge in the file.
-        line: usize,
-        /// Name of the edge.
-        edge: String,
-        /// Cause.
-        source: CredentialError,
-    },
-    /// A shared name belongs to a tenant or agent.
-    #[error(
-        "broker_shared_destinations: '{name}' begins with the name of a tenant or of an agent's inbox, whose flat names it \
-         would open to all tenants"
-    )]
-    OwnedName {
-        /// The name.
-        name: String,
-    },
-    /// This node cannot sign link state.
-    #[error("node_key: {}", file.display())]
-    LinkKey {
-        /// File of the node's key.
-        file: PathBuf,
-        /// Cause.
-        source: trust::LinkKeyError,
-    },
-    /// The ready file cannot be written.
-    #[error("ready_file: {}: cannot be written", file.display())]
-    ReadyFile {
-        /// Ready file.
-        file: PathBuf,
-        /// Cause.
-        source: std::io::Error,
-    },
-}
-
-impl StartError {
-    /// Returns the error with all its causes, in one line.
-    pub fn in_full(&self) -> String {
-        self.causes().fold(self.to_string(), |text, cause| format!("{text}: {cause}"))
-    }
-
-    fn causes(&self) -> impl Iterator<Item = &(dyn Error + 'static)> {
-        std::iter::successors(self.source(), |cause| (*cause).source())
-    }
-}
-
-impl From<trust::BundleLoadError> for StartError {
-    fn from(error: trust::BundleLoadError) -> Self {
-        Self::Bundle { file: error.file, source: error.source }
-    }
-}
+pub use error::StartError;
 
 /// Node that has read all its files but not opened any port.
 #[derive(Debug)]
@@ -172,8 +64,10 @@ pub struct Prepared {
 /// # Errors
 /// The first error, with its file and key.
 pub fn prepare(config: Config) -> Result<Prepared, StartError> {
+    // The files are noted before they are read, so that a change during the start causes a reload.
     let mut files = Files::default();
     files.look(&config);
+
     let now = unix_now();
     let roots = roots(&config, now)?;
     let identity = identity(&config)?;
@@ -190,6 +84,8 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     log_remarks(&config);
     check_tenant_leaves(&config, now)?;
     check_shared(&config, &bundle)?;
+
+    // Nothing is written before the lock is held, because another broker may use the directory.
     let lock = state::prepare(&config.state_dir)?;
     if !holding.earlier().is_empty()
         && let Err(error) = stored::store(&config, &holding)
@@ -200,6 +96,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
         );
     }
     let incarnation = state::next_incarnation(&config.state_dir)?;
+
     let clock = Clock::start();
     let (shared, driver) = assemble(&config, &trust, incarnation, clock)?;
     let reloader = Reloader::new(raw, holding, &shared, files, signer);
@@ -246,7 +143,7 @@ pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
     let failed = credential("node_key", "node_certificate");
     let name = config.node_key.path().map_or_else(|| "node_key".to_owned(), |file| file.display().to_string());
     let secret = config.node_key.read().map_err(|error| failed(Flaw::KeyUnreadable(error).of(&name)))?;
-    let key = (name.as_str(), secret.reveal().as_bytes());
+    let key = NamedPem { name: &name, pem: secret.reveal().as_bytes() };
     let identity = NodeIdentity::load_with_key(&config.node_certificate, key, unix_now()).map_err(failed)?;
     if *identity.node() != config.node {
         let flaw = Flaw::Misconfigured { configured: config.node.clone(), certified: identity.node().clone() };
@@ -260,9 +157,12 @@ fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Option<BundleSi
     let Some(signing) = &config.bundle_signing else { return Ok(None) };
     let failed = credential("bundle_signing_key", "bundle_signing_certificate");
     let name = signing.key.path().map_or_else(|| "the text given".to_owned(), |file| file.display().to_string());
-    signing.key.path().map_or(Ok(()), trust::check_private).map_err(failed)?;
+    if let Some(file) = signing.key.path() {
+        trust::check_private(file).map_err(failed)?;
+    }
     let secret = signing.key.read().map_err(|error| failed(Flaw::KeyUnreadable(error).of(&name)))?;
-    let signer = BundleSigner::load(&signing.certificate, (&name, secret.reveal()), roots, head, unix_now());
+    let key = NamedPem { name: &name, pem: secret.reveal().as_bytes() };
+    let signer = BundleSigner::load(&signing.certificate, key, roots, head, unix_now());
     signer.map(Some).map_err(failed)
 }
 
@@ -342,7 +242,11 @@ fn naming(config: &Config, bundle: &Bundle) -> (Naming, Vec<String>) {
 
 /// Checks that no shared name has an owner.
 pub(crate) fn check_shared(config: &Config, bundle: &Bundle) -> Result<(), StartError> {
-    naming(config, bundle).1.into_iter().next().map_or(Ok(()), |name| Err(StartError::OwnedName { name }))
+    let (_, owned) = naming(config, bundle);
+    match owned.into_iter().next() {
+        Some(name) => Err(StartError::OwnedName { name }),
+        None => Ok(()),
+    }
 }
 
 /// Returns the policy for the tenants of a bundle, with the rules of this broker.
@@ -368,6 +272,7 @@ fn assemble(
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
     let links: Vec<_> = config.edges.iter().zip(0..).map(|(e, key)| link(e, EdgeKey(key), &tenants, clock)).collect();
     let edges = links.iter().map(|link| Arc::clone(link.edge())).collect();
+
     let unknown = || {
         let reason = glocal_core::deny::Deny::UnknownNode;
         let source = trust::TrustError::OwnCertificate { node: config.node.clone(), reason };
@@ -380,6 +285,7 @@ fn assemble(
             let file = config.node_key.path().map_or_else(|| PathBuf::from("node_key"), std::path::Path::to_path_buf);
             StartError::LinkKey { file, source }
         })?;
+
     let control = Control::new(&config.node, incarnation, bundle.head(), tenants, edges, Box::new(crypto));
     let control = control.ok_or_else(unknown)?;
     let own = control.brokers().own().ok_or_else(unknown)?;
@@ -413,10 +319,11 @@ pub(crate) fn link(edge: &EdgeConfig, key: EdgeKey, tenants: &Tenants, clock: Cl
 /// the bundle, which happens after every change.
 pub(crate) fn shape(link: &Link, edge: &EdgeConfig, clock: Clock) {
     link.inbox().with(|lanes| lanes.sched_mut().set_limits(edge.lane_bytes_max, edge.queue_bytes_max));
-    link.inbox().with(|lanes| lanes.set_tenant_cap(edge.tenant_rate_bits_per_second.map(|bits| (bits / 8).max(1))));
+    let tenant_cap = edge.tenant_rate_bits_per_second.map(bytes_per_second);
+    link.inbox().with(|lanes| lanes.set_tenant_cap(tenant_cap));
     link.inbox().with(|lanes| match edge.rate_bits_per_second {
         Some(bits) => {
-            let bytes = (bits / 8).max(1);
+            let bytes = bytes_per_second(bits);
             // After a late wake, the writer may catch up with at most this burst. The send window limits the bytes below
             // the scheduler.
             let burst = (bytes * EDGE_BURST_MS / 1000).max(2 * PACKET_BYTES_DEFAULT as u64);
@@ -429,6 +336,10 @@ pub(crate) fn shape(link: &Link, edge: &EdgeConfig, clock: Clock) {
         }
     });
     link.inbox().wake();
+}
+
+fn bytes_per_second(bits_per_second: u64) -> u64 {
+    (bits_per_second / 8).max(1)
 }
 
 /// Addresses on which a running node listens.

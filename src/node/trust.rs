@@ -29,7 +29,7 @@ use glocal_core::time::UnixTime;
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use credential::Flaw;
-pub use credential::{CredentialError, NodeIdentity, load_roots};
+pub use credential::{CredentialError, NamedPem, NodeIdentity, load_roots};
 pub use glocal_pki::{HeadError, Roots, Usage, VerifiedChain};
 pub use link::{LinkKeyError, NodeLinkCrypto, admit_by};
 pub use peer::PeerChain;
@@ -179,6 +179,7 @@ impl Trust {
 
     fn check(&mut self, now: UnixTime) -> Result<(), TrustError> {
         let node = self.node().clone();
+        // A broker both dials and accepts bridges, so its certificate must allow both.
         for usage in [Usage::Client, Usage::Server] {
             let admitted = self.verify(self.identity.chain(), usage, now).and_then(|chain| {
                 // The expiry of a bundle is reported when it is read, and later by its state.
@@ -224,15 +225,19 @@ impl Trust {
         let ends = self.identity_ends;
         let identity = &self.identity;
         let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / 3);
-        is_ageing.then(|| {
-            if now > ends {
-                format!("this node's certificate, or a CA above it, expired at {ends}: nobody can connect until it is renewed")
-            } else if ends < identity.not_after() {
-                format!("a CA above this node's certificate expires at {ends}: renew the CA, and then the certificate")
-            } else {
-                format!("this node's certificate expires at {ends}: replace its file with a new certificate")
-            }
-        })
+        if !is_ageing {
+            return None;
+        }
+        let remark = if now > ends {
+            format!(
+                "this node's certificate, or a CA above it, expired at {ends}: nobody can connect until it is renewed"
+            )
+        } else if ends < identity.not_after() {
+            format!("a CA above this node's certificate expires at {ends}: renew the CA, and then the certificate")
+        } else {
+            format!("this node's certificate expires at {ends}: replace its file with a new certificate")
+        };
+        Some(remark)
     }
 
     /// Returns the node id from this node's certificate.
@@ -267,7 +272,7 @@ impl Trust {
     /// # Errors
     /// The reason for a refusal. A broker without an edge to this node counts as unknown.
     pub fn identify_node(&self, chain: &[CertificateDer<'_>], usage: Usage, now: UnixTime) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, (Connection::New, now), Bundle::admit_node)
+        self.neighbour(chain, usage, Connection::New, now, Bundle::admit_node)
     }
 
     /// Returns the principal of the broker on an existing bridge. It is called after changes and at intervals.
@@ -275,7 +280,7 @@ impl Trust {
     /// # Errors
     /// The reason why the bridge must end.
     pub fn retain_node(&self, chain: &[CertificateDer<'_>], usage: Usage, now: UnixTime) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, (Connection::Existing, now), Bundle::admit_node)
+        self.neighbour(chain, usage, Connection::Existing, now, Bundle::admit_node)
     }
 
     /// Returns the broker to which a chain belongs, for link state. It need not be a neighbour.
@@ -292,7 +297,8 @@ impl Trust {
         &self,
         chain: &[CertificateDer<'_>],
         usage: Usage,
-        (connection, now): (Connection, UnixTime),
+        connection: Connection,
+        now: UnixTime,
         admission: fn(&Bundle, &LeafName, KeyId, Connection, UnixTime) -> Result<NodeId, Deny>,
     ) -> Result<Principal, Deny> {
         let verified = self.verify(chain, usage, now)?;

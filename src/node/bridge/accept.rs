@@ -8,7 +8,8 @@ use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX};
 use glocal_wire::control::Control;
 
 use super::control_stream::{ControlStream, not_a_hello};
-use super::{Candidate, Ended, close, dedicated, note, run};
+use super::ended::{Ended, close};
+use super::{Candidate, dedicated, note, run};
 use crate::context::Context;
 use crate::context::accept::accepted_quic;
 use crate::context::edge_status::Failure;
@@ -27,12 +28,12 @@ pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint) {
 
 async fn shake_hands(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
     let remote = place.remote();
-    let patience = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let failed = |why: &dyn std::fmt::Display| {
         context.counters.handshakes_failed.add(1);
         tracing::debug!(%remote, "bridge handshake failed: {why}");
     };
-    let connection = match place.step(patience, async { incoming.await }).await {
+    let connection = match place.step(timeout, async { incoming.await }).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&error),
         Err(unfinished) => return failed(&unfinished),
@@ -60,29 +61,30 @@ async fn take(
     place: Box<Place>,
 ) {
     let remote = place.remote();
-    let patience = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let first = place.step(patience, first_frame(&connection)).await;
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let first = place.step(timeout, first_frame(&connection)).await;
     drop(place);
     let peer = principal.node().cloned();
-    let ended =
-        match first.unwrap_or_else(|unfinished| Err(Ended::new(Failure::Silent, format!("no hello: {unfinished}")))) {
-            Ok((control, Control::BridgeHello(hello))) => {
-                // The certificate of a single tenant cannot open a bridge.
-                match context.trust().identify_node(chain.certificates(), Usage::Client, unix_now()) {
-                    Ok(principal) => {
-                        let candidate = Candidate { connection, principal: Arc::new(principal), chain, dialled: None };
-                        run(context, candidate, Some((control, hello))).await
-                    }
-                    Err(reason) => refuse(&connection, Ended::new(Failure::Refused, reason.template())),
+    let first = first.unwrap_or_else(|unfinished| Err(Ended::new(Failure::Silent, format!("no hello: {unfinished}"))));
+    let ended = match first {
+        Ok((control, Control::BridgeHello(hello))) => {
+            // The certificate of a single tenant cannot open a bridge.
+            match context.trust().identify_node(chain.certificates(), Usage::Client, unix_now()) {
+                Ok(principal) => {
+                    let candidate = Candidate { connection, principal: Arc::new(principal), chain, dialled: None };
+                    run(context, candidate, Some((control, hello))).await
                 }
+                Err(reason) => refuse(&connection, Ended::new(Failure::Refused, reason.template())),
             }
-            Ok((control, Control::TenantAttach(attach))) => {
-                let Some(peer) = peer else { return };
-                return dedicated::accept(context, &peer, (connection, chain), control, &attach).await;
-            }
-            Ok((_, other)) => refuse(&connection, not_a_hello(&other)),
-            Err(ended) => refuse(&connection, ended),
-        };
+        }
+        Ok((control, Control::TenantAttach(attach))) => {
+            let Some(peer) = peer else { return };
+            return dedicated::accept(context, &peer, connection, chain, control, &attach).await;
+        }
+        Ok((_, other)) => refuse(&connection, not_a_hello(&other)),
+        Err(ended) => refuse(&connection, ended),
+    };
+
     // If the edge is not known yet, report the reason for any edge to this peer.
     let of_peer = || context.edges.list().into_iter().find(|s| Some(s.edge().peer()) == peer.as_ref());
     match ended.edge.and_then(|edge| context.edges.get(edge)).or_else(of_peer) {

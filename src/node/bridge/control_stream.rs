@@ -10,7 +10,8 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Interval;
 
-use super::{Ended, version};
+use super::ended::{Ended, closed, refusal, reported_by_peer};
+use super::version;
 use crate::context::edge_status::Failure;
 use crate::trust::deny_of_quic;
 
@@ -41,12 +42,12 @@ pub(super) struct ControlReader {
 impl ControlStream {
     /// Opens the stream, on the side that dialled.
     pub(super) async fn open(connection: &quinn::Connection) -> Result<Self, Ended> {
-        Ok(Self::of(connection.open_bi().await.map_err(|error| super::dial::refusal(&error))?))
+        Ok(Self::of(connection.open_bi().await.map_err(|error| refusal(&error))?))
     }
 
     /// Accepts the stream, on the side that was dialled.
     pub(super) async fn accept(connection: &quinn::Connection) -> Result<Self, Ended> {
-        Ok(Self::of(connection.accept_bi().await.map_err(|error| super::dial::refusal(&error))?))
+        Ok(Self::of(connection.accept_bi().await.map_err(|error| refusal(&error))?))
     }
 
     fn of((send, stream): (quinn::SendStream, quinn::RecvStream)) -> Self {
@@ -106,6 +107,7 @@ impl ControlReader {
                     let control = Control::decode(kind, body, CONTROL_BYTES_MAX);
                     let control = control.map_err(|error| Ended::new(Failure::Fault, error))?;
                     self.buffer.advance(frame_bytes);
+                    // The decoder returns no frame for a kind that this release may skip.
                     if let Some(control) = control {
                         return Ok(control);
                     }
@@ -124,7 +126,7 @@ impl ControlReader {
 /// Converts a frame that arrived in place of a hello.
 pub(super) fn not_a_hello(control: &Control) -> Ended {
     match control {
-        Control::BridgeError(error) => super::reported_by_peer(error),
+        Control::BridgeError(error) => reported_by_peer(error),
         other => Ended::new(Failure::Fault, format!("{} instead of a hello", other.name())),
     }
 }
@@ -132,7 +134,7 @@ pub(super) fn not_a_hello(control: &Control) -> Ended {
 /// Converts the error of a lost connection. With TLS 1.3, a dialler learns only after its handshake that its certificate
 /// was refused.
 fn lost(error: &quinn::ConnectionError) -> Ended {
-    if deny_of_quic(error).is_some() { super::dial::refusal(error) } else { super::closed(error) }
+    if deny_of_quic(error).is_some() { refusal(error) } else { closed(error) }
 }
 
 fn unread(error: &std::io::Error) -> Ended {

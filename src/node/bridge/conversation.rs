@@ -18,8 +18,8 @@ use glocal_engine::shared::link_state;
 use glocal_wire::control::{BridgeError, Control, PathProbeAck};
 use tokio::sync::mpsc;
 
-use super::Ended;
 use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, due};
+use super::ended::Ended;
 use super::follow::Follower;
 use super::path::Path;
 use crate::context::Context;
@@ -29,27 +29,80 @@ use crate::trust::{PeerChain, Usage, unix_now};
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;
 
-/// Exchanges frames with the peer until one side ends the bridge.
-pub(super) async fn run(
-    context: &Context,
-    status: &EdgeStatus,
-    follower: &mut Follower<'_>,
-    ControlStream { mut writer, reader }: ControlStream,
-    peer: (&PeerChain, Usage),
-    (path, to_answer): (&Path, mpsc::Receiver<u64>),
-) -> Ended {
-    let (arrivals, arrived) = mpsc::channel(BRIDGE_FRAMES_WAITING_MAX);
-    let Err(ended) = tokio::select! {
-        ended = read(context, reader, path, arrivals) => ended,
-        ended = answer(&writer, to_answer) => ended,
-        ended = converse(context, status, follower, (&writer, arrived), peer, path) => ended,
-    };
-    if ended.failure == Failure::Clock {
-        // The peer's operator needs both times, too.
-        let body = BridgeError { code: ended.failure.code().to_owned(), text: ended.detail.clone() };
-        writer.send_last(&body.into()).await;
+/// Parts of a bridge that the exchange of frames only reads.
+pub(super) struct Conversation<'b> {
+    pub(super) context: &'b Context,
+    pub(super) status: &'b EdgeStatus,
+    /// Certificates of the peer, which are checked again at intervals.
+    pub(super) chain: &'b PeerChain,
+    pub(super) usage: Usage,
+    pub(super) path: &'b Path,
+}
+
+impl Conversation<'_> {
+    /// Exchanges frames with the peer until one side ends the bridge. `to_answer` has the peer's probes.
+    pub(super) async fn run(
+        &self,
+        follower: &mut Follower<'_>,
+        control: ControlStream,
+        to_answer: mpsc::Receiver<u64>,
+    ) -> Ended {
+        let ControlStream { mut writer, reader } = control;
+        let (arrivals, arrived) = mpsc::channel(BRIDGE_FRAMES_WAITING_MAX);
+        let Err(ended) = tokio::select! {
+            ended = read(self.context, reader, self.path, arrivals) => ended,
+            ended = answer(&writer, to_answer) => ended,
+            ended = self.converse(follower, &writer, arrived) => ended,
+        };
+        if ended.failure == Failure::Clock {
+            // The peer's operator needs both times, too.
+            let body = BridgeError { code: ended.failure.code().to_owned(), text: ended.detail.clone() };
+            writer.send_last(&body.into()).await;
+        }
+        ended
     }
-    ended
+
+    /// Does all work that may have to wait for the control task or for the reloader.
+    async fn converse(
+        &self,
+        follower: &mut Follower<'_>,
+        writer: &ControlWriter,
+        mut arrived: mpsc::Receiver<Control>,
+    ) -> Result<Infallible, Ended> {
+        let Self { context, status, chain, usage, path } = *self;
+        let mut changes = context.changes.subscribe();
+        // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
+        changes.mark_changed();
+        let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
+        let mut link_state = LinkStateStream::new(follower.link());
+        loop {
+            tokio::select! {
+                mut frames = link_state.next() => writer.write(&mut frames).await?,
+                Some(frame) = arrived.recv() => match frame {
+                    Control::Ready(ready) => {
+                        let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
+                        context.control.apply(vec![ready]).await;
+                        follower.peer_is_ready();
+                    }
+                    other => if let Some(other) = follower.on_frame(other, writer).await? {
+                        link_state.take(context, other).await?;
+                    },
+                },
+                () = std::future::ready(()), if follower.has_next() => {
+                    if let Some(next) = follower.next() {
+                        writer.send(&next).await?;
+                    }
+                }
+                () = follower.woken() => follower.follow_tenants().await,
+                () = due(&mut changes, &mut recheck) => {
+                    link_state.measured(context, path.rtt_micros()).await;
+                    let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
+                    retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
+                    follower.look(writer).await?;
+                }
+            }
+        }
+    }
 }
 
 /// Reads frames. Answers to probes are handled at once.
@@ -79,49 +132,6 @@ async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> R
         writer.send(&PathProbeAck { id }.into()).await?;
     }
     std::future::pending().await
-}
-
-/// Does all work that may have to wait for the control task or for the reloader.
-async fn converse(
-    context: &Context,
-    status: &EdgeStatus,
-    follower: &mut Follower<'_>,
-    (writer, mut arrived): (&ControlWriter, mpsc::Receiver<Control>),
-    (chain, usage): (&PeerChain, Usage),
-    path: &Path,
-) -> Result<Infallible, Ended> {
-    let mut changes = context.changes.subscribe();
-    // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
-    changes.mark_changed();
-    let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
-    let mut about = LinkStateStream::new(follower.link());
-    loop {
-        tokio::select! {
-            mut frames = about.next() => writer.write(&mut frames).await?,
-            Some(frame) = arrived.recv() => match frame {
-                Control::Ready(ready) => {
-                    let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
-                    context.control.apply(vec![ready]).await;
-                    follower.peer_is_ready();
-                }
-                other => if let Some(other) = follower.on_frame(other, writer).await? {
-                    about.take(context, other).await?;
-                },
-            },
-            () = std::future::ready(()), if follower.has_next() => {
-                if let Some(next) = follower.next() {
-                    writer.send(&next).await?;
-                }
-            }
-            () = follower.woken() => follower.follow_tenants().await,
-            () = due(&mut changes, &mut recheck) => {
-                about.measured(context, path.rtt_micros()).await;
-                let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
-                retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
-                follower.look(writer).await?;
-            }
-        }
-    }
 }
 
 /// Exchange of the link state of the fabric's edges.
@@ -173,7 +183,8 @@ impl<'l> LinkStateStream<'l> {
             }
             LinkError::Ahead(_) => {
                 // The clock of another broker may be wrong, or the clock of this one. The peer only forwards records.
-                if !std::mem::replace(&mut self.has_warned, true) {
+                if !self.has_warned {
+                    self.has_warned = true;
                     tracing::warn!(edge = %edge.name(), peer = %edge.peer(), "link state is refused: {error}; compare the clocks");
                 }
                 return Ok(());

@@ -26,7 +26,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::serve::Place;
+use self::serve::Bridge;
 use super::Candidate;
 use crate::context::Context;
 use crate::context::attach::queues::TenantQueues;
@@ -159,7 +159,10 @@ impl TenantConnections {
                     let is_there = self.slots.get(&tenant).is_some_and(|slot| slot.number == number);
                     if is_there && let Some(slot) = self.slots.remove(&tenant) {
                         has_changed |= self.carried.down(tenant);
-                        self.waiting.extend(slot.next);
+                        if let Some(next) = slot.next {
+                            // The routes must learn of the end first, so the successor waits for the next round.
+                            self.waiting.push(next);
+                        }
                     }
                 }
             }
@@ -171,7 +174,7 @@ impl TenantConnections {
     pub(super) fn start(&mut self) -> bool {
         for (attach, cancel) in self.starting.drain(..) {
             // A connection that has ended meanwhile sends an event of its own.
-            let _ = attach.go.send(Ok(Admission { cancel, _token: self.tasks.token() }));
+            let _ = attach.answer.send(Ok(Admission { cancel, _token: self.tasks.token() }));
         }
         !self.waiting.is_empty()
     }
@@ -182,18 +185,20 @@ impl TenantConnections {
             Some(AttachRefusal::Tenant)
         } else if self.slots.get(&tenant).is_some_and(|slot| slot.number >= attach.number) {
             Some(AttachRefusal::Older)
+        } else if self.is_too_often(tenant) {
+            Some(AttachRefusal::TooOften)
         } else {
-            self.is_too_often(tenant).then_some(AttachRefusal::TooOften)
+            None
         };
         if let Some(refusal) = refusal {
-            let _ = attach.go.send(Err(refusal));
+            let _ = attach.answer.send(Err(refusal));
             return false;
         }
         if let Some(slot) = self.slots.get_mut(&tenant) {
             // The newer connection waits until the older one has ended.
             slot.cancel.cancel();
             if let Some(before) = slot.next.replace(attach) {
-                let _ = before.go.send(Err(AttachRefusal::Older));
+                let _ = before.answer.send(Err(AttachRefusal::Older));
             }
             return false;
         }
@@ -204,7 +209,7 @@ impl TenantConnections {
     fn take_in(&mut self, attach: Attach, accepts: &TenantSet) -> bool {
         let tenant = attach.tenant;
         if !accepts.contains(tenant) || self.slots.contains_key(&tenant) {
-            let _ = attach.go.send(Err(AttachRefusal::Tenant));
+            let _ = attach.answer.send(Err(AttachRefusal::Tenant));
             return false;
         }
         let was_carried = self.carried.carried(accepts).contains(tenant);
@@ -242,21 +247,25 @@ impl TenantConnections {
         });
         self.status.retain_tenants(|tenant| accepts.contains(tenant));
         for tenant in accepts.iter() {
+            // This creates the state, so that reports list a tenant that has no connection yet.
             self.status.tenant(tenant, |_| {});
         }
         if !self.point.dialled {
             self.name_certificates(accepts);
         } else if self.is_peer_ready {
-            for tenant in sends.iter().filter(|tenant| !self.dials.contains_key(tenant)).collect::<Vec<_>>() {
+            for tenant in sends.iter() {
+                if self.dials.contains_key(&tenant) {
+                    continue;
+                }
                 let cancel = self.cancel.child_token();
                 self.dials.insert(tenant, cancel.clone());
-                self.tasks.spawn(dial::keep(self.place(), tenant, cancel));
+                self.tasks.spawn(dial::keep(self.bridge(), tenant, cancel));
             }
         }
     }
 
-    fn place(&self) -> Place {
-        Place {
+    fn bridge(&self) -> Bridge {
+        Bridge {
             context: self.context.clone(),
             status: Arc::clone(&self.status),
             link: Arc::clone(&self.link),
@@ -270,16 +279,15 @@ impl TenantConnections {
         let tenants = self.context.shared.tenants();
         let certificates = &self.context.bridge_certificates;
         let edge = config.edges.iter().find(|edge| edge.name == *self.link.edge().name());
-        let wanted = accepts.iter().filter_map(|key| {
-            let tenant = tenants.by_key(key)?;
-            let certificate = edge?.certificate_of(tenant.id())?;
-            Some((key, codes::server_name(&self.point, &self.link, tenant.id().as_str())?, certificate.clone()))
-        });
         let mut names = HashMap::new();
-        for (key, name, certificate) in wanted {
-            certificates.insert(name.clone(), certificate);
+        for key in accepts.iter() {
+            let Some(tenant) = tenants.by_key(key) else { continue };
+            let Some(certificate) = edge.and_then(|edge| edge.certificate_of(tenant.id())) else { continue };
+            let Some(name) = codes::server_name(&self.point, &self.link, tenant.id().as_str()) else { continue };
+            certificates.insert(name.clone(), certificate.clone());
             names.insert(key, name);
         }
+
         for (key, name) in std::mem::replace(&mut self.names, names) {
             if !self.names.contains_key(&key) {
                 certificates.remove(&name);

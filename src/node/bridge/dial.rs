@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{select_all, select_ok};
-use glocal_core::deny::Deny;
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::HostPort;
 use glocal_engine::bridge::redial::Redial;
 
-use super::{Candidate, Ended, note, run};
+use super::ended::{Ended, failure_of, refusal};
+use super::{Candidate, Dialled, note, run};
 use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::net::sockets::misfit;
 use crate::os::random::rand_u64;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
-use crate::trust::{PeerChain, Side, Usage, deny_of_quic, unix_now};
+use crate::trust::{PeerChain, Usage, unix_now};
 
 const NO_ANSWER: &str = "no answer; check that the peer runs, that the port is its bridge_port, and that UDP passes";
-const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";
 
+/// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
 static DIALS: AtomicU64 = AtomicU64::new(1);
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
@@ -56,17 +56,20 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
         let addresses = addresses(&context, status);
         if status.edge().is_retired() {
             return;
-        } else if addresses.is_empty() {
+        }
+        if addresses.is_empty() {
             // Wait until the configuration has an address.
             tokio::select! {
                 _ = changes.changed() => continue,
                 () = context.stop.cancelled() => return,
             }
-        } else if status.edge().is_up() {
+        }
+        if status.edge().is_up() {
+            // The peer has dialled the bridge that holds the edge.
             redial.up();
         } else {
             let before = context.clock.now();
-            let (ended, remote) = dial_any(&context, status, &addresses).await;
+            let Attempt { ended, remote } = dial_any(&context, status, &addresses).await;
             note(&context, status, &ended, remote);
             let lived_ms = context.clock.now().micros_since(before) / 1000;
             redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
@@ -86,22 +89,32 @@ fn addresses(context: &Context, status: &EdgeStatus) -> Vec<HostPort> {
     configured.map(|e| e.addresses.clone()).unwrap_or_default()
 }
 
+/// End of an attempt to dial, or of the bridge that it has made.
+struct Attempt {
+    ended: Ended,
+    /// `None` if no name was resolved.
+    remote: Option<SocketAddr>,
+}
+
 /// Tries the addresses one after the other, and all IP addresses of one name concurrently. Runs the first bridge that
 /// comes up until it ends. An address whose name resolves slowly comes later.
-async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]) -> (Ended, Option<SocketAddr>) {
-    let mut last = (Ended::new(Failure::Unreachable, "no address is configured"), None);
+async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]) -> Attempt {
+    let mut last = Attempt { ended: Ended::new(Failure::Unreachable, "no address is configured"), remote: None };
     let mut lookups: Vec<_> = addresses.iter().map(|address| Box::pin(resolve(address))).collect();
     while let Some(resolved) = next_resolved(&mut lookups).await {
         let resolved = match resolved {
             Ok(resolved) => resolved,
             Err(ended) => {
-                last = (ended, None);
+                last = Attempt { ended, remote: None };
                 continue;
             }
         };
         match dial_side_by_side(context, status, resolved).await {
-            Ok((candidate, remote)) => return (run(context, candidate, None).await, Some(remote)),
-            Err(ended) => last = ended,
+            Ok((candidate, remote)) => {
+                let ended = run(context, candidate, None).await;
+                return Attempt { ended, remote: Some(remote) };
+            }
+            Err(failed) => last = failed,
         }
     }
     last
@@ -116,14 +129,14 @@ async fn resolve(address: &HostPort) -> Result<Vec<SocketAddr>, Ended> {
 /// one that ends first is taken.
 async fn next_resolved<F: Future + Unpin>(lookups: &mut Vec<F>) -> Option<F::Output> {
     let head_start = Duration::from_millis(DIAL_HEAD_START_MS);
-    let (result, place) = match tokio::time::timeout(head_start, lookups.first_mut()?).await {
+    let (result, index) = match tokio::time::timeout(head_start, lookups.first_mut()?).await {
         Ok(result) => (result, 0),
         Err(_) => {
-            let (result, place, _) = select_all(lookups.iter_mut()).await;
-            (result, place)
+            let (result, index, _) = select_all(lookups.iter_mut()).await;
+            (result, index)
         }
     };
-    lookups.remove(place);
+    lookups.remove(index);
     Some(result)
 }
 
@@ -133,16 +146,18 @@ async fn dial_side_by_side(
     context: &Context,
     status: &EdgeStatus,
     resolved: Vec<SocketAddr>,
-) -> Result<(Candidate, SocketAddr), (Ended, Option<SocketAddr>)> {
+) -> Result<(Candidate, SocketAddr), Attempt> {
     if resolved.is_empty() {
-        return Err((Ended::new(Failure::Unreachable, "the host name has no address"), None));
+        return Err(Attempt { ended: Ended::new(Failure::Unreachable, "the host name has no address"), remote: None });
     }
     let attempts = resolved.into_iter().zip(0..).map(|(remote, earlier)| {
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(DIAL_HEAD_START_MS * earlier)).await;
             status.dials.add(1);
-            let candidate = dial(context, status, remote).await;
-            candidate.map(|candidate| (candidate, remote)).map_err(|ended| (ended, Some(remote)))
+            match dial(context, status, remote).await {
+                Ok(candidate) => Ok((candidate, remote)),
+                Err(ended) => Err(Attempt { ended, remote: Some(remote) }),
+            }
         })
     });
     select_ok(attempts).await.map(|(dialled, _)| dialled)
@@ -160,8 +175,7 @@ async fn dial(context: &Context, status: &EdgeStatus, remote: SocketAddr) -> Res
         .trust()
         .identify_node(chain.certificates(), Usage::Server, unix_now())
         .map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
-    let dial = DIALS.fetch_add(1, Ordering::Relaxed);
-    let dialled = Some((status.edge().key(), dial));
+    let dialled = Some(Dialled { edge: status.edge().key(), number: DIALS.fetch_add(1, Ordering::Relaxed) });
     Ok(Candidate { connection, principal: Arc::new(principal), chain, dialled })
 }
 
@@ -175,46 +189,10 @@ pub(super) async fn connect(
     let unreachable = |why: &dyn std::fmt::Display| Ended::new(Failure::Unreachable, why);
     let connecting = endpoint.connect_with(config, remote, name).map_err(|error| unreachable(&error))?;
     let connected = tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), connecting).await;
-    connected.map_err(|_| unreachable(&NO_ANSWER))?.map_err(|error| refusal(&error))
-}
-
-/// Converts the reason for which a certificate was refused.
-const fn failure_of(reason: Deny) -> Failure {
-    match reason {
-        Deny::CertUntrusted => Failure::WrongCa,
-        Deny::CertExpired | Deny::CertNotYetValid => Failure::Expired,
-        Deny::CertNodeName | Deny::ClientOnBridgePort | Deny::UnknownNode => Failure::WrongName,
-        _ => Failure::Refused,
-    }
-}
-
-/// Converts a connection error that occurred before the hello.
-pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
-    use quinn::ConnectionError as E;
-    let no_protocol = quinn::TransportErrorCode::crypto(rustls::AlertDescription::NoApplicationProtocol.into());
-    match (deny_of_quic(error), error) {
-        (Some((Side::Local, Deny::UnknownNode)), _) => {
-            Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
-        }
-        (Some((Side::Local, reason)), _) => Ended::new(failure_of(reason), reason.template()),
-        (Some((Side::Peer, reason)), _) => {
-            Ended::new(failure_of(reason), format!("the peer refused our certificate: {}", reason.template()))
-        }
-        (None, E::TimedOut | E::Reset | E::VersionMismatch) => Ended::new(Failure::Unreachable, error),
-        (None, E::ApplicationClosed(close)) => {
-            let text = String::from_utf8_lossy(&close.reason).into_owned();
-            let reason = Deny::ALL.iter().find(|reason| reason.code() == text);
-            reason.map_or_else(
-                || Ended::new(Failure::Closed, &text),
-                |reason| Ended::new(failure_of(*reason), format!("the peer refused us: {}", reason.template())),
-            )
-        }
-        (None, E::ConnectionClosed(close)) if close.error_code == no_protocol => {
-            Ended::new(Failure::Unreachable, OTHER_PROTOCOL)
-        }
-        (None, E::ConnectionClosed(close)) => Ended::new(Failure::Refused, close),
-        (None, E::TransportError(transport)) => Ended::new(Failure::Refused, transport),
-        (None, other) => Ended::new(Failure::Unreachable, other),
+    match connected {
+        Ok(Ok(connection)) => Ok(connection),
+        Ok(Err(error)) => Err(refusal(&error)),
+        Err(_elapsed) => Err(unreachable(&NO_ANSWER)),
     }
 }
 

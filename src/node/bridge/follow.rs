@@ -14,9 +14,10 @@ use glocal_engine::shared::link::Link;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{AllowedApplied, Control};
 
+use super::allowed::own_macs;
 use super::control_stream::ControlWriter;
 use super::dedicated::TenantConnections;
-use super::{Ended, own_macs};
+use super::ended::Ended;
 use crate::config::{Config, TenantSet};
 use crate::context::Context;
 use crate::context::edge_status::Failure;
@@ -52,18 +53,15 @@ impl<'b> Follower<'b> {
         allowance: Allowance,
         tenants: Option<TenantConnections>,
     ) -> Self {
-        let gossip = Gossip::new(link.edge().name().clone(), context.clock.now());
-        let config = context.config();
-        let holding = Weak::new();
         Self {
             context,
             link,
             connection,
             allowance,
             tenants,
-            gossip,
-            config,
-            holding,
+            gossip: Gossip::new(link.edge().name().clone(), context.clock.now()),
+            config: context.config(),
+            holding: Weak::new(),
             pieces: Vec::new(),
             excused: None,
         }
@@ -109,7 +107,7 @@ impl<'b> Follower<'b> {
         let accepts = self.allowance.accepts();
         loop {
             if self.tenants.as_mut().is_some_and(|tenants| tenants.gather(&accepts)) {
-                self.apply(None).await;
+                self.apply().await;
             }
             if !self.tenants.as_mut().is_some_and(TenantConnections::start) {
                 return;
@@ -130,12 +128,13 @@ impl<'b> Follower<'b> {
         if revision != self.allowance.revision() {
             let own = own_macs(context, self.link, self.connection)?;
             let frames = self.allowance.change(own, context.shared.bundle(), revision);
-            self.apply(None).await;
+            self.apply().await;
             for frame in frames {
                 control.send(&frame.into()).await?;
             }
         }
         self.follow_tenants().await;
+
         let holding = context.reloader.holding();
         let config = context.config();
         let now = context.clock.now();
@@ -163,14 +162,18 @@ impl<'b> Follower<'b> {
         match frame {
             Control::AllowedUpdate(frame) => {
                 if let Some(arrived) = self.allowance.on_update(frame, now)? {
-                    let level = arrived.bundle == context.shared.bundle();
-                    self.apply(level.then_some(())).await;
+                    let mut commands = vec![self.apply_to_connections()];
+                    if arrived.bundle == context.shared.bundle() {
+                        // Records that the peer could not use with another bundle are sent again.
+                        commands.push(Command::Change(Change::PeerHasBundle { edge: self.link.edge().key() }));
+                    }
+                    context.control.apply(commands).await;
                     control.send(&AllowedApplied { generation: arrived.generation }.into()).await?;
                 }
             }
             Control::AllowedApplied(frame) => {
                 if self.allowance.on_applied(&frame) {
-                    self.apply(None).await;
+                    self.apply().await;
                 }
             }
             Control::BundleNotice(notice) => {
@@ -208,8 +211,14 @@ impl<'b> Follower<'b> {
         self.gossip.has_next()
     }
 
-    /// Applies both sets here. With `level`, the peer has our bundle, so records that it could not use before are sent again.
-    async fn apply(&mut self, level: Option<()>) {
+    /// Applies both sets here.
+    async fn apply(&mut self) {
+        let command = self.apply_to_connections();
+        self.context.control.apply(vec![command]).await;
+    }
+
+    /// Applies both sets to the tenants' connections. Returns the command that applies them to the routes.
+    fn apply_to_connections(&mut self) -> Command {
         let edge = self.link.edge().key();
         let mut sends = self.allowance.sends();
         let mut accepts = self.allowance.accepts();
@@ -219,9 +228,7 @@ impl<'b> Follower<'b> {
             sends = tenants.carried(&sends);
             accepts = tenants.carried(&accepts);
         }
-        let mut commands = vec![Command::Change(Change::Edge { edge, sends, accepts, now })];
-        commands.extend(level.map(|()| Command::Change(Change::PeerHasBundle { edge })));
-        self.context.control.apply(commands).await;
+        Command::Change(Change::Edge { edge, sends, accepts, now })
     }
 
     async fn on_arrival(&mut self, arrival: Arrival) {
@@ -269,12 +276,14 @@ impl<'b> Follower<'b> {
     /// Decodes a section. The current head must list it, and the edge must allow its tenant.
     fn on_section(&self, bytes: bytes::Bytes, digest: [u8; 32]) -> Result<Piece, Refused> {
         let holding = self.context.reloader.holding();
-        let piece = section_piece(&holding.signed().head, bytes)
-            .map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?
-            .filter(|piece| piece.digest == digest)
-            .ok_or_else(|| Refused::new(BundleRefusal::Section, "a section that the head does not list"))?;
+        let piece = match section_piece(&holding.signed().head, bytes) {
+            Ok(Some(piece)) if piece.digest == digest => piece,
+            Ok(_) => return Err(Refused::new(BundleRefusal::Section, "a section that the head does not list")),
+            Err(error) => return Err(Refused::new(BundleRefusal::of_file(&error), error)),
+        };
         let edge = self.link.edge().name();
-        if !holding.admits(&piece, edge, configured(self.context, self.link)(&piece.section.tenant)) {
+        let is_configured = configured(self.context, self.link);
+        if !holding.admits(&piece, edge, is_configured(&piece.section.tenant)) {
             return Err(Refused::new(BundleRefusal::Section, format!("a section that edge '{edge}' may not carry")));
         }
         Ok(piece)

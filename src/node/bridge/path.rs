@@ -21,7 +21,7 @@ use quinn::FrameStats;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::Ended;
+use super::ended::Ended;
 use crate::context::edge_status::Failure;
 use crate::os::clock::Clock;
 
@@ -45,7 +45,7 @@ impl Path {
     /// Returns when the peer is dead or half-dead. `on_rtt` is called at each check with the smoothed round-trip time in
     /// microseconds.
     pub(super) async fn watch(&self, clock: Clock, on_rtt: impl Fn(u64)) -> Ended {
-        let mut incarnation = Liveness::new(received(&self.connection.stats().frame_rx), clock.now());
+        let mut liveness = Liveness::new(received(&self.connection.stats().frame_rx), clock.now());
         let mut checks = tokio::time::interval(Duration::from_millis(LIVENESS_CHECK_MS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -54,7 +54,7 @@ impl Path {
             let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
             on_rtt(rtt_micros);
-            if incarnation.is_dead(received(&stats.frame_rx), rtt_micros, now) {
+            if liveness.is_dead(received(&stats.frame_rx), rtt_micros, now) {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }
             let is_stuck = |probes: &Mutex<PathProbes>| probes.lock().is_stuck(stats.udp_tx.bytes, rtt_micros, now);

@@ -9,7 +9,7 @@ use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault, Forgotten, Incom
 use glocal_engine::driver::{Command, Outcome};
 use tokio::task::JoinSet;
 
-use super::Ended;
+use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
 use crate::context::edge_status::Failure;
@@ -22,7 +22,8 @@ const CHUNKS: usize = 48;
 pub(super) async fn run(
     context: &Context,
     connection: &quinn::Connection,
-    (incoming, path): (&Arc<Incoming>, &Arc<Path>),
+    incoming: &Arc<Incoming>,
+    path: &Arc<Path>,
     streams: &mut JoinSet<Ended>,
 ) -> Ended {
     let mut accepted = 0;
@@ -33,7 +34,7 @@ pub(super) async fn run(
                     accepted += 1;
                     streams.spawn(read(context.clone(), stream, Arc::clone(incoming), Arc::clone(path)));
                 }
-                Err(error) => return super::closed(&error),
+                Err(error) => return closed(&error),
             },
             Some(ended) = streams.join_next() => {
                 return ended.unwrap_or_else(|error| Ended::new(Failure::Fault, error));
@@ -56,6 +57,7 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
             Ok(None) => return Ended::new(Failure::Closed, "a data stream has ended"),
             Err(error) => return Ended::new(Failure::Closed, error),
         };
+
         let now = context.clock.now();
         let mut read = Ok(());
         for chunk in chunks.iter_mut().take(count) {
@@ -70,10 +72,15 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
         if read.is_ok() {
             read = reader.catch_up(now, &mut arrivals);
         }
-        arrivals.probes.drain(..).for_each(|id| path.answer(id));
+
+        for id in arrivals.probes.drain(..) {
+            path.answer(id);
+        }
+        // Messages that arrived before a fault are still delivered.
         if let Err(fault) = read.and(carry_out(&context, &incoming, &mut arrivals).await) {
             return Ended::new(Failure::Fault, format!("{}: {fault}", fault.code()));
         }
+        // The next round would not wait, and would keep the other streams and bridges from this thread.
         if count == CHUNKS || reader.is_behind() || arrivals.batch.is_behind() {
             tokio::task::yield_now().await;
         }

@@ -7,7 +7,7 @@
 use glocal_wire::FrameError;
 use glocal_wire::control::{BridgeError, RETIRED_PROBE_KIND};
 
-use super::Ended;
+use super::ended::Ended;
 use crate::context::edge_status::Failure;
 
 /// Returns the reason to end a bridge to an outdated peer.

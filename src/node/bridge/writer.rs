@@ -9,7 +9,7 @@ use glocal_core::limits::{BRIDGE_STREAMS, PATH_PROBE_MS};
 use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};
 
-use super::Ended;
+use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
 use crate::context::edge_status::Failure;
@@ -29,7 +29,7 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
     for _ in 0..BRIDGE_STREAMS {
         match connection.open_uni().await {
             Ok(stream) => streams.push(stream),
-            Err(error) => return super::closed(&error),
+            Err(error) => return closed(&error),
         }
     }
     let mut writer = LaneWriter::default();
@@ -56,8 +56,9 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
         window.apply();
         for mut write in writes {
             let Some(stream) = streams.get_mut(write.stream) else { continue };
-            // A correct peer always reads every stream, because its readers wait for no subscriber.
+            // The write empties the parts, so they are measured first.
             let bytes = write.parts.iter().map(bytes::Bytes::len).sum();
+            // A correct peer always reads every stream, because its readers wait for no subscriber.
             match tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut write.parts)).await {
                 Ok(Ok(())) => path.wrote(write.stream, bytes),
                 Ok(Err(error)) => return Ended::new(Failure::Closed, error),

@@ -196,13 +196,17 @@ impl Rules<'_> {
             if own.is_some() && table.get("peer") == own {
                 self.report_in(table, &path, "peer", "is this node itself");
             }
-            if let Some((lane, queue)) = table.get::<u64>("lane_bytes").zip(table.get::<u64>("queue_bytes"))
+            if let Some(lane) = table.get::<u64>("lane_bytes")
+                && let Some(queue) = table.get::<u64>("queue_bytes")
                 && queue < lane
             {
                 self.report_in(table, &path, "queue_bytes", format!("must be at least lane_bytes, which is {lane}"));
             }
             self.certificates(table, &path);
-            edges.extend(edge(table));
+            // A missing or bad value was reported already.
+            if let Some(edge) = edge(table) {
+                edges.push(edge);
+            }
         }
         Some(edges)
     }
@@ -287,6 +291,7 @@ impl Rules<'_> {
 
     /// Checks that listeners of one transport use different ports. Warns if `ops_listen` is not on loopback.
     fn ports(&mut self) {
+        // For port 0 the system chooses a free one, so it conflicts with no other.
         let port = |key| self.table.integer::<u16>(key).filter(|port| *port != 0);
         let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port"]
             .into_iter()
@@ -408,9 +413,11 @@ fn edge(table: &Table) -> Option<EdgeConfig> {
 }
 
 fn certificate(table: &Table) -> Option<TenantCertificate> {
-    let certificate = table.get("certificate")?;
-    let key = table.get("key")?;
-    Some(TenantCertificate { tenant: table.get("tenant")?, certificate, key })
+    Some(TenantCertificate {
+        tenant: table.get("tenant")?,
+        certificate: table.get("certificate")?,
+        key: table.get("key")?,
+    })
 }
 
 fn own_id(table: &Table) -> Option<NodeId> {

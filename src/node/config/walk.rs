@@ -34,6 +34,7 @@ pub(super) fn walk<'f>(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> (Table, Walker<'f>) {
     let mut env: Vec<(String, String)> = env.into_iter().collect();
+    // The order decides which of two spellings of a variable is reported.
     env.sort();
     let mut walker = Walker { file, problems: parsed.problems, notes: Vec::new() };
     let layers = [
@@ -119,12 +120,15 @@ impl Walker<'_> {
             }
             let source = candidate.source.clone();
             let path = join(parent, &candidate.name);
-            if let Some(reason) = ignored(&candidate.name).filter(|_| parent.is_empty()) {
+            if parent.is_empty()
+                && let Some(reason) = ignored(&candidate.name)
+            {
                 self.note(source, &path, format!("is ignored: {reason}"));
             } else {
                 self.report(source, &path, unknown(keys, parent.is_empty(), candidate));
             }
         }
+
         let mut slots = BTreeMap::new();
         for key in keys {
             let mut slot = None;

@@ -81,8 +81,8 @@ impl AttachPoint {
 
     /// Waits until the bridge admits a connection. The bridge answers every request, unless it has ended.
     pub(crate) async fn admit(&self, tenant: TenantKey, number: u64) -> Result<Admission, AttachRefusal> {
-        let (go, admitted) = oneshot::channel();
-        self.send(Event::Attach(Attach { tenant, number, go })).await;
+        let (answer, admitted) = oneshot::channel();
+        self.send(Event::Attach(Attach { tenant, number, answer })).await;
         admitted.await.unwrap_or(Err(AttachRefusal::NoBridge))
     }
 }
@@ -101,7 +101,7 @@ pub(crate) struct Attach {
     pub(crate) tenant: TenantKey,
     /// A higher number is newer.
     pub(crate) number: u64,
-    pub(crate) go: oneshot::Sender<Result<Admission, AttachRefusal>>,
+    pub(crate) answer: oneshot::Sender<Result<Admission, AttachRefusal>>,
 }
 
 /// Admission of a connection.

@@ -81,8 +81,7 @@ impl State {
     pub(crate) fn fail(&mut self, failure: Failure, detail: &str, now: Time) -> bool {
         let is_new = self.failure != Some(failure);
         let since = if is_new { now } else { self.since };
-        let detail = detail.to_owned();
-        *self = Self { failure: Some(failure), detail, since, ups: self.ups, ..Self::default() };
+        *self = Self { failure: Some(failure), detail: detail.to_owned(), since, ups: self.ups, ..Self::default() };
         is_new
     }
 }

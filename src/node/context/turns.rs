@@ -66,9 +66,12 @@ impl Turns {
 
     /// Runs the task of a new connection in turns. Unknown clients are charged together until the task calls [`pay_as`].
     pub(crate) fn run<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
-        let turns = self.clone();
-        let state = AtomicU8::new(IDLE);
-        let connection = Arc::new(Connection { turns, state, tenant: OnceLock::new(), task: Mutex::new(None) });
+        let connection = Arc::new(Connection {
+            turns: self.clone(),
+            state: AtomicU8::new(IDLE),
+            tenant: OnceLock::new(),
+            task: Mutex::new(None),
+        });
         let waker = Waker::from(Arc::clone(&connection));
         InTurns { task: Box::pin(CONNECTION.scope(Arc::clone(&connection), task)), connection, waker }
     }
@@ -90,7 +93,9 @@ impl Turns {
         drop(order);
         for connection in admitted {
             let task = connection.task.lock().clone();
-            task.iter().for_each(Waker::wake_by_ref);
+            if let Some(task) = task {
+                task.wake_by_ref();
+            }
         }
     }
 }
@@ -105,9 +110,10 @@ pub(crate) fn pay_as(tenant: &Arc<Tenant>) {
 pub(crate) async fn pause() {
     let mut is_over = false;
     poll_fn(|cx| {
-        if std::mem::replace(&mut is_over, true) {
+        if is_over {
             return Poll::Ready(());
         }
+        is_over = true;
         cx.waker().wake_by_ref();
         Poll::Pending
     })
@@ -161,7 +167,11 @@ impl Wake for Connection {
             if self.step(IDLE, QUEUED) {
                 return self.turns.change(|order| order.wait(self.payer(), Arc::clone(self)));
             }
-            if self.step(RUNNING, WOKEN) || !matches!(self.state.load(Ordering::Acquire), IDLE | RUNNING) {
+            if self.step(RUNNING, WOKEN) {
+                return;
+            }
+            // The turn may have ended between the two steps. In every other state, the connection runs again anyway or has ended.
+            if !matches!(self.state.load(Ordering::Acquire), IDLE | RUNNING) {
                 return;
             }
         }
@@ -205,6 +215,7 @@ impl<F: Future> Future for InTurns<F> {
         }
         let admitted = this.connection.payer();
         let watch = Stopwatch::start();
+        // If the task panics, the turn is dropped with `has_ended` still set.
         let mut turn = Turn { connection: &this.connection, admitted, watch, has_ended: true };
         let polled = this.task.as_mut().poll(&mut Context::from_waker(&this.waker));
         turn.has_ended = polled.is_ready();

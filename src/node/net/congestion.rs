@@ -24,8 +24,7 @@ impl ControllerFactory for Controllers {
         let cubic = Cubic::new(Arc::new(CubicConfig::default()), now, current_mtu);
         let window = SendWindow::new(u64::from(current_mtu));
         let below = Below { window: AtomicU64::new(window.window()), ..Below::default() };
-        let since = now;
-        Box::new(Bounded { cubic, window, since, delivered: 0, rtt_micros: u64::MAX, below: Arc::new(below) })
+        Box::new(Bounded { cubic, window, since: now, delivered: 0, rtt_micros: u64::MAX, below: Arc::new(below) })
     }
 }
 

@@ -106,13 +106,13 @@ impl Place {
         self.peer.has_answered.store(true, Ordering::Relaxed);
     }
 
-    /// Runs one step of the handshake for at most `patience`.
+    /// Runs one step of the handshake for at most `timeout`.
     ///
     /// # Errors
     /// [`Unfinished`] if the step was dropped.
-    pub(crate) async fn step<F: Future>(&self, patience: Duration, step: F) -> Result<F::Output, Unfinished> {
+    pub(crate) async fn step<F: Future>(&self, timeout: Duration, step: F) -> Result<F::Output, Unfinished> {
         let step = Step { place: self, step: pin!(step) };
-        tokio::time::timeout(patience, step).await.unwrap_or(Err(Unfinished::Late))
+        tokio::time::timeout(timeout, step).await.unwrap_or(Err(Unfinished::Late))
     }
 }
 
@@ -147,8 +147,8 @@ impl Peer {
 
     fn idle_from(&self) -> Option<Time> {
         let since = self.waits_since.load(Ordering::Relaxed);
-        let patience_ms = if self.has_answered.load(Ordering::Relaxed) { HANDSHAKE_ANSWER_MS } else { 0 };
-        (since > POLLED).then(|| Time(since).plus_millis(patience_ms))
+        let grace_ms = if self.has_answered.load(Ordering::Relaxed) { HANDSHAKE_ANSWER_MS } else { 0 };
+        (since > POLLED).then(|| Time(since).plus_millis(grace_ms))
     }
 
     fn displace(&self) {

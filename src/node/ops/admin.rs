@@ -6,7 +6,7 @@
 pub mod streams;
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,6 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-use crate::config::SOCKET;
 use crate::context::Context;
 use crate::ops::reports;
 
@@ -28,20 +27,17 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// Opens the socket. Replaces a socket file on which no process listens.
 ///
 /// # Errors
-/// The path and the cause. If the address is in use, another node runs on this directory.
-pub fn bind(state_dir: &Path) -> Result<(UnixListener, PathBuf), (PathBuf, std::io::Error)> {
-    let path = state_dir.join(SOCKET);
-    let failed = |error| (path.clone(), error);
-    if std::os::unix::net::UnixStream::connect(&path).is_ok() {
-        let error = std::io::Error::new(std::io::ErrorKind::AddrInUse, "another node uses this state_dir");
-        return Err(failed(error));
+/// The system's error. If the address is in use, another node runs on this directory.
+pub fn bind(path: &Path) -> std::io::Result<UnixListener> {
+    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another node uses this state_dir"));
     }
     if path.exists() {
-        std::fs::remove_file(&path).map_err(failed)?;
+        std::fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(&path).map_err(failed)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
-    Ok((listener, path))
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
 }
 
 /// Answers requests until the node ends.
@@ -53,6 +49,7 @@ pub async fn serve(context: Context, listener: UnixListener) {
             () = context.stop.cancelled() => return,
         };
         let Ok((stream, _)) = accepted else {
+            // An error such as a lack of file descriptors would return at once, again and again.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };

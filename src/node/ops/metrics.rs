@@ -31,14 +31,17 @@ use crate::reload::awaited;
 /// The formatter's error, which a string never causes.
 pub(crate) fn render(context: &Context, streams: Figures) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
-    registry.register_collector(Box::new(NodeCollector(context.clone(), streams)));
+    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
 }
 
 #[derive(Debug)]
-struct NodeCollector(Context, Figures);
+struct NodeCollector {
+    context: Context,
+    streams: Figures,
+}
 
 type Labels = Vec<(&'static str, String)>;
 type Samples = Vec<(Labels, u64)>;
@@ -75,8 +78,8 @@ impl Collector for NodeCollector {
 
 impl NodeCollector {
     fn node(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let context = &self.0;
-        let node = &self.0.counters;
+        let context = &self.context;
+        let node = &self.context.counters;
         gauges(e, "sessions", "Open sessions", one(node.sessions.value() as u64))?;
         let places = context.descriptors.places();
         gauges(e, "sessions_max", "Maximum sessions with the limit of file descriptors", one(places.sessions as u64))?;
@@ -93,6 +96,12 @@ impl NodeCollector {
         let incarnations = one(node.incarnations_exceeded.value());
         counters(e, "lives_exceeded", "Later incarnations of this broker that it had to replace", incarnations)?;
         counters(e, "duplicate_nodes", "Bridges refused because another broker has the same name", duplicates)?;
+        self.trust(e)
+    }
+
+    /// Adds the metrics of the bundle and of certificates.
+    fn trust(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let context = &self.context;
         let trust = context.trust();
         let head = trust.bundle().head();
         gauges(e, "bundle_version", "Version of the bundle in force", one(head.version))?;
@@ -128,8 +137,8 @@ impl NodeCollector {
 
     /// Adds the sums over all tenants whose home this broker is.
     fn streams(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let streams = &self.0.streams;
-        let Figures { totals, faults } = self.1;
+        let streams = &self.context.streams;
+        let Figures { totals, faults } = self.streams;
         gauges(e, "streams", "Stored streams", one(totals.streams))?;
         gauges(e, "stream_consumers", "Consumers of streams", one(totals.consumers))?;
         gauges(e, "stream_messages", "Stored messages", one(totals.messages))?;
@@ -155,7 +164,7 @@ impl NodeCollector {
     }
 
     fn resigner(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let Some(resigner) = self.0.reloader.resigner() else { return Ok(()) };
+        let Some(resigner) = self.context.reloader.resigner() else { return Ok(()) };
         counters(e, "bundle_resigned", "Bundles that this node has renewed", one(resigner.signed.value()))?;
         let failures = resigner.failures().map(|(code, count)| (vec![("reason", code.to_owned())], count));
         counters(e, "bundle_resign_failures", "Failed renewals of the bundle", happened(failures))?;
@@ -164,7 +173,7 @@ impl NodeCollector {
     }
 
     fn edges(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let context = &self.0;
+        let context = &self.context;
         let edges = context.edges.list();
         let each = |value: &dyn Fn(&EdgeStatus) -> u64| -> Samples {
             let label = |s: &EdgeStatus| vec![("edge", s.edge().name().to_string())];
@@ -212,7 +221,7 @@ impl NodeCollector {
 
     /// Adds the metrics of tenants' connections on dedicated edges.
     fn tenant_connections(&self, e: &mut DescriptorEncoder<'_>, edges: &[Arc<EdgeStatus>]) -> fmt::Result {
-        let tenants = self.0.shared.tenants();
+        let tenants = self.context.shared.tenants();
         let up = edges.iter().flat_map(|status| {
             status.tenants().into_iter().filter_map(|(key, state)| {
                 let tenant = tenants.by_key(key)?.id().to_string();
@@ -220,7 +229,7 @@ impl NodeCollector {
             })
         });
         gauges(e, "edge_tenant_up", "1 if the tenant's dedicated connection is up, else 0", up.collect())?;
-        let ever = self.0.edges.list_ever();
+        let ever = self.context.edges.list_ever();
         let of = |value: fn(&EdgeStatus) -> u64| -> Samples {
             let dedicated = ever.iter().filter(|status| status.edge().is_dedicated() || value(status) > 0);
             summed(dedicated.map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
@@ -229,13 +238,13 @@ impl NodeCollector {
         let failures = of(|s| s.tenant_failures.value());
         counters(e, "edge_tenant_ups", "Dedicated connections of tenants that came up", ups)?;
         counters(e, "edge_tenant_failures", "Dedicated connections of tenants that ended or failed", failures)?;
-        let refused = AttachRefusal::ALL.iter().zip(&self.0.counters.attaches_refused);
+        let refused = AttachRefusal::ALL.iter().zip(&self.context.counters.attaches_refused);
         let refused = refused.map(|(reason, count)| (vec![("reason", reason.code().to_owned())], count.value()));
         counters(e, "attaches_refused", "Refused dedicated connections of tenants", happened(refused))
     }
 
     fn memory(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let tenants = self.0.shared.tenants();
+        let tenants = self.context.shared.tenants();
         let bounds = tenants.memory().bounds();
         let used = one(tenants.memory().used() as u64);
         gauges(e, "memory_used_bytes", "Memory of queued messages", used)?;
@@ -266,45 +275,27 @@ impl NodeCollector {
             ("unmatched", "Messages without a subscriber in the mesh", |c| &c.unmatched),
             ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| &c.lost),
         ];
-        let tenants = self.0.shared.tenants();
+        let tenants = self.context.shared.tenants();
         let tenants: Vec<_> = tenants.iter_ever().collect();
         let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
         for (name, help, read) in families {
-            let samples = tenants.iter().flat_map(|t| {
-                let values = Class::ALL.map(|class| (class, read(t.counters().class(class)).value()));
-                values.into_iter().filter(|(_, value)| *value > 0).map(|(class, value)| (class_labels(t, class), value))
-            });
-            counters(e, name, help, samples.collect())?;
+            let mut samples = Vec::new();
+            for tenant in &tenants {
+                for class in Class::ALL {
+                    let value = read(tenant.counters().class(class)).value();
+                    if value > 0 {
+                        samples.push((class_labels(tenant, class), value));
+                    }
+                }
+            }
+            counters(e, name, help, samples)?;
         }
         let published = each(|t| t.counters().foreign_published.value());
         counters(e, "foreign_published", "Messages accepted from other tenants: grants and superusers", published)?;
         let subscribed = each(|t| t.counters().foreign_subscribed.value());
         counters(e, "foreign_subscribed", "Subscriptions of other tenants: grants and superusers", subscribed)?;
-        let dropped = tenants.iter().flat_map(|t| {
-            Class::ALL.into_iter().flat_map(move |class| {
-                DropReason::ALL.iter().filter(move |reason| t.counters().class(class).drops(**reason) > 0).map(
-                    move |reason| {
-                        let mut labels = class_labels(t, class);
-                        labels.push(("reason", reason.code().to_owned()));
-                        (labels, t.counters().class(class).drops(*reason))
-                    },
-                )
-            })
-        });
-        counters(e, "dropped", "Accepted messages that this broker dropped", dropped.collect())?;
-        let denied = tenants.iter().flat_map(|t| {
-            [Access::Read, Access::Write].into_iter().flat_map(move |access| {
-                Deny::ALL.iter().filter(move |reason| t.counters().denials(access, **reason) > 0).map(move |reason| {
-                    let labels = vec![
-                        ("tenant", t.id().to_string()),
-                        ("access", access.as_str().to_lowercase()),
-                        ("reason", reason.code().to_owned()),
-                    ];
-                    (labels, t.counters().denials(access, *reason))
-                })
-            })
-        });
-        counters(e, "denied", "Operations refused by policy", denied.collect())?;
+        counters(e, "dropped", "Accepted messages that this broker dropped", dropped(&tenants))?;
+        counters(e, "denied", "Operations refused by policy", denied(&tenants))?;
         counters(e, "withheld", "Copies that a subscriber may not read", withheld(&tenants))
     }
 }
@@ -312,6 +303,43 @@ impl NodeCollector {
 /// Labels for every counter of 100,000 tenants would take seconds, so zeros are skipped first.
 fn of_tenants(tenants: &[&Arc<Tenant>], read: fn(&Tenant) -> u64) -> Samples {
     tenants.iter().filter(|t| read(t) > 0).map(|t| (vec![("tenant", t.id().to_string())], read(t))).collect()
+}
+
+fn dropped(tenants: &[&Arc<Tenant>]) -> Samples {
+    let mut samples = Vec::new();
+    for tenant in tenants {
+        for class in Class::ALL {
+            for reason in DropReason::ALL {
+                let messages = tenant.counters().class(class).drops(*reason);
+                if messages > 0 {
+                    let mut labels = class_labels(tenant, class);
+                    labels.push(("reason", reason.code().to_owned()));
+                    samples.push((labels, messages));
+                }
+            }
+        }
+    }
+    samples
+}
+
+fn denied(tenants: &[&Arc<Tenant>]) -> Samples {
+    let mut samples = Vec::new();
+    for tenant in tenants {
+        for access in [Access::Read, Access::Write] {
+            for reason in Deny::ALL {
+                let operations = tenant.counters().denials(access, *reason);
+                if operations > 0 {
+                    let labels = vec![
+                        ("tenant", tenant.id().to_string()),
+                        ("access", access.as_str().to_lowercase()),
+                        ("reason", reason.code().to_owned()),
+                    ];
+                    samples.push((labels, operations));
+                }
+            }
+        }
+    }
+    samples
 }
 
 fn withheld(tenants: &[&Arc<Tenant>]) -> Samples {

@@ -25,7 +25,7 @@ use crate::reload::awaited;
 use crate::trust::unix_now;
 
 /// Time for which a report waits for the task of the home. It is well below the deadline of the request.
-const HOME_PATIENCE: Duration = Duration::from_secs(1);
+const HOME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the tenants that a report may contain.
 fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tenant>> {
@@ -92,7 +92,7 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
 }
 
 async fn refused_streams(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<String> {
-    let mut lines = tokio::time::timeout(HOME_PATIENCE, context.streams.refusals()).await.unwrap_or_default();
+    let mut lines = tokio::time::timeout(HOME_TIMEOUT, context.streams.refusals()).await.unwrap_or_default();
     if let Some(tenant) = permit.tenant() {
         let start = format!("streams of '{}':", tenant.id());
         lines.retain(|line| line.starts_with(&start));
@@ -217,27 +217,28 @@ fn tenant_report(tenant: &Tenant, remote_filters: usize, present: usize) -> Opti
     let denied: u64 = [Access::Read, Access::Write].into_iter().flat_map(denials).sum();
     let classes: Vec<_> = Class::ALL.into_iter().filter_map(|class| class_report(tenant, class)).collect();
     let filters = tenant.table().filters();
-    (filters > 0 || denied > 0 || !classes.is_empty()).then(|| {
-        json!({
-            "tenant": tenant.id().to_string(),
-            // Filters in the tenant's table, local and remote.
-            "filters": filters,
-            // Filters from other brokers. They are known while a local session publishes.
-            "remote_filters": remote_filters,
-            // Other brokers with subscribers.
-            "present": present,
-            "denied": denied,
-            // Rate limits for the tenant and its sessions, from bundle and configuration.
-            "limits": tenant.ingress().limits().to_string(),
-            // Weight of the tenant on every edge, then the weights of its classes, and its caps.
-            "weight": tenant.section().weight,
-            "edge_terms": tenant.section().terms.to_string(),
-            // Queued bytes that are charged to the tenant, and their limit: the lower one of bundle and configuration.
-            "memory_used_bytes": tenant.memory().used(),
-            "memory_bytes_max": tenant.memory().max(),
-            "classes": classes,
-        })
-    })
+    if filters == 0 && denied == 0 && classes.is_empty() {
+        return None;
+    }
+    Some(json!({
+        "tenant": tenant.id().to_string(),
+        // Filters in the tenant's table, local and remote.
+        "filters": filters,
+        // Filters from other brokers. They are known while a local session publishes.
+        "remote_filters": remote_filters,
+        // Other brokers with subscribers.
+        "present": present,
+        "denied": denied,
+        // Rate limits for the tenant and its sessions, from bundle and configuration.
+        "limits": tenant.ingress().limits().to_string(),
+        // Weight of the tenant on every edge, then the weights of its classes, and its caps.
+        "weight": tenant.section().weight,
+        "edge_terms": tenant.section().terms.to_string(),
+        // Queued bytes that are charged to the tenant, and their limit: the lower one of bundle and configuration.
+        "memory_used_bytes": tenant.memory().used(),
+        "memory_bytes_max": tenant.memory().max(),
+        "classes": classes,
+    }))
 }
 
 /// Returns the counters of one class of a tenant, unless all are zero.
@@ -249,20 +250,21 @@ fn class_report(tenant: &Tenant, class: Class) -> Option<Value> {
     let delivered = counters.written.value();
     let relayed_out = counters.relayed_out.value();
     let relayed_in = counters.relayed_in.value();
-    (published + delivered + relayed_out + relayed_in + dropped > 0).then(|| {
-        json!({
-            "class": class.as_str(),
-            // Messages accepted from local clients, and copies written to local sessions.
-            "published": published,
-            "delivered": delivered,
-            // Copies made for other brokers, also if a lane has lost them, and copies received from other brokers.
-            "relayed_out": relayed_out,
-            "relayed_in": relayed_in,
-            // Copies lost here: the drops, except copies that are sent again.
-            "dropped": dropped,
-            "drops": drops.map(|(reason, n)| (reason.code(), n)).collect::<Vec<_>>(),
-        })
-    })
+    if published + delivered + relayed_out + relayed_in + dropped == 0 {
+        return None;
+    }
+    Some(json!({
+        "class": class.as_str(),
+        // Messages accepted from local clients, and copies written to local sessions.
+        "published": published,
+        "delivered": delivered,
+        // Copies made for other brokers, also if a lane has lost them, and copies received from other brokers.
+        "relayed_out": relayed_out,
+        "relayed_in": relayed_in,
+        // Copies lost here: the drops, except copies that are sent again.
+        "dropped": dropped,
+        "drops": drops.map(|(reason, n)| (reason.code(), n)).collect::<Vec<_>>(),
+    }))
 }
 
 /// Returns the report about edges and unacknowledged messages.
@@ -390,7 +392,7 @@ fn windows(context: &Context, tenant: &Tenant) -> Vec<Value> {
     let shared = &context.shared;
     let table = tenant.table();
     let brokers = shared.brokers();
-    let report = |key: TenantKey, (class, window): (Class, Snapshot)| {
+    let report = |key: TenantKey, class: Class, window: Snapshot| {
         json!({
             "tenant": tenant.id().to_string(),
             "class": class.as_str(),
@@ -408,8 +410,13 @@ fn windows(context: &Context, tenant: &Tenant) -> Vec<Value> {
             "oldest_ms": window.oldest_micros / 1000,
         })
     };
-    let of = |key| shared.reliable.windows(key, context.clock.now()).into_iter().map(move |window| (key, window));
-    tenant.key().both().into_iter().flat_map(of).map(|(key, window)| report(key, window)).collect()
+    let mut reports = Vec::new();
+    for key in tenant.key().both() {
+        for (class, window) in shared.reliable.windows(key, context.clock.now()) {
+            reports.push(report(key, class, window));
+        }
+    }
+    reports
 }
 
 /// Returns the edges of the fabric and the routes of the tenants, as this node knows them.

@@ -83,7 +83,8 @@ pub fn finish() {
     let mut since = began;
     while MARKS.load(Ordering::Relaxed) == before {
         let now = WRITES.load(Ordering::Relaxed);
-        if std::mem::replace(&mut writes, now) != now {
+        if now != writes {
+            writes = now;
             since = Instant::now();
         }
         let has_stalled = since.elapsed() > Duration::from_millis(LOG_STALL_MS_MAX);

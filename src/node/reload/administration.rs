@@ -46,7 +46,8 @@ fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
 impl Reloader {
     /// Opens the missing desks, and signs the changes that wait.
     pub(crate) async fn administer(&self, context: &Context) {
-        let (Some(resigner), now) = (self.resigner(), context.clock.now()) else { return };
+        let Some(resigner) = self.resigner() else { return };
+        let now = context.clock.now();
         if now < Time::from_millis(TENANT_CHANGES_SETTLE_MS) {
             return;
         }
@@ -107,7 +108,9 @@ impl Reloader {
         let now = unix_now();
         let next = successor(&held.raw.node, &held.holding.signed().head, &state, now);
         let mut next = next.map_err(|hold| hold.to_string())?;
-        changes.iter().for_each(|(old, piece)| next.replace(old, piece.digest));
+        for (old, piece) in &changes {
+            next.replace(old, piece.digest);
+        }
         let signed = held.sign(context, &resigner.signer, next, now).map_err(|error| error.to_string())?;
         let pieces = changes.into_iter().map(|(_, piece)| piece).collect();
         let result = held.offer(context, signed, pieces, false).await;
@@ -122,8 +125,8 @@ impl Held {
         let section = self.holding.bundle().changed(administrator, change, unix_now());
         let section = section.map_err(|refusal| refusal.to_string())?;
         let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.part() };
-        let bytes =
-            encode_answer(&Ok(answer)).and_then(|_| encode_section(&section)).map_err(|error| error.to_string())?;
+        encode_answer(&Ok(answer)).map_err(|error| error.to_string())?;
+        let bytes = encode_section(&section).map_err(|error| error.to_string())?;
         Ok(Piece { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
     }
 }

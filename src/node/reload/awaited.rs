@@ -60,7 +60,15 @@ pub fn awaited(context: &Context) -> Vec<AwaitedSection> {
 
 /// Logs awaited sections: each once, and once more when the old section has ended.
 #[derive(Debug, Default)]
-pub(super) struct Notices(BTreeSet<(String, bool)>);
+pub(super) struct Notices {
+    logged: BTreeSet<Notice>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Notice {
+    tenant: String,
+    in_force: bool,
+}
 
 impl Notices {
     pub(super) fn look(&mut self, context: &Context) {
@@ -69,8 +77,8 @@ impl Notices {
         // Most sections arrive within a second after their head.
         let is_late = |of: &&AwaitedSection| now >= of.until - BUNDLE_AWAIT_SECONDS_MAX + BUNDLE_AWAIT_NOTICE_SECONDS;
         let late: Vec<_> = sections.iter().filter(is_late).collect();
-        let key = |of: &AwaitedSection| (of.tenant.clone(), of.in_force);
-        let new: Vec<_> = late.iter().filter(|of| !self.0.contains(&key(of))).collect();
+        let key = |of: &AwaitedSection| Notice { tenant: of.tenant.clone(), in_force: of.in_force };
+        let new: Vec<_> = late.iter().filter(|of| !self.logged.contains(&key(of))).collect();
         if let Some(first) = new.first() {
             let named = new.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let count = new.len();
@@ -78,6 +86,6 @@ impl Notices {
             let tenant = &first.tenant;
             tracing::warn!(count, %tenant, "the bundle in force has newer sections that have not arrived: {named}{more}");
         }
-        self.0 = late.into_iter().map(key).collect();
+        self.logged = late.into_iter().map(key).collect();
     }
 }

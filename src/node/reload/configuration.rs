@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use glocal_core::name::Label;
 use serde::Serialize;
 
-use super::names;
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
 use crate::context::reloader::{CONFIGURATION, Refused, Reloader};
@@ -62,6 +62,8 @@ impl Reloader {
         if trust.identity().chain() != before.identity().chain() {
             report.changed.push(format!("node_certificate renewed, expires {}", trust.identity_ends()));
         }
+
+        // Outdated files are added afterwards, because another attempt would not help them.
         self.pending.end_attempt(report.refused.clone(), context.clock.now());
         self.pending.set_restart(&report.restart);
         report.refused.append(&mut report.outdated);
@@ -90,8 +92,10 @@ impl Reloader {
         let new = match Config::load(&held.raw.file, overrides, config::environment()) {
             Ok(loaded) => Arc::new(loaded.config),
             Err(errors) => {
-                let errors = errors.to_string();
-                return errors.lines().for_each(|line| self.refuse(report, "configuration", line.to_owned()));
+                for line in errors.to_string().lines() {
+                    self.refuse(report, "configuration", line.to_owned());
+                }
+                return;
             }
         };
         report.restart = changed(FIXED, &held.raw, &new).collect();
@@ -115,12 +119,14 @@ impl Reloader {
         let before = context.shared.bundle();
         let outcome = self.read_bundle_file(context).await;
         if outcome.has_changed {
-            let now = context.shared.bundle();
-            report.changed.push(if now == before {
-                format!("sections of bundle {}.{}", now.0, now.1)
+            let after = context.shared.bundle();
+            let show = |(epoch, version): (u64, u64)| format!("{epoch}.{version}");
+            let line = if after == before {
+                format!("sections of bundle {}", show(after))
             } else {
-                format!("bundle {}.{} -> {}.{}", before.0, before.1, now.0, now.1)
-            });
+                format!("bundle {} -> {}", show(before), show(after))
+            };
+            report.changed.push(line);
         }
         if let Some(Refused { reason, text }) = outcome.refused {
             let list = if reason.may_pass() { &mut report.refused } else { &mut report.outdated };
@@ -213,15 +219,25 @@ fn changes(old: &Config, new: &Config) -> Vec<String> {
     }
     let before = names(&old.edges);
     let after = names(&new.edges);
-    lines.extend(after.iter().filter(|name| !before.contains(name)).map(|name| format!("edge '{name}' added")));
-    lines.extend(before.iter().filter(|name| !after.contains(name)).map(|name| format!("edge '{name}' removed")));
+    for name in after.iter().filter(|name| !before.contains(name)) {
+        lines.push(format!("edge '{name}' added"));
+    }
+    for name in before.iter().filter(|name| !after.contains(name)) {
+        lines.push(format!("edge '{name}' removed"));
+    }
     for edge in &new.edges {
+        // An edge that has only moved within the file is unchanged.
         let same = |before: &EdgeConfig| EdgeConfig { line: edge.line, ..before.clone() } == *edge;
         if old.edges.iter().any(|before| before.name == edge.name && !same(before)) {
             lines.push(format!("edge '{}' changed", edge.name));
         }
     }
     lines
+}
+
+/// Returns the names of the edges, for reports.
+fn names(edges: &[EdgeConfig]) -> Vec<&Label> {
+    edges.iter().map(|edge| &edge.name).collect()
 }
 
 #[cfg(test)]

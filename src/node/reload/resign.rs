@@ -81,7 +81,7 @@ impl Held {
         next: Head,
         now: UnixTime,
     ) -> Result<SignedHead, Failed> {
-        let fault = |fault| move |error: &dyn std::fmt::Display| Failed::Fault(fault, error.to_string());
+        let unverified = |error: &dyn std::fmt::Display| Failed::Fault(Fault::Unverified, error.to_string());
         let signed = self.holding.signed();
         let trust = context.trust();
         let roots = trust.configured_roots();
@@ -90,13 +90,14 @@ impl Held {
             head: signed.bytes.clone(),
             signature: signed.signature.clone(),
         };
-        let unverified = fault(Fault::Unverified);
         let verified = self.verify(in_force, roots, now).map_err(|error| unverified(&error))?;
         if verified.digest != signed.digest || verified.head != signed.head {
             return Err(unverified(&"the bundle in force differs from the verified bundle"));
         }
+
+        // A crash after the signature must not lead to a second bundle with this version.
         let set = state::set_version_aside(&self.raw.state_dir, next.epoch, next.version);
-        set.map_err(|error| fault(Fault::State)(&error))?;
+        set.map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
         let unsigned = signer.sign(&next).map_err(|error| unverified(&error))?;
         let made = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;
         if made.head != next {

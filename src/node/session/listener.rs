@@ -87,14 +87,14 @@ fn refused(context: &Context, place: &Place, reason: Deny) {
     }
 }
 
-/// Performs the TLS handshake within `patience`, and identifies the client. The negotiated protocol must be `alpn`. Returns
+/// Performs the TLS handshake within `timeout`, and identifies the client. The negotiated protocol must be `alpn`. Returns
 /// `None` if this fails.
 async fn tls_handshake(
     context: &Context,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
     place: &Place,
-    patience: Duration,
+    timeout: Duration,
     alpn: Option<&[u8]>,
 ) -> Option<(TlsStream, PeerChain, Arc<Principal>)> {
     let handshake = async {
@@ -108,10 +108,14 @@ async fn tls_handshake(
             }
         })
     };
-    let stream = Box::new(completed(context, place, place.step(patience, handshake).await)?);
-    let chain = PeerChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default());
-    let negotiated = require_alpn(stream.get_ref().1.alpn_protocol(), alpn);
-    negotiated.inspect_err(|reason| refused(context, place, *reason)).ok()?;
+    let stream = Box::new(completed(context, place, place.step(timeout, handshake).await)?);
+
+    let (_, tls) = stream.get_ref();
+    let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
+    if let Err(reason) = require_alpn(tls.alpn_protocol(), alpn) {
+        refused(context, place, reason);
+        return None;
+    }
     let principal = identify(context, place, &chain).ok()?;
     Some((stream, chain, principal))
 }
@@ -132,8 +136,8 @@ pub(crate) async fn serve_tcp(
 
 async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
     let began = context.clock.now();
-    let patience = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, patience, Some(ALPN_NATIVE)).await;
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_NATIVE)).await;
     let Some((stream, chain, principal)) = client else { return };
     let machine = native(&context, principal, &place);
     session::run(context, stream, machine, chain, place, began, 0).await;
@@ -183,9 +187,10 @@ fn widen(context: &Context, connection: &quinn::Connection, principal: &Principa
     let receive = NATIVE_WINDOW_BYTES;
     let send = NATIVE_SEND_WINDOW_BYTES;
     let bytes = (receive as usize + send as usize).saturating_sub(QUIC_SESSION_RESERVED_BYTES);
-    memory.add_spare(bytes).then(|| {
-        connection.set_receive_window(receive.into());
-        connection.set_send_window(send.into());
-        memory
-    })
+    if !memory.add_spare(bytes) {
+        return None;
+    }
+    connection.set_receive_window(receive.into());
+    connection.set_send_window(send.into());
+    Some(memory)
 }

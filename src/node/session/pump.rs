@@ -16,7 +16,7 @@ use glocal_core::quota::memory::{Account as Memory, Reserved};
 use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::read_buffer::{LARGE_READ_BYTES, ReadBuffer};
+use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
 use crate::context::polling::{BusyPolls, Polling};
 use crate::net::read_ahead::Transport;
 use crate::os::clock::Clock;
@@ -120,7 +120,10 @@ impl<S: Transport> Pump<S> {
 
     /// Switches to large buffers if the tenant has spare memory, or back to small ones.
     pub(super) fn enlarge(&mut self, is_large: bool, buffer: &mut ReadBuffer) {
-        let Some(spare) = self.spare.as_mut().filter(|_| self.is_large != is_large) else { return };
+        if self.is_large == is_large {
+            return;
+        }
+        let Some(spare) = &mut self.spare else { return };
         let is_changed = if is_large { spare.add_spare(LARGE_BYTES) } else { buffer.is_empty() && spare.resize(0) };
         if is_changed {
             self.is_large = is_large;
@@ -179,12 +182,15 @@ impl<S: Transport> Pump<S> {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) | Poll::Pending => {}
             }
-            if !std::mem::replace(&mut self.blocked, !self.out.is_empty()) && self.blocked {
+            let was_blocked = self.blocked;
+            self.blocked = !self.out.is_empty();
+            if self.blocked && !was_blocked {
                 return Poll::Ready(Ok(Event::Blocked));
             }
             if port.is_some_and(|port| port.take_retry() || port.credit().is_some()) {
                 return Poll::Ready(Ok(Event::Retry));
             }
+
             let owes_answers = |port: &SessionHandle| port.inbox().with(|lanes| lanes.owes_answers(clock.now()));
             let read = match doing {
                 // The task wakes when the client has read some of these answers.
@@ -206,17 +212,19 @@ impl<S: Transport> Pump<S> {
         if let Some(error) = self.failed.take() {
             return Poll::Ready(Err(error));
         }
-        Poll::Ready(match std::task::ready!(buffer.poll_fill(cx, &mut self.stream)) {
-            (0, _, None) => Ok(Event::Closed),
-            (0, _, Some(error)) => Err(error),
-            (_, full, failed) => {
-                self.failed = failed;
-                if full {
-                    self.enlarge(true, buffer);
-                }
-                Ok(Event::Read { full })
-            }
-        })
+        let Filled { read, full, error } = std::task::ready!(buffer.poll_fill(cx, &mut self.stream));
+        if read == 0 {
+            return Poll::Ready(match error {
+                Some(error) => Err(error),
+                None => Ok(Event::Closed),
+            });
+        }
+        // The bytes before an error are processed first.
+        self.failed = error;
+        if full {
+            self.enlarge(true, buffer);
+        }
+        Poll::Ready(Ok(Event::Read { full }))
     }
 
     /// Writes until the stream is blocked, the lanes are empty or the turn is over. Each of these wakes the task later,
@@ -232,6 +240,7 @@ impl<S: Transport> Pump<S> {
         loop {
             if self.out.is_empty() {
                 if writes == TURN_WRITES_MAX {
+                    // The lanes may have more, but they do not wake the task for it.
                     cx.waker().wake_by_ref();
                     return self.poll_flush(cx);
                 }
@@ -255,6 +264,7 @@ impl<S: Transport> Pump<S> {
                     Poll::Ready(None) | Poll::Pending => return self.poll_flush(cx),
                 }
             }
+
             let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
             let mut used = 0;
             for (slot, part) in slices.iter_mut().zip(&self.out) {
@@ -290,7 +300,9 @@ impl<S: Transport> Pump<S> {
     }
 
     fn consume(&mut self, mut written: usize) {
-        while let Some(front) = self.out.front_mut().filter(|_| written > 0) {
+        while written > 0
+            && let Some(front) = self.out.front_mut()
+        {
             let part = written.min(front.len());
             front.advance(part);
             written -= part;

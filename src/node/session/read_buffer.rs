@@ -29,6 +29,17 @@ pub(super) struct ReadBuffer {
     batch: usize,
 }
 
+/// Result of [`ReadBuffer::poll_fill`].
+#[derive(Debug)]
+pub(super) struct Filled {
+    /// Number of new bytes. Without an error, 0 means the end of the stream.
+    pub(super) read: usize,
+    /// True if the stream may have more.
+    pub(super) full: bool,
+    /// Error that followed the new bytes.
+    pub(super) error: Option<io::Error>,
+}
+
 impl Default for ReadBuffer {
     fn default() -> Self {
         Self { bytes: BytesMut::new(), allocated: 0, needs: 0, batch: RECORD_BYTES }
@@ -94,27 +105,22 @@ impl ReadBuffer {
     }
 
     /// Reads until the stream has no more data, a batch is full, or a large first operation is complete. Data that
-    /// arrives together is therefore processed together. Returns the number of bytes, true if the stream may have more,
-    /// and the error that followed these bytes. An empty buffer holds no memory while it waits.
-    pub(super) fn poll_fill<S: AsyncRead + Unpin>(
-        &mut self,
-        cx: &mut TaskContext<'_>,
-        stream: &mut S,
-    ) -> Poll<(usize, bool, Option<io::Error>)> {
+    /// arrives together is therefore processed together. An empty buffer holds no memory while it waits.
+    pub(super) fn poll_fill<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {
         let before = self.bytes.len();
         loop {
             let read = self.bytes.len() - before;
             let complete = self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
-            if read >= self.batch || read > 0 && (complete || self.lacks().is_some()) {
-                return Poll::Ready((read, true, None));
+            if read >= self.batch || (read > 0 && (complete || self.lacks().is_some())) {
+                return Poll::Ready(Filled { read, full: true, error: None });
             }
             self.make_room();
             match pin!(stream.read_buf(&mut self.bytes)).poll(cx) {
                 Poll::Ready(Ok(1..)) => {}
                 // Process the bytes before the end first. The next read reports the end again.
-                Poll::Ready(Ok(0)) => return Poll::Ready((read, false, None)),
-                Poll::Ready(Err(error)) => return Poll::Ready((read, false, Some(error))),
-                Poll::Pending if read > 0 => return Poll::Ready((read, false, None)),
+                Poll::Ready(Ok(0)) => return Poll::Ready(Filled { read, full: false, error: None }),
+                Poll::Ready(Err(error)) => return Poll::Ready(Filled { read, full: false, error: Some(error) }),
+                Poll::Pending if read > 0 => return Poll::Ready(Filled { read, full: false, error: None }),
                 Poll::Pending => {
                     self.rest();
                     return Poll::Pending;
@@ -132,7 +138,9 @@ impl ReadBuffer {
         if self.bytes.capacity() - self.bytes.len() >= RECORD_BYTES || self.bytes.try_reclaim(RECORD_BYTES) {
             return;
         }
-        let wanted = Some(self.wanted()).filter(|wanted| *wanted <= self.free()).unwrap_or(self.space());
+        // More than `free` needs a reservation, which the session makes before it calls `move_to`.
+        let wanted = self.wanted();
+        let wanted = if wanted <= self.free() { wanted } else { self.space() };
         self.move_to(wanted.max(self.bytes.len() + RECORD_BYTES));
     }
 
@@ -199,7 +207,7 @@ mod tests {
         let write = sent.clone();
         let writing = tokio::spawn(async move { near.write_all(&write).await.unwrap() });
         loop {
-            let (read, _, error) = poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
+            let Filled { read, error, .. } = poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
             assert!(error.is_none());
             most = most.max(buffer.allocated);
             let mut used = 0;
@@ -209,7 +217,7 @@ mod tests {
                     Ok(size) => {
                         assert!(rest.starts_with(&buffer.bytes()[used..used + size]), "an operation of {size} bytes");
                         rest = &rest[size..];
-                        used = used + size;
+                        used += size;
                     }
                     Err(bytes) => {
                         needs = bytes;

@@ -34,27 +34,39 @@ pub fn check_files(config: &Config) -> Findings {
     let mut errors = Vec::new();
     let roots = kept(&mut errors, roots(config, now));
     let identity = kept(&mut errors, identity(config));
-    let holding = roots.as_ref().map(|roots| newest(config, roots, now).map_err(StartError::from));
-    let holding = holding.and_then(|holding| kept(&mut errors, holding));
+    let holding = match &roots {
+        Some(roots) => kept(&mut errors, newest(config, roots, now).map_err(StartError::from)),
+        None => None,
+    };
+
     let mut notes = Vec::new();
     let mut known = config.clone();
+    // Without a bundle, the broker may be a home, so problems of its store count as errors.
     let mut is_home = true;
-    if let Some((roots, holding)) = roots.zip(holding) {
+    if let Some(roots) = roots
+        && let Some(holding) = holding
+    {
         let bundle = holding.bundle();
         is_home = is_home_in(config, bundle);
         let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
         known = with_known_edges(known, bundle);
         notes.extend(remarks(&known));
         let _ = kept(&mut errors, check_shared(config, bundle));
-        let trust = identity.map(|identity| first_trust(config, roots, bundle, identity, now));
-        let remark = trust.and_then(|trust| kept(&mut errors, trust)).and_then(|trust| trust.identity_remark(now));
-        let what = remark.map(|text| Problem::new(Place::file(&config.file), "node_certificate", text));
-        notes.extend(what.map(|what| Note { warning: true, what }));
+        if let Some(identity) = identity
+            && let Some(trust) = kept(&mut errors, first_trust(config, roots, bundle, identity, now))
+            && let Some(text) = trust.identity_remark(now)
+        {
+            let what = Problem::new(Place::file(&config.file), "node_certificate", text);
+            notes.push(Note { warning: true, what });
+        }
     }
     let _ = kept(&mut errors, check_tenant_leaves(&known, now));
+
+    // A missing directory of `state_dir` or `ready_file` is no missing input, so these are checked afterwards.
     let lacks_files = errors.iter().any(is_missing_file);
     let has_state_dir = kept(&mut errors, check_state_dir(&config.state_dir)).is_some();
     let _ = kept(&mut errors, check_ready_file(config));
+
     let mut errors: Vec<_> = errors.iter().map(|error| problem(config, error)).collect();
     if lacks_files {
         errors.extend(further_missing(config, &errors));
@@ -66,7 +78,9 @@ pub fn check_files(config: &Config) -> Findings {
             if is_home { errors.push(what) } else { notes.push(Note { warning: true, what }) }
         }
     }
-    notes.extend(key_remark(config));
+    if let Some(note) = key_remark(config) {
+        notes.push(note);
+    }
     Findings { errors, lacks_files, notes }
 }
 
@@ -136,8 +150,15 @@ fn may_create_in(dir: &Path) -> io::Result<()> {
     Ok(accessat(CWD, dir, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)
 }
 
+/// Returns the value of a result, or adds its error to the list.
 fn kept<T>(errors: &mut Vec<StartError>, result: Result<T, StartError>) -> Option<T> {
-    result.map_err(|error| errors.push(error)).ok()
+    match result {
+        Ok(value) => Some(value),
+        Err(error) => {
+            errors.push(error);
+            None
+        }
+    }
 }
 
 fn is_missing_file(error: &StartError) -> bool {
@@ -149,6 +170,7 @@ fn is_missing_file(error: &StartError) -> bool {
 fn problem(config: &Config, error: &StartError) -> Problem {
     let text = error.in_full();
     let (line, text) = match error {
+        // This text begins with `file:line:`, which the problem shows by itself.
         StartError::TenantLeaf { line, .. } => (*line, text.splitn(3, ':').nth(2).unwrap_or(&text).trim_start()),
         _ => (0, text.as_str()),
     };

@@ -25,7 +25,9 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     let (known, unknown) = std::mem::take(&mut config.edges).into_iter().partition(is_known);
     config.edges = known;
     config.unknown_edges = unknown;
-    config.edges = config.edges.iter().map(|e| EdgeConfig { addresses: config.addresses_of(e), ..e.clone() }).collect();
+
+    let complete = |edge: &EdgeConfig| EdgeConfig { addresses: config.addresses_of(edge), ..edge.clone() };
+    config.edges = config.edges.iter().map(complete).collect();
     config
 }
 
@@ -61,10 +63,10 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
     if config.uses_edges_of_bundle && !config.edges.is_empty() {
         let names = config.edges.iter().map(|edge| format!("'{}' with peer {}", edge.name, edge.peer));
         let names = names.collect::<Vec<_>>().join(", ");
-        let dialled = config.uplink.as_ref().map_or_else(
-            || "this node accepts them and dials none".to_owned(),
-            |address| format!("this node accepts them and dials {address}"),
-        );
+        let dialled = match &config.uplink {
+            Some(address) => format!("this node accepts them and dials {address}"),
+            None => "this node accepts them and dials none".to_owned(),
+        };
         notes.push(note(
             false,
             0,

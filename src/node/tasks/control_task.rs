@@ -105,9 +105,12 @@ impl ControlTask {
         self.work(queue, &mut job, began.plus_micros(CONTROL_TURN_MICROS));
         self.worked.push(tenant);
         let nanos = self.clock.now().micros_since(began) * 1_000;
-        let (complete, rest) = if job.commands.is_empty() { (Some(job), None) } else { (None, Some(job)) };
-        queue.finish(tenant, self.weight(tenant), nanos, rest);
-        self.answers.extend(complete);
+        if job.commands.is_empty() {
+            queue.finish(tenant, self.weight(tenant), nanos, None);
+            self.answers.push(job);
+        } else {
+            queue.finish(tenant, self.weight(tenant), nanos, Some(job));
+        }
     }
 
     /// Applies commands of a job until it is complete or `until` is reached. Charges the tenants that have caused the
@@ -117,6 +120,7 @@ impl ControlTask {
             let cause = command.cause();
             let began = self.clock.now();
             match self.driver.apply(command) {
+                // A large session is closed in steps, so that a turn can end between them.
                 Outcome::Closing(session) => job.commands.push_front(Command::CloseSession { session }),
                 outcome => job.outcomes.push(outcome),
             }
@@ -136,6 +140,7 @@ impl ControlTask {
         for (port, line) in self.driver.take_denials() {
             tracing::warn!(session = port.id(), remote = port.remote().map(tracing::field::display), "{line}");
         }
+        // The answers follow the commit, so that a caller finds its change in the tables.
         for job in self.answers.extract_if(.., |job| is_ready(&self.driver, &job.outcomes)) {
             // The caller may be gone.
             let _ = job.done.send(job.outcomes);

@@ -31,23 +31,7 @@ pub(crate) async fn watch(context: Context) {
             NextIncarnation::Begin(incarnation) => {
                 // The next attempt must wait, even if this one fails.
                 incarnations.begun(now);
-                let before = context.shared.incarnation();
-                let is_later_known = reports.later > before;
-                if incarnation < before {
-                    let began = UnixTime::of_millis(before);
-                    tracing::warn!(%began, "this broker started while its clock was ahead: it starts an earlier \
-                     incarnation");
-                } else if is_later_known {
-                    tracing::warn!(
-                        before,
-                        incarnation,
-                        "peers know a later incarnation of this broker: its disk or its clock was set back"
-                    );
-                }
-                match begin(&context, incarnation).await {
-                    Ok(()) => context.counters.incarnations_exceeded.add(u64::from(is_later_known)),
-                    Err(error) => tracing::error!(incarnation, "cannot start a new incarnation: {error}"),
-                }
+                begin_and_report(&context, incarnation, reports.later).await;
                 continue;
             }
         };
@@ -62,6 +46,28 @@ pub(crate) async fn watch(context: Context) {
             () = pause => {}
             () = context.stop.cancelled() => return,
         }
+    }
+}
+
+/// Starts an incarnation, and logs its reason. `later` is the latest incarnation of this node that other brokers know.
+async fn begin_and_report(context: &Context, incarnation: u64, later: u64) {
+    let before = context.shared.incarnation();
+    let is_later_known = later > before;
+    if incarnation < before {
+        let began = UnixTime::of_millis(before);
+        tracing::warn!(%began, "this broker started while its clock was ahead: it starts an earlier \
+                     incarnation");
+    } else if is_later_known {
+        tracing::warn!(
+            before,
+            incarnation,
+            "peers know a later incarnation of this broker: its disk or its clock was set back"
+        );
+    }
+    match begin(context, incarnation).await {
+        Ok(()) if is_later_known => context.counters.incarnations_exceeded.add(1),
+        Ok(()) => {}
+        Err(error) => tracing::error!(incarnation, "cannot start a new incarnation: {error}"),
     }
 }
 
@@ -81,8 +87,14 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     let admit = admit_by(move || live.now());
     let trust = context.trust();
     let crypto = NodeLinkCrypto::make(&context.shared.fabric, trust.identity(), incarnation, admit)?;
+
+    // While this task holds the turns of all edges, no bridge runs.
     let statuses = context.edges.list();
-    let end_bridges = || statuses.iter().for_each(|status| status.end_bridge());
+    let end_bridges = || {
+        for status in &statuses {
+            status.end_bridge();
+        }
+    };
     end_bridges();
     let mut turns = Vec::with_capacity(statuses.len());
     for status in &statuses {

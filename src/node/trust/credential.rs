@@ -135,6 +135,21 @@ pub(super) fn roots_from_pem(pem: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
     Ok(roots)
 }
 
+/// PEM text, with its name for use in errors. `Debug` hides the text, which may contain a private key.
+#[derive(Clone, Copy)]
+pub struct NamedPem<'a> {
+    /// File, or another name for the text.
+    pub name: &'a str,
+    /// The text.
+    pub pem: &'a [u8],
+}
+
+impl fmt::Debug for NamedPem<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NamedPem").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
 /// Certificate chain and private key of this node.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
@@ -153,26 +168,26 @@ impl NodeIdentity {
     /// The error, with the file name.
     pub fn load(certificate: &Path, key: &Path, now: UnixTime) -> Result<Self, CredentialError> {
         let key_pem = read_file(key).map_err(|flaw| flaw.of(key.display()))?;
-        Self::load_with_key(certificate, (&key.display().to_string(), &key_pem), now)
+        Self::load_with_key(certificate, NamedPem { name: &key.display().to_string(), pem: &key_pem }, now)
     }
 
-    /// Reads the chain from a PEM file and the key from PEM text. `key` also contains a name for the text, for use in errors.
+    /// Reads the chain from a PEM file and the key from PEM text.
     ///
     /// # Errors
     /// The error, with the file name.
-    pub fn load_with_key(certificate: &Path, key: (&str, &[u8]), now: UnixTime) -> Result<Self, CredentialError> {
+    pub fn load_with_key(certificate: &Path, key: NamedPem<'_>, now: UnixTime) -> Result<Self, CredentialError> {
         let name = certificate.display().to_string();
         let pem = read_file(certificate).map_err(|flaw| flaw.of(&name))?;
-        Self::from_pem((&name, &pem), key, now)
+        Self::from_pem(NamedPem { name: &name, pem: &pem }, key, now)
     }
 
-    /// Reads chain and key from PEM texts. Each comes with a name for use in errors.
+    /// Reads chain and key from PEM texts.
     ///
     /// # Errors
     /// The error, with its name.
-    pub fn from_pem(certificate: (&str, &[u8]), key: (&str, &[u8]), now: UnixTime) -> Result<Self, CredentialError> {
-        let (file, pem) = certificate;
-        let (key_file, key_pem) = key;
+    pub fn from_pem(certificate: NamedPem<'_>, key: NamedPem<'_>, now: UnixTime) -> Result<Self, CredentialError> {
+        let NamedPem { name: file, pem } = certificate;
+        let NamedPem { name: key_file, pem: key_pem } = key;
         let (chain, leaf, node) = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
         let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
         let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());

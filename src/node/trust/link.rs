@@ -61,7 +61,9 @@ impl LinkCrypto for NodeLinkCrypto {
 
     fn sign(&self, bytes: &[u8]) -> Signature {
         let mut out = [0; 64];
-        out.iter_mut().zip(self.pair.sign(bytes).as_ref()).for_each(|(slot, byte)| *slot = *byte);
+        for (slot, byte) in out.iter_mut().zip(self.pair.sign(bytes).as_ref()) {
+            *slot = *byte;
+        }
         out
     }
 

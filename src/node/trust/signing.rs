@@ -16,7 +16,7 @@ use glocal_wire::bundle::{BundleCodecError, encode_head};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::credential::{CredentialError, Flaw, certificates, read_file};
+use super::credential::{CredentialError, Flaw, NamedPem, certificates, read_file};
 use super::signed::Unsigned;
 
 /// Key that signs bundles, with its certificate.
@@ -44,15 +44,14 @@ pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
 }
 
 impl BundleSigner {
-    /// Reads the certificate from a PEM file and the key from PEM text. `key` also contains a name for the text, for use
-    /// in errors. The certificate must be for the fabric and epoch of `head`. A later epoch is accepted, too, for a
-    /// future bundle.
+    /// Reads the certificate from a PEM file and the key from PEM text. The certificate must be for the fabric and epoch of `head`.
+    /// A later epoch is accepted, too, for a future bundle.
     ///
     /// # Errors
     /// The error, with the file name.
     pub fn load(
         certificate: &Path,
-        key: (&str, &str),
+        key: NamedPem<'_>,
         roots: &Roots,
         head: &Head,
         now: UnixTime,
@@ -61,8 +60,9 @@ impl BundleSigner {
         let found = read_file(certificate).and_then(|pem| certificates(&pem)).map_err(|flaw| flaw.of(&file))?;
         let der = found.first().ok_or_else(|| Flaw::NoLeaf.of(&file))?;
         let verified = BundleKey::verify(der, roots, now).map_err(|error| Flaw::Uncertified(error).of(&file))?;
-        let (key_file, pem) = key;
-        let pem = glocal_core::access::pem::private_key(pem.as_bytes())
+
+        let NamedPem { name: key_file, pem } = key;
+        let pem = glocal_core::access::pem::private_key(pem)
             .map_err(|error| Flaw::KeyNotPem(error.to_string()).of(key_file))?;
         let private = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok();
         let pair = private.and_then(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_pkcs8_der()).ok());

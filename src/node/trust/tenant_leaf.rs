@@ -68,7 +68,7 @@ impl Trust {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, (Connection::New, now), Bundle::admit_tenant_leaf)
+        self.neighbour(chain, usage, Connection::New, now, Bundle::admit_tenant_leaf)
     }
 
     /// Like [`Trust::identify_tenant_leaf`], for an existing connection.
@@ -78,7 +78,7 @@ impl Trust {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, (Connection::Existing, now), Bundle::admit_tenant_leaf)
+        self.neighbour(chain, usage, Connection::Existing, now, Bundle::admit_tenant_leaf)
     }
 
     /// Returns the principal of a broker that dials the bridge port, with its own certificate or one for a tenant. The

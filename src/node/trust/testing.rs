@@ -17,6 +17,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 pub(crate) use crate::fixtures::{label, node, tenant};
 
+use super::NamedPem;
 use super::credential::roots_from_pem;
 use super::refusal::refuse;
 use super::signed::read_bundle;
@@ -180,8 +181,8 @@ impl Fabric {
     pub(crate) fn identity(&self, id: &str) -> NodeIdentity {
         let leaf = self.broker(id);
         NodeIdentity::from_pem(
-            ("node.pem", leaf.chain_pem.as_bytes()),
-            ("node.key", leaf.key_pem.as_bytes()),
+            NamedPem { name: "node.pem", pem: leaf.chain_pem.as_bytes() },
+            NamedPem { name: "node.key", pem: leaf.key_pem.as_bytes() },
             unix_now(),
         )
         .unwrap()

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::name::Class;
 use glocal_node::config::Config;
-use glocal_node::trust::NodeIdentity;
+use glocal_node::trust::{NamedPem, NodeIdentity};
 use glocal_node::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config, tenant_client_config};
 use glocal_wire::control::{
     AllowedSet, AnnounceBroker, AnnounceSender, BridgeHello, Control, PROTOCOL_VERSION, PathProbeAck, Presence,
@@ -208,9 +208,12 @@ pub(crate) async fn connect_for(
     let loaded = Config::load(&fabric.config(node), &[state], []).unwrap_or_else(|error| panic!("{error}"));
     let prepared = glocal_node::prepare(loaded.config).unwrap_or_else(|error| panic!("{error}"));
     let now = glocal_node::trust::unix_now();
-    let identity =
-        NodeIdentity::from_pem(("leaf", credential.pem.as_bytes()), ("key", credential.key_pem.as_bytes()), now)
-            .unwrap();
+    let identity = NodeIdentity::from_pem(
+        NamedPem { name: "leaf", pem: credential.pem.as_bytes() },
+        NamedPem { name: "key", pem: credential.key_pem.as_bytes() },
+        now,
+    )
+    .unwrap();
     let peer = fixtures::node(peer);
     let tenant = fixtures::tenant(tenant);
     dial(tenant_client_config(&prepared.trust, peer, tenant, &identity).unwrap(), at).await

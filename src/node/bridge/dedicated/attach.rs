@@ -6,9 +6,9 @@ use glocal_core::name::NodeId;
 use glocal_wire::control::{BridgeError, TenantAttach};
 
 use super::super::control_stream::ControlStream;
-use super::super::{Ended, close};
+use super::super::ended::{Ended, close};
 use super::codes;
-use super::serve::{Attached, Place, check_certificate, serve};
+use super::serve::{Attached, Bridge, check_certificate, serve};
 use crate::context::Context;
 use crate::context::attach::{Admission, AttachRefusal, DialId};
 use crate::context::edge_status::Failure;
@@ -18,34 +18,44 @@ use crate::trust::PeerChain;
 pub(in super::super) async fn accept(
     context: &Context,
     peer: &NodeId,
-    (connection, chain): (quinn::Connection, PeerChain),
+    connection: quinn::Connection,
+    chain: PeerChain,
     mut control: ControlStream,
     attach: &TenantAttach,
 ) {
-    let admitted = match place_of(context, peer, attach) {
-        Ok(place) => admit(&place, &connection, chain, attach).await.map(|(attached, go)| (place, attached, go)),
-        Err(refusal) => Err(refusal),
+    let bridge = match find_bridge(context, peer, attach) {
+        Ok(bridge) => bridge,
+        Err(refusal) => return refuse(context, peer, &connection, control, refusal).await,
     };
-    match admitted {
-        Ok((place, attached, go)) => {
+    match admit(&bridge, &connection, chain, attach).await {
+        Ok((attached, admission)) => {
             control.hello_done();
-            serve(&place, attached, control, go).await;
+            serve(&bridge, attached, control, admission).await;
         }
-        Err(refusal) => {
-            if let Some(counter) = context.counters.attaches_refused.get(refusal as usize) {
-                counter.add(1);
-            }
-            tracing::warn!(%peer, remote = %connection.remote_address(), reason = refusal.code(),
-                "a connection of a tenant is refused: {}", refusal.text());
-            let body = BridgeError { code: refusal.code().to_owned(), text: refusal.text().to_owned() };
-            control.writer.send_last(&body.into()).await;
-            close(&connection, &Ended::new(Failure::Refused, refusal.text()));
-        }
+        Err(refusal) => refuse(context, peer, &connection, control, refusal).await,
     }
 }
 
+/// Counts and logs a refusal, tells the peer the reason, and closes the connection.
+async fn refuse(
+    context: &Context,
+    peer: &NodeId,
+    connection: &quinn::Connection,
+    mut control: ControlStream,
+    refusal: AttachRefusal,
+) {
+    if let Some(counter) = context.counters.attaches_refused.get(refusal as usize) {
+        counter.add(1);
+    }
+    tracing::warn!(%peer, remote = %connection.remote_address(), reason = refusal.code(),
+        "a connection of a tenant is refused: {}", refusal.text());
+    let body = BridgeError { code: refusal.code().to_owned(), text: refusal.text().to_owned() };
+    control.writer.send_last(&body.into()).await;
+    close(connection, &Ended::new(Failure::Refused, refusal.text()));
+}
+
 /// Finds the bridge that the frame names. It must be up, dedicated, and dialled by the peer.
-fn place_of(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Place, AttachRefusal> {
+fn find_bridge(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Bridge, AttachRefusal> {
     let is_meant = |status: &&Arc<crate::context::edge_status::EdgeStatus>| {
         status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
     };
@@ -54,29 +64,27 @@ fn place_of(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<P
     let point = status.attach.lock().clone().filter(|point| point.dial == dial);
     let point = point.ok_or(AttachRefusal::NoBridge)?;
     let link = context.shared.link(status.edge().key()).ok_or(AttachRefusal::NoBridge)?;
-    Ok(Place { context: context.clone(), status, link, point })
+    Ok(Bridge { context: context.clone(), status, link, point })
 }
 
 /// Checks the proof first, then tenant and certificate. Then waits until the bridge admits the connection.
 async fn admit(
-    place: &Place,
+    bridge: &Bridge,
     connection: &quinn::Connection,
     chain: PeerChain,
     attach: &TenantAttach,
 ) -> Result<(Attached, Admission), AttachRefusal> {
-    if !codes::is_proof(&place.point, &place.link, connection, &attach.proof) {
+    if !codes::is_proof(&bridge.point, &bridge.link, connection, &attach.proof) {
         return Err(AttachRefusal::Proof);
     }
-    let tenant = codes::tenant_of(&place.context, &place.link, connection, &attach.tenant);
+    let tenant = codes::tenant_of(&bridge.context, &bridge.link, connection, &attach.tenant);
     let tenant = tenant.ok_or(AttachRefusal::Tenant)?;
-    let tenants = place.context.shared.tenants();
+    let tenants = bridge.context.shared.tenants();
     let id = tenants.by_key(tenant).map(|held| held.id().clone()).ok_or(AttachRefusal::Tenant)?;
-    let under_tenant = check_certificate(place, &chain, &id).map_err(|ended| {
-        tracing::warn!(edge = %place.link.edge().name(), tenant = %id, "{}", ended.detail);
+    let under_tenant = check_certificate(bridge, &chain, &id).map_err(|ended| {
+        tracing::warn!(edge = %bridge.link.edge().name(), tenant = %id, "{}", ended.detail);
         AttachRefusal::Certificate
     })?;
-    let go = place.point.admit(tenant, attach.number).await?;
-    let connection = connection.clone();
-    let number = attach.number;
-    Ok((Attached { connection, chain, under_tenant, tenant, id, number }, go))
+    let admission = bridge.point.admit(tenant, attach.number).await?;
+    Ok((Attached { connection: connection.clone(), chain, under_tenant, tenant, id, number: attach.number }, admission))
 }

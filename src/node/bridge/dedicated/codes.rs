@@ -6,7 +6,8 @@ use glocal_core::keys::TenantKey;
 use glocal_engine::bridge::handshake::Mac;
 use glocal_engine::shared::link::Link;
 
-use super::super::{Ended, code_of, exported_key, own_macs};
+use super::super::allowed::{self, EXPORTER_LABEL, code_of, exported_key, own_macs};
+use super::super::ended::Ended;
 use crate::context::Context;
 use crate::context::attach::AttachPoint;
 
@@ -17,7 +18,7 @@ const NAME_LABEL: &[u8] = b"EXPORTER-glocal-tenant-name";
 
 /// Returns the tenant's code on its own connection.
 pub(super) fn tenant_code(link: &Link, connection: &quinn::Connection, tenant: &str) -> Result<Mac, Ended> {
-    Ok(code_of(&exported_key(connection, super::super::EXPORTER_LABEL, link)?, tenant))
+    Ok(code_of(&exported_key(connection, EXPORTER_LABEL, link)?, tenant))
 }
 
 /// Returns the tenant with this code, if this side allows it on the edge.
@@ -40,14 +41,14 @@ pub(super) fn proof(point: &AttachPoint, link: &Link, connection: &quinn::Connec
 
 /// Returns true if the proof is valid for this connection.
 pub(super) fn is_proof(point: &AttachPoint, link: &Link, connection: &quinn::Connection, received: &[u8; 32]) -> bool {
-    let key = exported_key(&point.connection, PROOF_LABEL, link);
-    let exported = exported(link, connection);
-    key.and_then(|key| Ok((key, exported?)))
-        .is_ok_and(|(key, exported)| hmac::verify(&key, &exported, received).is_ok())
+    let Ok(key) = exported_key(&point.connection, PROOF_LABEL, link) else { return false };
+    let Ok(exported) = exported(link, connection) else { return false };
+    // `verify` compares in constant time, unlike `==` on the result of `proof`.
+    hmac::verify(&key, &exported, received).is_ok()
 }
 
 fn exported(link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], Ended> {
-    super::super::exported(connection, PROOF_LABEL, link)
+    allowed::exported(connection, PROOF_LABEL, link)
 }
 
 /// Returns the server name by which the dialler requests the certificate of a tenant.

@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::control_stream::ControlStream;
 use super::super::dial::connect;
-use super::super::{Ended, close};
+use super::super::ended::{Ended, close};
 use super::codes;
-use super::serve::{Attached, Place, check_certificate, note, serve};
+use super::serve::{Attached, Bridge, check_certificate, note, serve};
 use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::Failure;
 use crate::net::sockets::endpoint;
@@ -27,31 +27,31 @@ use crate::trust::{PeerChain, unix_now};
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
 /// Dials the tenant's connection again whenever it is down, until `cancel`.
-pub(super) async fn keep(place: Place, tenant: TenantKey, cancel: CancellationToken) {
-    let tenants = place.context.shared.tenants();
+pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: CancellationToken) {
+    let tenants = bridge.context.shared.tenants();
     let Some(id) = tenants.by_key(tenant).map(|held| held.id().clone()) else { return };
-    let clock = place.context.clock;
+    let clock = bridge.context.clock;
     let mut redial = Redial::default();
     loop {
         let before = clock.now();
         let dialled = tokio::select! {
             biased;
             () = cancel.cancelled() => return,
-            dialled = dial(&place, tenant, &id) => dialled,
+            dialled = dial(&bridge, tenant, &id) => dialled,
         };
         // Do not cancel anything from here on. After its admission, a connection ends by its own token when its readers
         // have ended.
         let attached = match dialled {
-            Ok((attached, control)) => match place.point.admit(tenant, attached.number).await {
-                Ok(go) => Ok((attached, control, go)),
+            Ok((attached, control)) => match bridge.point.admit(tenant, attached.number).await {
+                Ok(admission) => Ok((attached, control, admission)),
                 Err(AttachRefusal::NoBridge) => Err(Ended::new(Failure::Closed, "the bridge has ended")),
                 Err(refusal) => Err(Ended::new(Failure::Refused, refusal.text())),
             },
             Err(ended) => Err(ended),
         };
         match attached {
-            Ok((attached, control, go)) => drop(serve(&place, attached, control, go).await),
-            Err(ended) => note(&place, tenant, &id, &ended),
+            Ok((attached, control, admission)) => drop(serve(&bridge, attached, control, admission).await),
+            Err(ended) => note(&bridge, tenant, &id, &ended),
         }
         redial.ended(false, clock.now().micros_since(before) / 1000);
         tokio::select! {
@@ -62,31 +62,31 @@ pub(super) async fn keep(place: Place, tenant: TenantKey, cancel: CancellationTo
 }
 
 /// Opens one connection, and attaches it at the peer.
-async fn dial(place: &Place, tenant: TenantKey, id: &TenantId) -> Result<(Attached, ControlStream), Ended> {
-    let connection = connect_for(place, id).await?;
+async fn dial(bridge: &Bridge, tenant: TenantKey, id: &TenantId) -> Result<(Attached, ControlStream), Ended> {
+    let connection = connect_for(bridge, id).await?;
     let deadline = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let answer = tokio::time::timeout(deadline, exchange_hello(place, &connection, tenant, id)).await;
+    let answer = tokio::time::timeout(deadline, exchange_hello(bridge, &connection, tenant, id)).await;
     let answer = answer.unwrap_or_else(|_| Err(Ended::new(Failure::Silent, "no answer in time")));
     answer.inspect_err(|ended| close(&connection, ended))
 }
 
 async fn exchange_hello(
-    place: &Place,
+    bridge: &Bridge,
     connection: &quinn::Connection,
     tenant: TenantKey,
     id: &TenantId,
 ) -> Result<(Attached, ControlStream), Ended> {
     let chain = PeerChain::of_quic(connection);
-    let under_tenant = check_certificate(place, &chain, id)?;
+    let under_tenant = check_certificate(bridge, &chain, id)?;
     let mut control = ControlStream::open(connection).await?;
     let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
     let attach = TenantAttach {
-        edge: place.link.edge().name().to_string(),
-        incarnation: place.point.dial.incarnation,
-        dial: place.point.dial.number,
+        edge: bridge.link.edge().name().to_string(),
+        incarnation: bridge.point.dial.incarnation,
+        dial: bridge.point.dial.number,
         number,
-        tenant: codes::tenant_code(&place.link, connection, id.as_str())?,
-        proof: codes::proof(&place.point, &place.link, connection)?,
+        tenant: codes::tenant_code(&bridge.link, connection, id.as_str())?,
+        proof: codes::proof(&bridge.point, &bridge.link, connection)?,
     };
     control.writer.send(&attach.into()).await?;
     match control.reader.receive().await? {
@@ -102,8 +102,8 @@ async fn exchange_hello(
 
 /// Connects from a port of its own, so that routers between the brokers can distinguish the tenants' connections. Uses
 /// the tenant's certificate, if one is configured.
-async fn connect_for(place: &Place, id: &TenantId) -> Result<quinn::Connection, Ended> {
-    let Place { context, link, point, .. } = place;
+async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<quinn::Connection, Ended> {
+    let Bridge { context, link, point, .. } = bridge;
     let config = context.config();
     let trust = context.trust();
     let configured = config.edges.iter().find(|edge| edge.name == *link.edge().name());

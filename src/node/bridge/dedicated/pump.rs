@@ -27,7 +27,7 @@ pub(in super::super) async fn run(context: &Context, link: &Link, queues: &Tenan
                 }
             },
             _ = sweep.tick() => link.inbox().with(|lanes| {
-                queues.take_fresh().into_iter().for_each(|tenant| writer.forget(tenant));
+                forget_fresh(queues, &mut writer);
                 writer.sweep(lanes, &context.shared, context.clock.now())
             }),
         };
@@ -43,10 +43,19 @@ fn take(
     writer: &mut LaneWriter,
     lanes: &mut EdgeLanes,
 ) -> Option<Due> {
-    queues.take_fresh().into_iter().for_each(|tenant| writer.forget(tenant));
+    forget_fresh(queues, writer);
     let due = writer.next(link, lanes, &context.shared, context.clock.now(), writer::FILL_BYTES)?;
     if let Due::Writes(writes) = &due {
-        writes.iter().for_each(|write| lanes.sched_mut().hold(write.tenant));
+        for write in writes {
+            lanes.sched_mut().hold(write.tenant);
+        }
     }
     Some(due)
+}
+
+/// Resets the writer for tenants with a new connection, whose reader knows nothing of the old stream.
+fn forget_fresh(queues: &TenantQueues, writer: &mut LaneWriter) {
+    for tenant in queues.take_fresh() {
+        writer.forget(tenant);
+    }
 }

@@ -12,9 +12,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::super::control_stream::{ControlStream, RECHECK_MS, due};
+use super::super::ended::{Ended, close, closed, refined};
 use super::super::path::Path;
+use super::super::reader;
 use super::super::writer::UNREAD;
-use super::super::{Ended, close, closed, reader};
 use crate::context::Context;
 use crate::context::attach::queues::{Batch, TenantQueues};
 use crate::context::attach::{Admission, AttachPoint, AttachRefusal, Event};
@@ -36,7 +37,7 @@ pub(super) struct Attached {
 
 /// Bridge to which a tenant's connection belongs.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct Bridge {
     pub(super) context: Context,
     pub(super) status: Arc<EdgeStatus>,
     pub(super) link: Arc<Link>,
@@ -48,18 +49,18 @@ pub(super) struct Place {
 ///
 /// # Errors
 /// The reason for the refusal.
-pub(super) fn check_certificate(place: &Place, chain: &PeerChain, tenant: &TenantId) -> Result<bool, Ended> {
-    let usage = if place.point.dialled { Usage::Server } else { Usage::Client };
-    let trust = place.context.trust();
+pub(super) fn check_certificate(bridge: &Bridge, chain: &PeerChain, tenant: &TenantId) -> Result<bool, Ended> {
+    let usage = if bridge.point.dialled { Usage::Server } else { Usage::Client };
+    let trust = bridge.context.trust();
     let now = unix_now();
     let refused = |reason: glocal_core::deny::Deny| Ended::new(Failure::Refused, reason.template());
-    let is_own = place.point.key.is_some() && chain.leaf_key() == place.point.key;
+    let is_own = bridge.point.key.is_some() && chain.leaf_key() == bridge.point.key;
     let principal = if is_own {
         trust.retain_node(chain.certificates(), usage, now).map_err(refused)?
     } else {
         trust.retain_tenant_leaf(chain.certificates(), usage, now).map_err(refused)?
     };
-    if principal.node() != Some(place.link.edge().peer()) {
+    if principal.node() != Some(bridge.link.edge().peer()) {
         return Err(Ended::new(Failure::WrongName, "the certificate is of another broker than the bridge's"));
     }
     if !is_own && principal.tenant() != tenant {
@@ -69,48 +70,53 @@ pub(super) fn check_certificate(place: &Place, chain: &PeerChain, tenant: &Tenan
 }
 
 /// Carries the tenant's lanes until something ends the connection. After that, no data of this connection is read or sent.
-pub(super) async fn serve(place: &Place, attached: Attached, mut control: ControlStream, go: Admission) -> Ended {
+pub(super) async fn serve(
+    bridge: &Bridge,
+    attached: Attached,
+    mut control: ControlStream,
+    admission: Admission,
+) -> Ended {
     let Attached { connection, tenant, number, .. } = &attached;
     let tenant = *tenant;
     let number = *number;
-    let Place { context, status, link, point } = place;
+    let Bridge { context, status, link, point } = bridge;
     let shared = Arc::clone(&context.shared);
     let edge = Arc::clone(link.edge());
     let peer = Arc::clone(&point.peer);
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
     // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
-    let path = Arc::new(Path::new(connection, 0, 1).0);
+    let (path, _) = Path::new(connection, 0, 1);
+    let path = Arc::new(path);
     let mut readers = JoinSet::new();
     let ended = match control.writer.send(&TenantAttached { number }.into()).await {
         Ok(()) => tokio::select! {
             biased;
-            () = go.cancel.cancelled() => Ended::new(Failure::Closed, "closed by this broker: replaced, no longer \
+            () = admission.cancel.cancelled() => Ended::new(Failure::Closed, "closed by this broker: replaced, no longer \
              allowed, or without its bridge"),
             ended = path.watch(context.clock, |rtt| status.tenant(tenant, |state| state.rtt_micros = rtt)) => ended,
-            ended = converse(place, &attached, &mut control, &go, opened) => ended,
-            ended = reader::run(context, connection, (&incoming, &path), &mut readers) => ended,
+            ended = converse(bridge, &attached, &mut control, &admission, opened) => ended,
+            ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
             ended = write(connection, link, tenant, opening) => ended,
             reason = connection.closed() => closed(&reason),
         },
         Err(ended) => ended,
     };
+
+    // No reader may still route when the bridge learns of the end, because it then admits the successor.
     point.queues.close(link, tenant);
     readers.shutdown().await;
-    let ended = match connection.close_reason() {
-        Some(reason) if ended.failure == Failure::Closed => closed(&reason),
-        _ => ended,
-    };
+    let ended = refined(connection, ended);
     close(connection, &ended);
-    note(place, tenant, &attached.id, &ended);
-    drop(go);
+    note(bridge, tenant, &attached.id, &ended);
+    drop(admission);
     point.send(Event::Ended(tenant, number)).await;
     ended
 }
 
 /// Records why a tenant's connection ended or did not come up. Logs it if the state has changed.
-pub(super) fn note(place: &Place, tenant: TenantKey, id: &TenantId, ended: &Ended) {
-    let Place { context, status, link, .. } = place;
+pub(super) fn note(bridge: &Bridge, tenant: TenantKey, id: &TenantId, ended: &Ended) {
+    let Bridge { context, status, link, .. } = bridge;
     status.tenant_failures.add(1);
     let now = context.clock.now();
     let is_new = status.tenant(tenant, |state| state.fail(ended.failure, &ended.detail, now));
@@ -126,8 +132,8 @@ pub(super) fn note(place: &Place, tenant: TenantKey, id: &TenantId, ended: &Ende
 }
 
 /// Opens the queue to a connection, because both ends accept the tenant's lanes.
-fn open(place: &Place, attached: &Attached, go: &Admission) -> mpsc::Receiver<Batch> {
-    let Place { context, status, link, point } = place;
+fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Receiver<Batch> {
+    let Bridge { context, status, link, point } = bridge;
     let Attached { connection, under_tenant, tenant, id, .. } = attached;
     let since = context.clock.now();
     let remote = connection.remote_address().to_string();
@@ -139,29 +145,33 @@ fn open(place: &Place, attached: &Attached, go: &Admission) -> mpsc::Receiver<Ba
     status.tenant(*tenant, |state| {
         *state = State { up: true, since, remote, under_tenant, ups: state.ups + 1, ..State::default() };
     });
-    point.queues.open(link, *tenant, go.cancel.clone())
+    point.queues.open(link, *tenant, admission.cancel.clone())
 }
 
 /// Exchanges control frames until the peer breaks the protocol or is not admitted any more.
 async fn converse(
-    place: &Place,
+    bridge: &Bridge,
     attached: &Attached,
     control: &mut ControlStream,
-    go: &Admission,
+    admission: &Admission,
     opened: oneshot::Sender<mpsc::Receiver<Batch>>,
 ) -> Ended {
-    let mut changes = place.context.changes.subscribe();
+    let mut changes = bridge.context.changes.subscribe();
     let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
     let mut opened = Some(opened);
-    if place.point.dialled {
-        // The peer has already accepted the connection.
-        let _ = opened.take().map(|opened| opened.send(open(place, attached, go)));
+    // The peer has already accepted a connection that this side dialled.
+    if bridge.point.dialled
+        && let Some(opened) = opened.take()
+    {
+        let _ = opened.send(open(bridge, attached, admission));
     }
     loop {
         let result = tokio::select! {
             received = control.reader.receive() => match received {
                 Ok(Control::TenantAttached(body)) if body.number == attached.number && opened.is_some() => {
-                    let _ = opened.take().map(|opened| opened.send(open(place, attached, go)));
+                    if let Some(opened) = opened.take() {
+                        let _ = opened.send(open(bridge, attached, admission));
+                    }
                     Ok(())
                 }
                 Ok(Control::BridgeError(error)) => Err(Ended::new(Failure::Closed, error.text)),
@@ -169,7 +179,7 @@ async fn converse(
                 Err(ended) => Err(ended),
             },
             () = due(&mut changes, &mut recheck) => {
-                check_certificate(place, &attached.chain, &attached.id).map(|_| ())
+                check_certificate(bridge, &attached.chain, &attached.id).map(|_| ())
             }
         };
         if let Err(ended) = result {
@@ -203,7 +213,8 @@ async fn write(
                 Err(_) => return Ended::new(Failure::Silent, "the peer does not read its data"),
             }
         }
-        window.mark_idle(link.inbox().with(|lanes| lanes.sched().tenant_backlog(tenant)) == 0);
+        let backlog = link.inbox().with(|lanes| lanes.sched().tenant_backlog(tenant));
+        window.mark_idle(backlog == 0);
         TenantQueues::resume(link, tenant);
     }
     std::future::pending().await

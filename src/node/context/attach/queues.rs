@@ -20,9 +20,16 @@ pub(crate) struct TenantQueues {
 
 #[derive(Debug, Default)]
 struct Inner {
-    queues: HashMap<TenantKey, (mpsc::Sender<Batch>, CancellationToken)>,
+    queues: HashMap<TenantKey, Queue>,
     /// Tenants with a new connection.
     fresh: Vec<TenantKey>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    batches: mpsc::Sender<Batch>,
+    /// Ends the connection.
+    cancel: CancellationToken,
 }
 
 impl TenantQueues {
@@ -31,7 +38,7 @@ impl TenantQueues {
         let (sender, batches) = mpsc::channel(TENANT_BATCHES_MAX);
         {
             let mut inner = self.inner.lock();
-            inner.queues.insert(tenant, (sender, cancel));
+            inner.queues.insert(tenant, Queue { batches: sender, cancel });
             inner.fresh.push(tenant);
         }
         Self::resume(link, tenant);
@@ -66,11 +73,11 @@ impl TenantQueues {
         }
         let inner = self.inner.lock();
         for (tenant, batch) in batches {
-            if let Some((way, cancel)) = inner.queues.get(&tenant)
-                && let Err(mpsc::error::TrySendError::Full(_)) = way.try_send(batch)
+            if let Some(queue) = inner.queues.get(&tenant)
+                && let Err(mpsc::error::TrySendError::Full(_)) = queue.batches.try_send(batch)
             {
                 // The stream of this connection now lacks slices.
-                cancel.cancel();
+                queue.cancel.cancel();
             }
         }
     }

@@ -35,8 +35,10 @@ struct Seen {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
-    file: (u64, u64),
+    device: u64,
+    inode: u64,
     bytes: u64,
+    /// Seconds and nanoseconds, as in `changed`.
     modified: (i64, i64),
     changed: (i64, i64),
 }
@@ -47,18 +49,17 @@ impl Files {
         let paths = [Some(&*config.file), Some(&config.bundle), Some(&config.node_certificate), config.node_key.path()];
         self.looks = self.looks.wrapping_add(1);
         let before = std::mem::take(&mut self.seen);
-        let seen = paths.into_iter().flatten().map(|path| {
-            let known = before.iter().find(|seen| seen.path == path);
+        for path in paths.into_iter().flatten() {
             let stamp = path.metadata().ok().map(|metadata| Stamp::of(&metadata));
-            let is_thorough =
-                self.looks.is_multiple_of(THOROUGH.max(stamp.map_or(0, |stamp| stamp.bytes / THOROUGH_BYTES)));
-            let digest = match known.filter(|known| known.stamp == stamp && !is_thorough) {
-                Some(known) => known.digest,
-                None => digest(path).ok(),
+            let bytes = stamp.map_or(0, |stamp| stamp.bytes);
+            let is_thorough = self.looks.is_multiple_of(THOROUGH.max(bytes / THOROUGH_BYTES));
+            let digest = match before.iter().find(|seen| seen.path == path) {
+                Some(known) if known.stamp == stamp && !is_thorough => known.digest,
+                _ => digest(path).ok(),
             };
-            Seen { path: path.to_owned(), stamp, digest }
-        });
-        self.seen = seen.collect();
+            self.seen.push(Seen { path: path.to_owned(), stamp, digest });
+        }
+
         let contents = |seen: &[Seen]| seen.iter().map(|seen| (seen.path.clone(), seen.digest)).collect::<Vec<_>>();
         contents(&self.seen) != contents(&before)
     }
@@ -67,7 +68,8 @@ impl Files {
 impl Stamp {
     fn of(metadata: &Metadata) -> Self {
         Self {
-            file: (metadata.dev(), metadata.ino()),
+            device: metadata.dev(),
+            inode: metadata.ino(),
             bytes: metadata.size(),
             modified: (metadata.mtime(), metadata.mtime_nsec()),
             changed: (metadata.ctime(), metadata.ctime_nsec()),

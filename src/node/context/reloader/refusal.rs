@@ -175,7 +175,10 @@ impl BundleRefusals {
     /// that of the file, because a renewal does not bring the file's contents into force.
     pub(crate) fn settle(&self, from: &str, is_newer: bool) {
         let Open { by_source, file } = &mut *self.open.lock();
-        by_source.retain(|source, _| source == file || !(is_newer || source == from));
+        by_source.retain(|source, _| {
+            let is_settled = is_newer || source == from;
+            source == file || !is_settled
+        });
     }
 
     /// Notes that the bundle file was read. Its recorded refusal stays only if `is_refused` is true.

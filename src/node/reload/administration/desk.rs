@@ -141,7 +141,9 @@ impl Desk {
                         (lanes.fill(TENANT_REQUEST_BYTES_MAX, now, &mut parts, &mut Drops::new()) > 0).then_some(())
                     };
                     poll_fn(|cx| port.inbox().poll_drain(cx, &mut take)).await?;
-                    parts.iter().for_each(|part| self.input.extend_from_slice(part));
+                    for part in &parts {
+                        self.input.extend_from_slice(part);
+                    }
                 }
             }
         }
@@ -164,12 +166,15 @@ impl Desk {
             let sender = authentic.map_or_else(|_| "unknown".to_owned(), |(sender, _)| sender.to_string());
             tracing::warn!(tenant = %self.tenant, %sender, "a request for the tenant's section was refused: {refusal}");
         }
+
         let bytes_max = self.context.shared.max_payload_bytes as usize;
-        let payload = encode_answer(&answer).ok().filter(|payload| payload.len() <= bytes_max);
-        let payload = payload.map_or_else(|| encode_answer(&Err("the answer is too large".to_owned())), Ok);
+        let payload = match encode_answer(&answer) {
+            Ok(payload) if payload.len() <= bytes_max => payload,
+            _ => encode_answer(&Err("the answer is too large".to_owned())).unwrap_or_default(),
+        };
         let mut frame = BytesMut::new();
         let head = DataHead::new(DataKind::Publish, request.class);
-        let encoded = head.encode_into(&mut frame, &[], &request.reply, &[], &[], &payload.unwrap_or_default());
+        let encoded = head.encode_into(&mut frame, &[], &request.reply, &[], &[], &payload);
         debug_assert!(encoded.is_ok(), "an answer fits into a frame: {encoded:?}");
         self.say(&frame).await;
     }
@@ -204,6 +209,7 @@ impl Desk {
                 result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),
             };
             if result.is_err() {
+                // Only changes that take effect count towards the tenant's rate.
                 self.changes.refund(TENANT_CHANGE_SECONDS);
             }
             result?;

@@ -57,11 +57,11 @@ async fn handshake(
 ) {
     let remote = place.remote();
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
-    let patience = Duration::from_millis(NATS_TLS_MS_MAX);
+    let timeout = Duration::from_millis(NATS_TLS_MS_MAX);
     let wait = Duration::from_millis(context.config().nats_tls_first_ms);
-    let begun = place.step(wait + patience, begin(&mut stream, wait, &info)).await;
+    let begun = place.step(wait + timeout, begin(&mut stream, wait, &info)).await;
     let Some(tls_first) = completed(&context, &place, begun) else { return };
-    let client = tls_handshake(&context, &acceptor, stream, &place, patience, None).await;
+    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
     let shared = Arc::clone(&context.shared);
     let now = context.clock.now();

@@ -35,11 +35,11 @@ pub(super) async fn handshake(
     place: Box<Place>,
 ) {
     let remote = place.remote();
-    let patience = Duration::from_millis(NATS_TLS_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, patience, None).await;
+    let timeout = Duration::from_millis(NATS_TLS_MS_MAX);
+    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let upgrade = Box::pin(upgrade::accept(&mut stream, |origins| check_origin(&context, &principal, origins)));
-    let Some(()) = completed(&context, &place, place.step(patience, upgrade).await) else { return };
+    let Some(()) = completed(&context, &place, place.step(timeout, upgrade).await) else { return };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = with_connect_urls(&context, info, &principal, Carrier::WebSocket);
     let shared = Arc::clone(&context.shared);

@@ -3,12 +3,17 @@
 use std::path::Path;
 
 use super::*;
+use crate::trust::NamedPem;
 
 fn error(certificate: &str, key: &str) -> String {
-    NodeIdentity::from_pem(("n.pem", certificate.as_bytes()), ("n.key", key.as_bytes()), unix_now())
-        .map(|_| ())
-        .unwrap_err()
-        .to_string()
+    NodeIdentity::from_pem(
+        NamedPem { name: "n.pem", pem: certificate.as_bytes() },
+        NamedPem { name: "n.key", pem: key.as_bytes() },
+        unix_now(),
+    )
+    .map(|_| ())
+    .unwrap_err()
+    .to_string()
 }
 
 #[test]

@@ -35,10 +35,14 @@ impl Incoming {
     fn unmask(&mut self, bytes: &mut [u8]) {
         let mut chunks = bytes.chunks_exact_mut(4);
         for chunk in &mut chunks {
-            chunk.iter_mut().zip(self.mask).for_each(|(byte, mask)| *byte ^= mask);
+            for (byte, mask) in chunk.iter_mut().zip(self.mask) {
+                *byte ^= mask;
+            }
         }
         let rest = chunks.into_remainder();
-        rest.iter_mut().zip(self.mask).for_each(|(byte, mask)| *byte ^= mask);
+        for (byte, mask) in rest.iter_mut().zip(self.mask) {
+            *byte ^= mask;
+        }
         self.mask.rotate_left(rest.len());
         self.left -= bytes.len() as u64;
     }
@@ -55,7 +59,7 @@ pub(super) struct Frames<S> {
     /// True if the client has sent its last frame, or has broken the protocol.
     is_closed: bool,
     /// Payload of the close frame, until it is queued. It waits for the shutdown, because no message may follow it.
-    farewell: Option<Vec<u8>>,
+    close_payload: Option<Vec<u8>>,
     /// True if nothing more is sent. Reads then return the raw bytes of the stream, which the caller discards.
     is_shut: bool,
     /// Control frames to send between two messages.
@@ -82,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             incoming: None,
             messages: Messages::default(),
             is_closed: false,
-            farewell: Some(NORMAL_CLOSURE.to_be_bytes().to_vec()),
+            close_payload: Some(NORMAL_CLOSURE.to_be_bytes().to_vec()),
             is_shut: false,
             answers: BytesMut::new(),
             header: BytesMut::new(),
@@ -93,7 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Stops reading, and keeps the reason for the close frame.
     fn fail(&mut self, violation: Violation) -> io::Error {
         self.is_closed = true;
-        self.farewell = Some(violation.close_payload());
+        self.close_payload = Some(violation.close_payload());
         io::Error::new(io::ErrorKind::InvalidData, violation)
     }
 
@@ -122,6 +126,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
                 self.messages.begin_frame(first, second).map_err(|violation| self.fail(violation))?;
             }
         }
+
+        // A header has two bytes, an extended length, and a mask of four bytes (RFC 6455 section 5.2).
         let length = self.head.get(1).map_or(0, |byte| byte & 0x7f);
         let more = match length {
             126 => 2,
@@ -132,6 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             return Poll::Ready(Ok(false));
         }
         let parsed = FrameHeader::parse(&mut Cursor::new(std::mem::take(&mut self.head))).ok().flatten();
+        // The highest bit of a length must be 0.
         let Some((header @ FrameHeader { mask: Some(mask), .. }, left @ ..0x8000_0000_0000_0000)) = parsed else {
             return Poll::Ready(Err(self.fail(Violation::Protocol("a frame with an invalid length"))));
         };
@@ -151,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
         match control {
             Control::Close => {
-                self.farewell = Some(answer_close(&payload).map_err(|violation| self.fail(violation))?);
+                self.close_payload = Some(answer_close(&payload).map_err(|violation| self.fail(violation))?);
                 self.is_closed = true;
             }
             Control::Ping if self.answers.len() < ANSWERS_BYTES => {
@@ -237,6 +244,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_answers(cx))?;
+        // The header needs one of the slices.
         let parts = parts.get(..WRITE_PARTS - 1).unwrap_or(parts);
         if this.outgoing == 0 {
             // Put all parts of this write into one message.
@@ -255,13 +263,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
                 IoSlice::new(part)
             });
             let all = std::iter::once(IoSlice::new(&this.header)).chain(payload);
-            slices.iter_mut().zip(all).for_each(|(slot, part)| *slot = part);
+            for (slot, part) in slices.iter_mut().zip(all) {
+                *slot = part;
+            }
             let written = ready!(Pin::new(&mut this.stream).poll_write_vectored(cx, &slices))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             let of_header = written.min(this.header.len());
             this.header.advance(of_header);
+            // A result of 0 would mean a closed stream, so the loop goes on until payload was written.
             if written > of_header {
                 this.header = BytesMut::new();
                 this.outgoing -= written - of_header;
@@ -280,7 +291,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if let Some(payload) = this.farewell.take() {
+        if let Some(payload) = this.close_payload.take() {
             header_into(&mut this.answers, OpCode::Control(Control::Close), payload.len());
             this.answers.extend_from_slice(&payload);
         }

@@ -1,0 +1,139 @@
+//! Reasons why a bridge or a tenant's connection ends, and their conversion from the errors of QUIC and of the handshake.
+
+use glocal_core::deny::Deny;
+use glocal_core::limits::TEXT_BYTES_MAX;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_engine::bridge::handshake::{EDGE_MODE_CODE, HandshakeError};
+use glocal_wire::control::{BridgeError, clip};
+
+use crate::context::edge_status::Failure;
+use crate::trust::{Side, deny_of_quic};
+
+const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";
+
+/// Reason why a bridge ended or never came up.
+#[derive(Clone, Debug)]
+pub(crate) struct Ended {
+    pub(super) failure: Failure,
+    pub(super) detail: String,
+    /// Edge of the bridge, if the hellos were exchanged.
+    pub(super) edge: Option<EdgeKey>,
+}
+
+impl Ended {
+    /// Creates a reason. `detail` may quote the peer, so control characters are replaced, and long texts are cut.
+    pub(crate) fn new(failure: Failure, detail: impl ToString) -> Self {
+        let detail = clip(detail.to_string().as_bytes(), TEXT_BYTES_MAX);
+        Self { failure, detail: detail.replace(char::is_control, "\u{fffd}"), edge: None }
+    }
+}
+
+impl From<HandshakeError> for Ended {
+    fn from(error: HandshakeError) -> Self {
+        let failure = match error {
+            HandshakeError::Mode { .. } => Failure::EdgeMode,
+            HandshakeError::Version => Failure::Version,
+            _ => Failure::Handshake,
+        };
+        Self::new(failure, format!("{}: {error}", error.code()))
+    }
+}
+
+/// Converts an error frame that the peer sent during the handshake.
+pub(super) fn reported_by_peer(error: &BridgeError) -> Ended {
+    if error.code == EDGE_MODE_CODE {
+        Ended::new(Failure::EdgeMode, format!("{EDGE_MODE_CODE}: the peer says: {}", error.text))
+    } else if error.code == Failure::Version.code() {
+        Ended::new(Failure::Version, &error.text)
+    } else {
+        Ended::new(Failure::Handshake, &error.text)
+    }
+}
+
+/// Converts the reason for which a certificate was refused.
+pub(super) const fn failure_of(reason: Deny) -> Failure {
+    match reason {
+        Deny::CertUntrusted => Failure::WrongCa,
+        Deny::CertExpired | Deny::CertNotYetValid => Failure::Expired,
+        Deny::CertNodeName | Deny::ClientOnBridgePort | Deny::UnknownNode => Failure::WrongName,
+        _ => Failure::Refused,
+    }
+}
+
+/// Converts a connection error that occurred before the hello.
+pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
+    use quinn::ConnectionError as E;
+    let no_protocol = quinn::TransportErrorCode::crypto(rustls::AlertDescription::NoApplicationProtocol.into());
+    match (deny_of_quic(error), error) {
+        (Some((Side::Local, Deny::UnknownNode)), _) => {
+            Ended::new(Failure::WrongName, "the address belongs to another node than the edge's peer")
+        }
+        (Some((Side::Local, reason)), _) => Ended::new(failure_of(reason), reason.template()),
+        (Some((Side::Peer, reason)), _) => {
+            Ended::new(failure_of(reason), format!("the peer refused our certificate: {}", reason.template()))
+        }
+        (None, E::TimedOut | E::Reset | E::VersionMismatch) => Ended::new(Failure::Unreachable, error),
+        (None, E::ApplicationClosed(close)) => {
+            let text = String::from_utf8_lossy(&close.reason).into_owned();
+            match Deny::ALL.iter().find(|reason| reason.code() == text) {
+                Some(reason) => Ended::new(failure_of(*reason), format!("the peer refused us: {}", reason.template())),
+                None => Ended::new(Failure::Closed, &text),
+            }
+        }
+        (None, E::ConnectionClosed(close)) if close.error_code == no_protocol => {
+            Ended::new(Failure::Unreachable, OTHER_PROTOCOL)
+        }
+        (None, E::ConnectionClosed(close)) => Ended::new(Failure::Refused, close),
+        (None, E::TransportError(transport)) => Ended::new(Failure::Refused, transport),
+        (None, other) => Ended::new(Failure::Unreachable, other),
+    }
+}
+
+/// Converts the error of a lost connection.
+pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
+    use quinn::ConnectionError as E;
+    match error {
+        E::ApplicationClosed(close) if close.reason == Failure::DuplicateNode.code().as_bytes() => Ended::new(
+            Failure::DuplicateNode,
+            "the peer is connected to another broker with this name and a \
+             different key",
+        ),
+        E::ApplicationClosed(close) if close.reason == Failure::EdgeMode.code().as_bytes() => {
+            Ended::new(Failure::EdgeMode, "edge-mode: the other end has a different mode for this edge")
+        }
+        E::ApplicationClosed(close) if close.reason == Failure::Clock.code().as_bytes() => {
+            Ended::new(Failure::Clock, "the clocks of the two ends differ by hours: correct the wrong clock")
+        }
+        E::ApplicationClosed(close) => {
+            Ended::new(Failure::Closed, format!("closed by the peer: {}", String::from_utf8_lossy(&close.reason)))
+        }
+        E::TimedOut => Ended::new(Failure::Silent, "the peer stopped answering"),
+        E::LocallyClosed => Ended::new(Failure::Closed, "closed by this broker"),
+        other => Ended::new(Failure::Closed, other),
+    }
+}
+
+/// Returns the close reason of the connection in place of a stream's error, because it is more exact.
+pub(super) fn refined(connection: &quinn::Connection, ended: Ended) -> Ended {
+    match connection.close_reason() {
+        Some(reason) if ended.failure == Failure::Closed => closed(&reason),
+        _ => ended,
+    }
+}
+
+/// Closes a connection, and tells the peer the code of the failure.
+pub(super) fn close(connection: &quinn::Connection, ended: &Ended) {
+    connection.close(quinn::VarInt::from_u32(ended.failure as u32), ended.failure.code().as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_of_a_peer_forges_no_log_line() {
+        let ended = Ended::new(Failure::Closed, format!("bye\nDENY READ 'x'\u{1b}[31m{}", "x".repeat(4096)));
+        assert!(ended.detail.starts_with("bye\u{fffd}DENY READ 'x'\u{fffd}[31mxxx"), "{:?}", ended.detail);
+        assert!(ended.detail.len() <= TEXT_BYTES_MAX + 4, "{}", ended.detail.len());
+    }
+}
