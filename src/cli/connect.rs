@@ -52,10 +52,10 @@ impl ConnectArgs {
         let store = Store::open();
         // The current context is only a default. It is not read if the flags are sufficient.
         let complete = !self.server.is_empty() && self.root.is_some();
-        let name = match (&self.context, complete) {
+        let name = match (&self.context, &store) {
             (Some(name), _) => Some(name.clone()),
-            (None, true) => None,
-            (None, false) => store.as_ref().ok().map(Store::current).transpose()?.flatten(),
+            (None, Ok(store)) if !complete => store.current()?,
+            (None, _) => None,
         };
         let base = match name {
             Some(name) => {
@@ -85,10 +85,14 @@ impl ConnectArgs {
         if !self.server.is_empty() {
             options.addresses.clone_from(&self.server);
         }
-        if let Some((cert, key)) = self.cert.clone().zip(self.key.clone()) {
-            options = options.identity(PemSource::File(cert), PemSource::File(key));
+        if let Some(cert) = &self.cert
+            && let Some(key) = &self.key
+        {
+            options = options.identity(PemSource::File(cert.clone()), PemSource::File(key.clone()));
         }
-        options.expected_node = self.node.clone().or(options.expected_node);
+        if let Some(node) = &self.node {
+            options.expected_node = Some(node.clone());
+        }
         options.timeouts.connect = self.connect_timeout;
         Ok(options)
     }

@@ -181,13 +181,17 @@ fn faults(name: &str, saved: Saved) -> Vec<String> {
     let files = [("--root", Some(&saved.root)), ("--cert", saved.cert.as_ref()), ("--key", saved.key.as_ref())];
     let mut faults = Vec::new();
     for (flag, path) in files {
-        if let Some(path) = path.filter(|path| matches!(path.try_exists(), Ok(false))) {
+        if let Some(path) = path
+            && matches!(path.try_exists(), Ok(false))
+        {
             faults.push(format!("the file '{}' of {flag} does not exist", path.display()));
         }
     }
     if faults.is_empty() {
         let checked = connect::saved_options(name, saved).and_then(|options| Ok(options.check()?));
-        faults.extend(checked.err().map(|error| format!("{error:#}")));
+        if let Err(error) = checked {
+            faults.push(format!("{error:#}"));
+        }
     }
     faults
 }

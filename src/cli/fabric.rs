@@ -162,6 +162,7 @@ impl From<ApplyArgs> for Options {
 
 /// Parses a version, or the path of a bundle file.
 fn above(text: &str) -> Result<Above, String> {
+    // A text such as `1.2` can be both. An existing file takes precedence.
     let is_file = text.contains('.') && Path::new(text).is_file();
     match version(text) {
         Ok(version) if !is_file => Ok(Above::Version(version)),
@@ -255,7 +256,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
     for node in &plan.nodes {
         let mut ports = format!("tcp {}, quic {}, bridge {}", node.broker_port, node.quic_port, node.bridge_port);
         for (name, port) in [("nats", node.nats_port), ("nats ws", node.nats_ws_port)] {
-            ports += &port.map_or_else(String::new, |port| format!(", {name} {port}"));
+            if let Some(port) = port {
+                ports = format!("{ports}, {name} {port}");
+            }
         }
         out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
         let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; re-signer of the bundle" } else { "" };

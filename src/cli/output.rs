@@ -40,7 +40,10 @@ impl Out {
 
     /// Writes each text and a line end.
     pub(crate) fn lines(&mut self, texts: impl IntoIterator<Item = impl AsRef<str>>) -> anyhow::Result<()> {
-        texts.into_iter().try_for_each(|text| self.line(text.as_ref()))
+        for text in texts {
+            self.line(text.as_ref())?;
+        }
+        Ok(())
     }
 
     /// Writes users' bytes: unchanged into a pipe or file, and escaped on a terminal.

@@ -20,7 +20,7 @@ mod glibc;
 mod signals;
 
 /// Maximum time for writing the final error of a failed broker to standard error.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,7 +53,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Err(error) = ended else { return ended };
     let (sender, report) = mpsc::channel();
     std::thread::spawn(move || sender.send(failure::report(&error)));
-    Ok(report.recv_timeout(LAST_WORDS).unwrap_or(ExitCode::FAILURE))
+    Ok(report.recv_timeout(FINAL_ERROR_TIMEOUT).unwrap_or(ExitCode::FAILURE))
 }
 
 fn serve(args: Args) -> anyhow::Result<ExitCode> {
@@ -73,6 +73,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.enable_all().build()?;
+
     let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
     let manager = manager.transpose().context("NOTIFY_SOCKET")?;
     runtime.block_on(async {
@@ -95,7 +96,9 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
                 () = node.broken() => anyhow::bail!("the node has failed; see its log"),
             }
         }
+
         let lame_duck = Duration::from_millis(node.context().config().lame_duck_ms);
+        // The report runs beside the shutdown, so a manager that does not take it causes no delay.
         let report = async {
             if let Some(manager) = manager {
                 manager.stopping(lame_duck).await;

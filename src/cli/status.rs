@@ -58,6 +58,7 @@ impl Broker {
     pub(crate) fn answer(self, request: &str, deadline: Duration) -> anyhow::Result<Value> {
         let socket = self.socket()?;
         let exchanged = exchange(&socket, request, deadline);
+        // The time-out of a socket is reported as `WouldBlock`.
         if exchanged.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             let cause = format!("no answer within {} s", deadline.as_secs());
             let hint = "the broker is busy or frozen, and may still carry out the request; try 'glocal status' later";
@@ -207,12 +208,15 @@ fn troubles(status: &Value) -> Vec<String> {
     };
     let pending = texts(status, "pending");
     let mut lines: Vec<_> = pending.iter().map(|text| format!("refused, and tried again: {text}")).collect();
-    lines.extend(status.get("certificate").and_then(Value::as_str).map(|advice| escape(advice.as_bytes())));
+    if let Some(advice) = status.get("certificate").and_then(Value::as_str) {
+        lines.push(escape(advice.as_bytes()));
+    }
     lines.extend(stream_troubles(&texts(status, "refused_streams")));
     let Some(bundle) = status.get("bundle") else { return lines };
     for refused in list(bundle, "refused") {
         let parts = cells(refused, &["from", "reason", "detail"]);
         let line = parts.join(": ");
+        // A refused file that is tried again is in both lists.
         if !pending.contains(&line) {
             lines.push(format!("refused bundle from {}", line.trim_end_matches(": ")));
         }

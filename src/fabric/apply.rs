@@ -243,12 +243,16 @@ pub fn apply_at(
     }
     files::make_directory(out, 0o755).map_err(FileError::at(out))?;
     let _lock = lock(out)?;
+    // Another apply may have changed the files before the lock was taken.
     let prepared = prepare::prepare(plan, Some(out), options, now)?;
+
     let mut ready = BTreeSet::new();
     for item in &prepared.items {
         let path = out.join(&item.path);
         if let Some(write) = &item.write {
-            if let Some(directory) = path.parent().filter(|d| ready.insert(d.to_path_buf())) {
+            if let Some(directory) = path.parent()
+                && ready.insert(directory.to_path_buf())
+            {
                 files::make_directory(directory, files::SECRET_DIRECTORY).map_err(FileError::at(directory))?;
             }
             files::write(&path, &write.bytes, write.mode, write.replace).map_err(FileError::at(&path))?;

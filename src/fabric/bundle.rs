@@ -213,7 +213,9 @@ pub(crate) fn next_version(last: Option<&Bundle>, above: u64, now: UnixTime) -> 
 fn carried(plan: &Plan) -> BTreeMap<&TenantId, Vec<&Label>> {
     let mut carried: BTreeMap<&TenantId, Vec<&Label>> = BTreeMap::new();
     for edge in &plan.edges {
-        edge.tenants.iter().for_each(|tenant| carried.entry(tenant).or_default().push(&edge.name));
+        for tenant in &edge.tenants {
+            carried.entry(tenant).or_default().push(&edge.name);
+        }
     }
     carried
 }

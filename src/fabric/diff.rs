@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Revocation, Section};
+use glocal_core::access::bundle::{Bundle, Head, Revocation, Section};
+use glocal_core::access::identity::KeyId;
 
 use crate::inspect::{date, hex};
 
@@ -17,21 +18,19 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     let new = after.head();
     changed(&mut lines, "fabric", &old.fabric, &new.fabric);
     changed(&mut lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
-    let resigner = |head: &glocal_core::access::bundle::Head| {
-        head.resigner.as_ref().map_or("none".to_owned(), ToString::to_string)
-    };
+    let resigner = |head: &Head| head.resigner.as_ref().map_or("none".to_owned(), ToString::to_string);
     changed(&mut lines, "re-signer", &resigner(old), &resigner(new));
     set(&mut lines, "root", &old.roots, &new.roots);
     set(&mut lines, "superuser", &old.superusers, &new.superusers);
-    let nodes = |head: &glocal_core::access::bundle::Head| -> BTreeMap<String, String> {
-        let text = |issuers: &[glocal_core::access::identity::KeyId]| join(issuers.iter().map(short));
+    let nodes = |head: &Head| -> BTreeMap<String, String> {
+        let text = |issuers: &[KeyId]| join(issuers.iter().map(short));
         head.nodes
             .iter()
             .map(|n| (n.node.to_string(), format!("of {}, issued by {}{}", n.tenant, text(&n.issuers), n.clients)))
             .collect()
     };
     map(&mut lines, "node", &nodes(old), &nodes(new));
-    let edges = |head: &glocal_core::access::bundle::Head| -> BTreeMap<String, String> {
+    let edges = |head: &Head| -> BTreeMap<String, String> {
         head.edges.iter().map(|e| (e.name.to_string(), format!("{} <-> {}", e.a, e.b))).collect()
     };
     map(&mut lines, "edge", &edges(old), &edges(new));
@@ -128,7 +127,7 @@ fn map(lines: &mut Vec<String>, what: &str, before: &BTreeMap<String, String>, a
 
 /// Returns the first digits of a key id, enough for users to compare.
 #[must_use]
-pub fn short(key: &glocal_core::access::identity::KeyId) -> String {
+pub fn short(key: &KeyId) -> String {
     key.to_string().chars().take(16).collect()
 }
 

@@ -11,32 +11,47 @@ use glocal_core::name::{NodeId, TenantId};
 use crate::files::state_lines;
 use crate::plan::Plan;
 
-/// Generation and broker of each tenant's last home.
+/// Last home of each tenant.
 #[derive(Clone, Default)]
-pub(crate) struct Homes(BTreeMap<TenantId, (u32, NodeId)>);
+pub(crate) struct Homes(BTreeMap<TenantId, Home>);
+
+#[derive(Clone)]
+struct Home {
+    broker: NodeId,
+    /// Number that rises with each move, from 1.
+    generation: u32,
+}
+
+fn parse_line(line: &str) -> Option<(TenantId, Home)> {
+    let (tenant, rest) = line.split_once(' ')?;
+    let (broker, generation) = rest.split_once(' ')?;
+    let home = Home { broker: NodeId::parse(broker).ok()?, generation: generation.parse().ok()? };
+    Some((TenantId::parse(tenant).ok()?, home))
+}
 
 impl Homes {
     pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
-        let entry = |line: &str| {
-            let (tenant, rest) = line.split_once(' ')?;
-            let (home, generation) = rest.split_once(' ')?;
-            Some((TenantId::parse(tenant).ok()?, (generation.parse().ok()?, NodeId::parse(home).ok()?)))
-        };
-        let wrong = |number| format!("line {number} is not '<tenant> <broker> <generation>'; restore the file");
-        let entries = state_lines(file)?.into_iter().map(|(number, line)| entry(&line).ok_or_else(|| wrong(number)));
-        entries.collect::<Result<_, _>>().map(Self)
+        let mut homes = BTreeMap::new();
+        for (number, line) in state_lines(file)? {
+            let Some((tenant, home)) = parse_line(&line) else {
+                return Err(format!("line {number} is not '<tenant> <broker> <generation>'; restore the file"));
+            };
+            homes.insert(tenant, home);
+        }
+        Ok(Self(homes))
     }
 
     pub(crate) fn render(&self) -> String {
-        self.0.iter().map(|(tenant, (generation, home))| format!("{tenant} {home} {generation}\n")).collect()
+        self.0.iter().map(|(tenant, home)| format!("{tenant} {} {}\n", home.broker, home.generation)).collect()
     }
 
     /// Adds the homes of a bundle, unless later generations are known.
     pub(crate) fn add(&mut self, bundle: &Bundle) {
         for section in bundle.sections() {
             let Some(terms) = &section.streams else { continue };
-            if self.0.get(&section.tenant).is_none_or(|(known, _)| *known <= terms.generation) {
-                self.0.insert(section.tenant.clone(), (terms.generation, terms.home.clone()));
+            if self.0.get(&section.tenant).is_none_or(|known| known.generation <= terms.generation) {
+                let home = Home { broker: terms.home.clone(), generation: terms.generation };
+                self.0.insert(section.tenant.clone(), home);
             }
         }
     }
@@ -47,7 +62,8 @@ impl Homes {
         for tenant in &plan.tenants {
             let id = &tenant.id;
             if let Some(StreamTerms { home, .. }) = &tenant.streams {
-                let (generation, last) = self.0.entry(id.clone()).or_insert_with(|| (1, home.clone()));
+                let first = || Home { broker: home.clone(), generation: 1 };
+                let Home { broker: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
                 if last != home {
                     notes.push(format!(
                         "tenant '{id}': its home moves; run 'glocal stream export --close' on {last} before it gets \
@@ -66,10 +82,10 @@ impl Homes {
 
     /// Returns the last home of a tenant.
     pub(crate) fn last(&self, tenant: &TenantId) -> Option<&NodeId> {
-        self.0.get(tenant).map(|(_, home)| home)
+        self.0.get(tenant).map(|home| &home.broker)
     }
 
     pub(crate) fn generation(&self, tenant: &TenantId) -> u32 {
-        self.0.get(tenant).map_or(1, |(generation, _)| *generation)
+        self.0.get(tenant).map_or(1, |home| home.generation)
     }
 }

@@ -44,7 +44,10 @@ pub struct Trust<'p> {
 /// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that has ended.
 pub(crate) fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
     let usual = UnixTime(now.0.saturating_sub(BACKDATE_SECONDS));
-    revoked_before(bundle, request).filter(|end| *end <= now).map_or(usual, |end| end.max(usual))
+    match revoked_before(bundle, request) {
+        Some(end) if end <= now => end.max(usual),
+        _ => usual,
+    }
 }
 
 fn revoked_before(bundle: Option<&Bundle>, request: &LeafRequest) -> Option<UnixTime> {
@@ -57,6 +60,7 @@ fn revoked_before(bundle: Option<&Bundle>, request: &LeafRequest) -> Option<Unix
 /// [`FileError`] if the file cannot be read or contains no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = files::read_existing(path, PEM_BYTES_MAX).map_err(FileError::at(path))?;
+    // DER begins with the tag of a SEQUENCE.
     if bytes.first() == Some(&0x30) && pki::parse(&bytes).is_ok() {
         return Ok(vec![CertificateDer::from(bytes)]);
     }
@@ -121,6 +125,7 @@ pub fn issue(
             request.region
         )));
     }
+
     let now = now();
     let envelope = trust.bundle.map(bundle::read).transpose()?;
     // The revocations only move the start of validity, so their signature does not matter.
@@ -132,12 +137,11 @@ pub fn issue(
         let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, envelope, now);
         if let Some(step) = answer.steps.iter().find(|step| !step.passed) {
             let code = step.deny.map_or("bundle", |deny| deny.code());
-            let remedy = match revoked_before(rules.as_ref(), request).filter(|_| step.deny == Some(Deny::CertRevoked))
-            {
-                Some(end) => {
+            let remedy = match revoked_before(rules.as_ref(), request) {
+                Some(end) if step.deny == Some(Deny::CertRevoked) => {
                     format!("the name is revoked until {}: wait, or apply a plan with an earlier time", date(end))
                 }
-                None => "correct the names, apply a plan that allows them, or pass --no-check".to_owned(),
+                _ => "correct the names, apply a plan that allows them, or pass --no-check".to_owned(),
             };
             return Err(FileError::at(file)(format!(
                 "brokers would refuse the certificate, so it was not written: {code}: {}; {remedy}",
@@ -145,6 +149,7 @@ pub fn issue(
             )));
         }
     }
+
     let stem = format!("{}@{}", request.agent, request.region);
     let pem_path = out.join(format!("{stem}.pem"));
     let key_path = out.join(format!("{stem}.key"));

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use glocal_core::limits::VALIDITY_DAYS_MAX;
+use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{Envelope, decode_head, decode_section, encode_head};
 use rcgen::SigningKey;
@@ -37,7 +38,9 @@ pub struct Signed {
 /// # Errors
 /// [`ApplyError`]. Files renewed before an I/O error are valid, and another call continues.
 pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Result<Signed, ApplyError> {
-    if let Some(days) = days.filter(|days| !(1..=VALIDITY_DAYS_MAX).contains(days)) {
+    if let Some(days) = days
+        && !(1..=VALIDITY_DAYS_MAX).contains(&days)
+    {
         return Err(ApplyError::Days(days));
     }
     let _lock = lock(out)?;
@@ -51,33 +54,44 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
     let (envelope, checked) = verified(&out.join(&main))?;
     let version = checked.head().version;
     let next = bundle::next_version(Some(&checked), above, now).map_err(FileError::at(&out.join(&main)))?;
-    // Writes the main bundle first: after an error, the other files are only older.
-    let mut writes = vec![(main, None)];
+
+    // All files are verified before the first one is written.
+    let mut selections = Vec::new();
     for path in node_bundles(out).map_err(FileError::at(out))? {
         let (held, of) = verified(&out.join(&path))?;
         if of.head().version > version {
             return Err(FileError::at(&out.join(path))("is newer than bundle/bundle.glocal").into());
         }
         let tenants = held.sections.iter().filter_map(|bytes| Some(decode_section(bytes).ok()?.tenant)).collect();
-        writes.push((path, Some::<(Vec<_>, _)>((tenants, held.node))));
+        selections.push(Selection { path, tenants, node: held.node });
     }
+
     let fresh = signed_afresh(out, &envelope, days, next, now)?;
-    let mut files = Vec::new();
-    for (path, of_node) in writes {
-        let mode = if of_node.is_some() { files::PUBLIC } else { files::SECRET };
-        let narrowed = match of_node {
-            Some((tenants, node)) => bundle::narrow(&fresh, &tenants, node)?,
-            None => fresh.clone(),
-        };
-        let file = out.join(&path);
-        let bytes = narrowed.encode().map_err(BundleFileError::Codec)?;
-        files::write(&file, &bytes, mode, true).map_err(FileError::at(&file))?;
+    // Writes the main bundle first: after an error, the other files are only older.
+    write(&out.join(&main), &fresh, files::SECRET)?;
+    let mut files = vec![main];
+    for Selection { path, tenants, node } in selections {
+        write(&out.join(&path), &bundle::narrow(&fresh, &tenants, node)?, files::PUBLIC)?;
         files.push(path);
     }
+
     let head = decode_head(&fresh.head).map_err(BundleFileError::Codec)?;
     let warnings = bundle::may_lack_changes(bundle::administered(&checked));
     let warnings = warnings.into_iter().chain(bundle::needs_upgrade(&checked)).collect();
     Ok(Signed { files, epoch: head.epoch, version: head.version, expires: head.expires, warnings })
+}
+
+/// Sections in the bundle file of one broker.
+struct Selection {
+    path: PathBuf,
+    tenants: Vec<TenantId>,
+    /// Broker for which the file was made.
+    node: Option<String>,
+}
+
+fn write(file: &Path, envelope: &Envelope, mode: u32) -> Result<(), ApplyError> {
+    let bytes = envelope.encode().map_err(BundleFileError::Codec)?;
+    Ok(files::write(file, &bytes, mode, true).map_err(FileError::at(file))?)
 }
 
 fn signed_afresh(

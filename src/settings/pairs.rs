@@ -136,7 +136,12 @@ fn logical_lines(text: &str, dialect: Dialect) -> Vec<Line> {
             lines.push(line);
         }
     }
-    lines.extend(open.filter(|line| !line.text.is_empty()));
+    // The last line of the file may end in a backslash.
+    if let Some(line) = open
+        && !line.text.is_empty()
+    {
+        lines.push(line);
+    }
     lines
 }
 
@@ -192,7 +197,8 @@ fn unescaped(text: &str, dialect: Dialect) -> Option<String> {
     let mut units: Vec<u16> = Vec::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
-        let meant = match (c == '\\').then(|| chars.next()).flatten() {
+        let escaped = if c == '\\' { chars.next() } else { None };
+        let meant = match escaped {
             Some('u') => {
                 units.push(hex_unit(&mut chars)?);
                 continue;

@@ -35,7 +35,10 @@ pub(crate) struct CpuArgs {
 impl CpuArgs {
     /// Checks that the processes exist.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        self.brokers.iter().try_for_each(|(_, pid)| check_process(*pid))
+        for (_, pid) in &self.brokers {
+            check_process(*pid)?;
+        }
+        Ok(())
     }
 
     /// Reads the CPU time of these processes and of this program.

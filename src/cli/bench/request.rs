@@ -90,6 +90,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let requester = requesting
         .block_on(Requester::start(link, subject, args.size, args.timeout))
         .hint("start one with 'glocal reply', or leave out --subject")?;
+
     let mut progress = Progress::start(args.report.progress);
     let watch = Watch::start();
     let cpu = args.cpu.read();
@@ -106,6 +107,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         requesting.block_on(requester.closed_loop(args.in_flight, count, until, &mut progress.callback()))?;
         Latency::default()
     };
+
     let took = start.elapsed().as_secs_f64();
     let requests = requester.results().ended();
     let tool_late = watch.take();
@@ -114,7 +116,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     requesting.block_on(requester.close());
     requesting.shutdown_background();
     answering.shutdown_background();
-    print_results(args, &mut requester.results(), took, &cpu, (&ticks_late, &tool_late))
+    print_results(args, &mut requester.results(), took, &cpu, &ticks_late, &tool_late)
 }
 
 fn print_results(
@@ -122,7 +124,8 @@ fn print_results(
     results: &mut Outcomes,
     took: f64,
     cpu: &[Vec<(String, f64)>],
-    (ticks_late, tool_late): (&Latency, &Latency),
+    ticks_late: &Latency,
+    tool_late: &Latency,
 ) -> anyhow::Result<ExitCode> {
     let requests = results.ended();
     let failed = results.failed;

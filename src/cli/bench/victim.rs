@@ -108,6 +108,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     let mut floods = flood_runtime.block_on(connect_floods(args, &floods, ends.run))?;
     warn_of_own_floods(&ends.publisher, &floods);
+
     let mut measure = |name, floods: &[Flood]| {
         let mut readings = Vec::new();
         let phase = victim.phase(name, &mut progress.callback(), &mut || {
@@ -115,12 +116,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             Ok(())
         })?;
         let before = readings.first().map(|(counts, _)| *counts).unwrap_or_default();
-        anyhow::Ok(((phase, ends.counts().minus(before)), readings))
+        let measured = Measured { phase, counts: ends.counts().minus(before) };
+        anyhow::Ok((measured, readings))
     };
     let (alone, _) = measure("alone", &[])?;
     {
         let _inside = flood_runtime.enter();
-        floods.iter_mut().for_each(Flood::begin);
+        for flood in &mut floods {
+            flood.begin();
+        }
     }
     let (beside, readings) = measure("beside the flood", &floods)?;
     let flooded = match readings.as_slice() {
@@ -130,8 +134,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         }
         _ => Vec::new(),
     };
-    floods.iter_mut().for_each(Flood::end);
+    for flood in &mut floods {
+        flood.end();
+    }
     progress.end();
+
     let found = Found { alone, beside, flooded };
     let code = report::print(args.report, &found.json(args, &ends), &found.lines(args, &ends));
     flood_runtime.shutdown_background();
@@ -208,14 +215,21 @@ impl Ends {
     }
 }
 
-fn phase_json((phase, counts): &(Phase, Counts)) -> Value {
+/// Results of one phase.
+struct Measured {
+    phase: Phase,
+    /// Counts of the victim's connections during the phase.
+    counts: Counts,
+}
+
+fn phase_json(Measured { phase, counts }: &Measured) -> Value {
     let mut object = phase.json();
     object.insert("refused".to_owned(), counts.refused.into());
     object.insert("dropped_by_client".to_owned(), counts.dropped.into());
     Value::Object(object)
 }
 
-fn phase_lines(name: &str, (phase, counts): &(Phase, Counts)) -> Vec<String> {
+fn phase_lines(name: &str, Measured { phase, counts }: &Measured) -> Vec<String> {
     let latency = &phase.flows.latency;
     let mut lines = vec![
         format!("{name}: {}", latency.line()),
@@ -236,16 +250,16 @@ fn phase_lines(name: &str, (phase, counts): &(Phase, Counts)) -> Vec<String> {
 
 /// Results of both phases and of the floods.
 struct Found {
-    alone: (Phase, Counts),
-    beside: (Phase, Counts),
+    alone: Measured,
+    beside: Measured,
     flooded: Vec<Flooded>,
 }
 
 impl Found {
     /// Returns the latency during the flood, divided by that alone. Returns `None` without latencies.
     fn ratio(&self, of: fn(&Latency) -> u64) -> Option<f64> {
-        let alone = &self.alone.0.flows.latency;
-        let beside = &self.beside.0.flows.latency;
+        let alone = &self.alone.phase.flows.latency;
+        let beside = &self.beside.phase.flows.latency;
         (alone.count() > 0 && beside.count() > 0).then(|| of(beside) as f64 / of(alone).max(1) as f64)
     }
 
@@ -271,7 +285,7 @@ impl Found {
             "beside": phase_json(&self.beside),
             "ratio": self.ratios().into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect::<Map<_, _>>(),
             "flood": Flooded::json_of_all(&self.flooded, &shape(args)),
-            "tool_starved": self.alone.0.is_starved() || self.beside.0.is_starved(),
+            "tool_starved": self.alone.phase.is_starved() || self.beside.phase.is_starved(),
         })
     }
 

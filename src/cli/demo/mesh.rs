@@ -216,8 +216,7 @@ pub(super) fn drops(status: &Value) -> Vec<String> {
     let text = |value: &Value, key| value.get(key).map(Value::to_string).unwrap_or_default();
     for tenant in list(status, "tenants") {
         for class in list(tenant, "classes").iter().filter(|class| class.get("dropped").is_none_or(|n| *n != 0)) {
-            let (tenant, class, reasons) = (text(tenant, "tenant"), text(class, "class"), text(class, "drops"));
-            drops.push(format!("{tenant} {class} {reasons}"));
+            drops.push(format!("{} {} {}", text(tenant, "tenant"), text(class, "class"), text(class, "drops")));
         }
     }
     drops

@@ -164,15 +164,20 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     let has_consumer = args.queue || *reader != Reader::default();
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
-    merge(if defers_limits { &mut defaults } else { &mut given }, &limits);
-    let part = ensure(home, (stream, None), defaults, &given, args.update).await?;
+    if defers_limits {
+        merge(&mut defaults, &limits);
+    } else {
+        merge(&mut given, &limits);
+    }
+
+    let part = ensure(home, stream, None, defaults, &given, args.update).await?;
     let config = at(&part.info, "/config").clone();
     parts.push(part);
     if has_consumer {
         make_consumer(home, args, &config, parts).await?;
     }
     if defers_limits {
-        let limited = ensure(home, (stream, None), config, &limits, true).await?;
+        let limited = ensure(home, stream, None, config, &limits, true).await?;
         if let (Change::Updated(_), Some(first)) = (&limited.change, parts.first_mut()) {
             *first = limited;
         }
@@ -187,7 +192,7 @@ async fn make_consumer(home: &Home, args: &Args, config: &Value, parts: &mut Vec
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
     let dead = (at(config, "/retention") == "workqueue").then(|| format!("{stream}-dead"));
     if let Some(dead) = &dead {
-        parts.push(ensure(home, (dead, None), json!({ "name": dead }), &Value::Null, false).await?);
+        parts.push(ensure(home, dead, None, json!({ "name": dead }), &Value::Null, false).await?);
     }
     let consumer = reader.consumer.as_deref().unwrap_or("workers");
     let defaults = json!({
@@ -204,14 +209,15 @@ async fn make_consumer(home: &Home, args: &Args, config: &Value, parts: &mut Vec
         "max_deliver": reader.deliveries,
         "max_ack_pending_per_subject": reader.ordered.then_some(1),
     });
-    parts.push(ensure(home, (stream, Some(consumer)), defaults, &given, args.update).await?);
+    parts.push(ensure(home, stream, Some(consumer), defaults, &given, args.update).await?);
     Ok(())
 }
 
 /// Creates a stream or consumer, or compares the existing one with the given settings.
 async fn ensure(
     home: &Home,
-    (stream, consumer): (&str, Option<&str>),
+    stream: &str,
+    consumer: Option<&str>,
     defaults: Value,
     given: &Value,
     may_update: bool,
@@ -224,6 +230,7 @@ async fn ensure(
     let mut config = old.as_ref().map_or(defaults, |info| at(info, "/config").clone());
     let changed = merge(&mut config, given);
     fit_window(&mut config, given);
+
     let (action, change) = match old {
         Some(info) if changed.is_empty() => {
             return Ok(Part { stream: stream.to_owned(), info, line: format!("{about} exists"), change: Change::None });
@@ -235,6 +242,7 @@ async fn ensure(
         }
         None => ("create", Change::Created),
     };
+
     let (request, body) = match consumer {
         None => (format!("STREAM.{}.{stream}", action.to_uppercase()), config),
         Some(name) => (
@@ -268,7 +276,8 @@ fn merge<'g>(config: &mut Value, given: &'g Value) -> Vec<&'g str> {
     let mut changed = Vec::new();
     for (key, value) in given.iter().filter(|(_, value)| !value.is_null()) {
         // The home omits empty lists.
-        if config.insert(key.clone(), value.clone()).unwrap_or(json!([])) != *value {
+        let old = config.insert(key.clone(), value.clone()).unwrap_or(json!([]));
+        if old != *value {
             changed.push(key.as_str());
         }
     }

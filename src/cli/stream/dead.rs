@@ -36,6 +36,7 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     let Consumer { stream, name, title, .. } = &consumer;
     let mut found = Vec::new();
     let in_place = home.list(title, &format!("CONSUMER.DEAD.{stream}.{name}"), "messages").await?;
+    // One letter more than requested shows that there are more.
     for dead in in_place.iter().take(args.count.saturating_add(1)) {
         let seq = number(dead, "/seq");
         let Some(mut entry) = Entry::read_if_sound(home, stream, seq).await? else {
@@ -51,7 +52,9 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
         while found.len() <= args.count
             && let Some(letter) = Entry::next(home, &letters, subject, &mut from).await?
         {
-            found.extend(original(letter, &consumer));
+            if let Some(original) = original(letter, &consumer) {
+                found.push(original);
+            }
         }
     }
     if found.len() > args.count {
@@ -78,10 +81,11 @@ fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
     if fact("Stream")? != consumer.stream || fact("Consumer")? != consumer.name {
         return None;
     }
-    (letter.seq, letter.subject) = (fact("Sequence")?.parse().ok()?, fact("Subject")?.to_owned());
-    letter
-        .facts
-        .extend([("deliveries", fact("Deliveries")?.parse::<u64>().ok().into()), ("reason", fact("Reason").into())]);
+    letter.seq = fact("Sequence")?.parse().ok()?;
+    letter.subject = fact("Subject")?.to_owned();
+    let deliveries = fact("Deliveries")?.parse::<u64>().ok();
+    letter.facts.push(("deliveries", deliveries.into()));
+    letter.facts.push(("reason", fact("Reason").into()));
     Some(letter.json())
 }
 

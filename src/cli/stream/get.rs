@@ -49,15 +49,22 @@ pub(super) struct Args {
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
-    let only = args.sequence.map(|seq| json!({ "seq": seq }));
-    if let Some(which) = only.or(args.last.then(|| json!({ "last_by_subj": args.subject }))) {
-        Entry::read(home, &args.stream, which).await?.print(&mut out, home.json, args.raw.then_some(""))?;
+    let only = match args.sequence {
+        Some(seq) => Some(json!({ "seq": seq })),
+        None if args.last => Some(json!({ "last_by_subj": args.subject })),
+        None => None,
+    };
+    if let Some(which) = only {
+        let entry = Entry::read(home, &args.stream, which).await?;
+        entry.print(&mut out, home.json, args.raw.then_some(""))?;
         return out.finish();
     }
+
+    let raw_end = if args.count == Some(1) { "" } else { "\n" };
     let mut from = args.from;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         let Some(entry) = Entry::next(home, &args.stream, &args.subject, &mut from).await? else { break };
-        entry.print(&mut out, home.json, args.raw.then_some(if args.count == Some(1) { "" } else { "\n" }))?;
+        entry.print(&mut out, home.json, args.raw.then_some(raw_end))?;
     }
     out.finish()
 }

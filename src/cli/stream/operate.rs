@@ -110,17 +110,23 @@ pub(super) struct Export {
 pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -> anyhow::Result<ExitCode> {
     let mut key = key_file.as_deref().map(Keys::read).transpose()?.flatten();
     let mut new_key = None;
-    if let Some(path) = key_file.filter(|_| key.is_none()) {
-        new_key = Some((key.insert(draw_key(&path)?).text(), path));
+    if key.is_none()
+        && let Some(path) = key_file
+    {
+        let drawn = draw_key(&path)?;
+        new_key = Some((drawn.text(), path));
+        key = Some(drawn);
     }
     if file.exists() {
         return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
     }
+
     let directory = file.with_file_name(".");
     let draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
     let answer = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
+
     // The key is on stable storage before the export appears.
     if let Some((text, path)) = new_key {
         let saved = save_key(&text, &path).with_context(|| format!("the key file {} cannot be created", name(&path)));
@@ -186,7 +192,9 @@ pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import)
     let mut socket = send(common.broker, if replace { Action::Replace } else { Action::Import }, Some(&tenant), key)?;
     // A broker that refuses the file stops reading. Its answer tells the reason.
     let closed = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
-    if let Some(error) = io::copy(&mut input, &mut socket).err().filter(|error| !closed.contains(&error.kind())) {
+    if let Err(error) = io::copy(&mut input, &mut socket)
+        && !closed.contains(&error.kind())
+    {
         bail!("{}: {error}", name(&file));
     }
     let _ = socket.shutdown(std::net::Shutdown::Write);

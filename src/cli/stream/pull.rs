@@ -77,18 +77,28 @@ impl Args {
     pub(super) const fn follows(&self) -> bool {
         self.follow
     }
+
+    /// Returns the requested answer to each message.
+    fn answer(&self) -> Option<Acknowledgement<'_>> {
+        if let Some(reason) = &self.term {
+            Some(Acknowledgement::Terminate(reason))
+        } else if self.ack {
+            Some(Acknowledgement::Done)
+        } else if self.nak {
+            Some(Acknowledgement::Retry(Duration::from_nanos(self.delay.unwrap_or(0))))
+        } else {
+            None
+        }
+    }
 }
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
     let worker = Worker::new(home, &consumer, args.follow);
-    let retry = Acknowledgement::Retry(Duration::from_nanos(args.delay.unwrap_or(0)));
-    let answer = args.term.as_deref().map(Acknowledgement::Terminate);
-    let answer = answer.or(args.ack.then_some(Acknowledgement::Done)).or(args.nak.then_some(retry));
     let has_leases = at(&consumer.info, "/config/ack_policy") != "none";
+    let answer = if has_leases { args.answer() } else { None };
     let wanted = if args.follow { usize::MAX } else { args.count as usize };
-    let answer = answer.filter(|_| has_leases);
     let pipe = Pipe::of_stdout();
     let form = Form {
         is_json: home.json,
@@ -96,6 +106,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         // Without --follow, the parent may wait for the end of the command before it reads.
         awaited: pipe.filter(|_| args.follow && answer.is_some()),
     };
+
     // A message that is given back has used one of its deliveries, so few are taken ahead of a reader that may end.
     let mut size = if args.follow { 1 } else { COMMAND_BATCH_MAX };
     let mut taken = 0;
@@ -118,6 +129,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             break;
         }
     }
+
     if taken == 0 {
         return Err(nothing(&consumer, args.wait));
     }
@@ -172,14 +184,20 @@ async fn process(
 /// Prints messages up to the first error, and reports each to `progress`.
 fn print(entries: &[Entry], form: Form, progress: &mpsc::Sender<()>) -> Printed {
     let began = Instant::now();
-    let mut out = Out::new();
     let mut count = 0;
-    let result = entries.iter().try_for_each(|entry| {
-        entry.print(&mut out, form.is_json, form.raw_end)?;
-        form.awaited.map_or(Ok(()), Pipe::await_empty)?;
-        count += 1;
-        Ok(progress.blocking_send(())?)
-    });
+    let mut out = Out::new();
+    let mut print_all = || {
+        for entry in entries {
+            entry.print(&mut out, form.is_json, form.raw_end)?;
+            if let Some(pipe) = form.awaited {
+                pipe.await_empty()?;
+            }
+            count += 1;
+            progress.blocking_send(())?;
+        }
+        anyhow::Ok(())
+    };
+    let result = print_all();
     Printed { count, duration: began.elapsed(), result }
 }
 

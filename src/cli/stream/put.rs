@@ -85,7 +85,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     };
     let confirming = async {
         let mut first_error = None;
-        while let Some((line, subject, storing)) = sent.recv().await {
+        while let Some(Sent { line, subject, storing }) = sent.recv().await {
             let about = if args.lines { format!("line {line}") } else { subject.clone() };
             match storing.stored().await {
                 Ok(stored) => {
@@ -103,19 +103,32 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                 }
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
-                    first_error = Some(advised(home, &args, (&about, &subject), error).await);
+                    first_error = Some(advised(home, &args, &about, &subject, error).await);
                 }
                 Err(_) => {}
             }
         }
-        first_error.map_or(Ok(ExitCode::SUCCESS), Err)
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     };
     let (read, confirmed) = tokio::join!(sending, confirming);
-    confirmed.and_then(|code| read.map(|()| code))
+    confirmed?;
+    read?;
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Sends the messages in order. `sent` receives the line number, the subject and the pending answer of each.
-async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<(u64, String, Storing)>) -> anyhow::Result<()> {
+/// Message that waits for the answer of the home.
+struct Sent {
+    /// Number of its line in the input.
+    line: u64,
+    subject: String,
+    storing: Storing,
+}
+
+/// Sends the messages in order, and passes each to `sent`.
+async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow::Result<()> {
     let at = args.delay.map(from_now).transpose()?.or_else(|| args.at.clone());
     let when = at.map(|at| format!("@at {at}")).or(args.every.map(|ns| format!("@every {}ms", ns / 1_000_000)));
     let schedules = match (&when, &args.schedule) {
@@ -133,9 +146,10 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<(u64, String, Sto
         for (name, value) in own.chain(args.header.iter().map(|(name, value)| (name.as_str(), value))) {
             publish.headers.add(name, value).with_context(|| format!("header '{name}'"))?;
         }
-        let place = sent.reserve().await?;
+        // Room is reserved first, so that no message is sent whose answer would not be reported.
+        let permit = sent.reserve().await?;
         let storing = home.streams.send(publish).await.map_err(|error| home.advised(&subject, error))?;
-        place.send((line, subject, storing));
+        permit.send(Sent { line, subject, storing });
         anyhow::Ok(())
     };
     let payload_max = home.client.whoami().max_payload as usize;
@@ -158,7 +172,7 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
     })
 }
 
-async fn advised(home: &Home, args: &Args, (about, subject): (&str, &str), error: StreamError) -> anyhow::Error {
+async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: StreamError) -> anyhow::Error {
     match error {
         StreamError::Request(RequestError::NoResponders(_)) => match stream_of(home, &args.subject).await {
             Err(missing) => missing,

@@ -121,7 +121,9 @@ pub(super) async fn metrics(home: &Home, _: Metrics) -> anyhow::Result<ExitCode>
     let row = |item: &Value| {
         let mut row =
             cells(item, &["stream", "consumer", "messages", "pending", "open", "held", "redelivered", "dead"]);
-        row.iter_mut().filter(|cell| cell.is_empty()).for_each(|cell| cell.push('-'));
+        for cell in row.iter_mut().filter(|cell| cell.is_empty()) {
+            cell.push('-');
+        }
         row.push(show_duration(number(item, "/oldest_age")));
         row
     };
@@ -139,7 +141,9 @@ pub(super) fn print_list(
 ) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     if home.json {
-        items.iter().try_for_each(|item| out.json(item))?;
+        for item in items {
+            out.json(item)?;
+        }
     } else if items.is_empty() {
         note(&escape(none.as_bytes()));
     } else {

@@ -91,6 +91,18 @@ struct Current {
     bundle: Bundle,
 }
 
+/// File of the plan, with its description for the operator.
+struct Planned {
+    path: PathBuf,
+    what: String,
+}
+
+/// A certificate, with its private key unless that is stored elsewhere.
+struct Pair {
+    der: CertificateDer<'static>,
+    key: Option<KeyPair>,
+}
+
 /// A CA. Its private key may be stored elsewhere; then it cannot sign.
 struct Authority {
     der: CertificateDer<'static>,
@@ -181,14 +193,14 @@ impl Work<'_> {
         let now = self.now;
         let key_path = PathBuf::from(format!("{stem}.key"));
         let pair = self.pair(
-            [format!("{stem}.pem").into(), key_path.clone()],
-            [name.clone(), format!("private key of the {name}")],
+            Planned { path: format!("{stem}.pem").into(), what: name.clone() },
+            Planned { path: key_path.clone(), what: format!("private key of the {name}") },
             |der| check_authority(der, &subject, root.map_or(der, |root| &root.der), now),
             root.map(|root| root.signer("made")).transpose(),
             pki::new_key,
             |root, key| Ok(vec![pki::make_ca(label, root, key, now)?]),
         )?;
-        let Some((der, key)) = pair else { return Ok(None) };
+        let Some(Pair { der, key }) = pair else { return Ok(None) };
         let remedy = if root.is_some() { RENEWAL_BY_ROOT } else { "set up a new fabric before then" };
         self.warn_of_age(Path::new(&format!("{stem}.pem")), &der, remedy)?;
         let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
@@ -198,13 +210,15 @@ impl Work<'_> {
     /// Keeps or makes a certificate and its private key. The key may be stored elsewhere. Returns `None` after a conflict.
     fn pair<S>(
         &mut self,
-        [pem_path, key_path]: [PathBuf; 2],
-        [what, key_what]: [String; 2],
+        certificate_file: Planned,
+        key_file: Planned,
         check: impl FnOnce(&CertificateDer<'static>) -> Result<(), String>,
         signer: Result<S, String>,
         new_key: fn() -> Result<KeyPair, PkiError>,
         make: impl FnOnce(S, &KeyPair) -> Result<Vec<CertificateDer<'static>>, PkiError>,
-    ) -> Result<Option<(CertificateDer<'static>, Option<KeyPair>)>, ApplyError> {
+    ) -> Result<Option<Pair>, ApplyError> {
+        let Planned { path: pem_path, what } = certificate_file;
+        let Planned { path: key_path, what: key_what } = key_file;
         let before = self.conflicts.len();
         let found = self.certificate(&pem_path)?;
         let key = self.key(&key_path);
@@ -222,8 +236,10 @@ impl Work<'_> {
                 return self.refuse(&key_path, PkiError::Mismatch);
             }
             self.keep(pem_path, what);
-            return Ok(Some((der, key)));
+            return Ok(Some(Pair { der, key }));
         }
+
+        // A missing key of the CA is a conflict only now that a certificate must be made.
         let signer = match signer {
             Ok(signer) => signer,
             Err(text) => return self.refuse(&pem_path, text),
@@ -239,7 +255,7 @@ impl Work<'_> {
         let chain = make(signer, &key)?;
         let pem: String = chain.iter().map(|der| pki::to_pem(der)).collect();
         self.put(pem_path, what, None, pem.into_bytes(), PUBLIC);
-        Ok(chain.into_iter().next().map(|der| (der, Some(key))))
+        Ok(chain.into_iter().next().map(|der| Pair { der, key: Some(key) }))
     }
 
     fn node(&mut self, node: &NodePlan, ca: &Authority, root: &Authority, current: &Current) -> Result<(), ApplyError> {
@@ -273,7 +289,8 @@ impl Work<'_> {
         // Another encoding or other line ends are no edit. A file that is no text counts as edited.
         let old = glocal_core::text::decode(bytes).map(|decoded| decoded.text).unwrap_or_default();
         if let Err(newer) = node_config::check_format(&old) {
-            return self.refuse::<()>(&path, files::too_new(newer)).map(drop);
+            self.conflict(&path, files::too_new(newer));
+            return Ok(());
         }
         if old == text {
             self.keep(path, what);
@@ -281,8 +298,9 @@ impl Work<'_> {
             self.warnings.extend(former_defaults::changes(self.plan, node, &old));
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
-            let note = node_config::kept_out(&old, &text);
-            self.notes.extend(note.map(|note| format!("{}: {note}", self.out.join(&path).display())));
+            if let Some(note) = node_config::kept_out(&old, &text) {
+                self.notes.push(format!("{}: {note}", self.out.join(&path).display()));
+            }
             self.keep(path, format!("{what}, changed by hand"));
         }
         Ok(())
@@ -332,7 +350,7 @@ impl Work<'_> {
             None => self.put(path, what, None, pem, PUBLIC),
             Some(bytes) if is_same(&bytes) => self.keep(path, what),
             Some(_) => {
-                self.refuse::<()>(&path, "differs from the plan; move it away, and it will be written again")?;
+                self.conflict(&path, "differs from the plan; move it away, and it will be written again");
             }
         }
         Ok(())
@@ -348,11 +366,16 @@ impl Work<'_> {
     }
 
     fn key(&mut self, path: &Path) -> Option<KeyPair> {
-        let key = if self.found { issue::read_private_key(&self.out.join(path)) } else { Ok(None) };
-        key.unwrap_or_else(|conflict| {
-            self.conflicts.push(conflict);
-            None
-        })
+        if !self.found {
+            return None;
+        }
+        match issue::read_private_key(&self.out.join(path)) {
+            Ok(key) => key,
+            Err(conflict) => {
+                self.conflicts.push(conflict);
+                None
+            }
+        }
     }
 
     fn read(&self, path: &Path, limit: usize) -> Result<Option<Vec<u8>>, ApplyError> {
@@ -363,9 +386,13 @@ impl Work<'_> {
         Ok(files::read(&path, limit).map_err(FileError::at(&path))?)
     }
 
+    fn conflict(&mut self, path: &Path, problem: impl Display) {
+        self.conflicts.push(FileError::at(&self.out.join(path))(problem));
+    }
+
     /// Adds a conflict. Returns `None`, because the file cannot be used.
     fn refuse<T>(&mut self, path: &Path, problem: impl Display) -> Result<Option<T>, ApplyError> {
-        self.conflicts.push(FileError::at(&self.out.join(path))(problem));
+        self.conflict(path, problem);
         Ok(None)
     }
 

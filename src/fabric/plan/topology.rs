@@ -141,7 +141,30 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
 /// Ports in use, per broker and per machine. Brokers with the same loopback address or host are on one machine.
 #[derive(Default)]
 struct Ports {
-    taken: BTreeMap<(bool, String, u16), PortOwner>,
+    taken: BTreeMap<MachinePort, PortOwner>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MachinePort {
+    /// Loopback address or host.
+    machine: String,
+    transport: Transport,
+    port: u16,
 }
 
 struct PortOwner {
@@ -154,18 +177,18 @@ impl Ports {
     fn check(&mut self, node: &NodePlan, table: &Reader<'_>) {
         let has_listen = table.value("listen").is_some();
         let mut own = BTreeMap::new();
-        for (name, udp, port) in [
-            ("broker_port", false, node.broker_port),
-            ("quic_port", true, node.quic_port),
-            ("bridge_port", true, node.bridge_port),
-            ("nats_port", false, node.nats_port.unwrap_or(0)),
-            ("nats_ws_port", false, node.nats_ws_port.unwrap_or(0)),
+        for (name, transport, port) in [
+            ("broker_port", Transport::Tcp, node.broker_port),
+            ("quic_port", Transport::Udp, node.quic_port),
+            ("bridge_port", Transport::Udp, node.bridge_port),
+            ("nats_port", Transport::Tcp, node.nats_port.unwrap_or(0)),
+            ("nats_ws_port", Transport::Tcp, node.nats_ws_port.unwrap_or(0)),
         ] {
             if port == 0 {
                 continue;
             }
-            if let Some(other) = own.insert((udp, port), name) {
-                let transport = if udp { "UDP" } else { "TCP" };
+            if let Some(other) = own.insert((transport, port), name) {
+                let transport = transport.as_str();
                 table.at.report_key(name, format!("{transport} port {port} is also this node's {other}"));
                 continue;
             }
@@ -177,8 +200,9 @@ impl Ports {
                 }
                 _ => continue,
             };
-            let Some(owner) = self.taken.get(&(udp, machine.clone(), port)) else {
-                self.taken.insert((udp, machine, port), PortOwner { node: node.id.clone(), key: name, has_listen });
+            let wanted = MachinePort { machine: machine.clone(), transport, port };
+            let Some(owner) = self.taken.get(&wanted) else {
+                self.taken.insert(wanted, PortOwner { node: node.id.clone(), key: name, has_listen });
                 continue;
             };
             let text = format!("port {port} on {machine} is also {} of node '{}'", owner.key, owner.node);

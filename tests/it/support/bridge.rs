@@ -9,8 +9,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::name::Class;
 use glocal_node::config::Config;
-use glocal_node::trust::{NamedPem, NodeIdentity};
 use glocal_node::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config, tenant_client_config};
+use glocal_node::trust::{NamedPem, NodeIdentity};
 use glocal_wire::control::{
     AllowedSet, AnnounceBroker, AnnounceSender, BridgeHello, Control, PROTOCOL_VERSION, PathProbeAck, Presence,
     PresenceEnd, Ready, Routed,

@@ -35,8 +35,11 @@ impl Work<'_> {
 
     /// Removes the default re-signer if the fabric has none. Its key would need the root key, and cannot be taken back.
     fn withhold_resigner(&mut self, plan: &mut Plan, last: &Bundle) -> Result<(), ApplyError> {
+        if !self.plan.resigner_is_default {
+            return Ok(());
+        }
         let default = self.plan.nodes.iter().find(|node| Some(&node.id) == self.plan.resigner.as_ref());
-        let Some(default) = default.filter(|_| self.plan.resigner_is_default) else { return Ok(()) };
+        let Some(default) = default else { return Ok(()) };
         if last.head().resigner.is_some() || last.head().nodes.is_empty() {
             return Ok(());
         }
@@ -48,7 +51,7 @@ impl Work<'_> {
         let naming = format!("set resigner = \"{}\" in the plan, which needs root/root.key once", default.id);
         if let Some(tenant) = plan.tenants.iter().find(|tenant| !tenant.administrators.is_empty()) {
             let text = format!("has no re-signer, but the administrators of '{}' need one; {naming}", tenant.id);
-            self.refuse::<()>(Path::new("bundle/bundle.glocal"), text)?;
+            self.conflict(Path::new("bundle/bundle.glocal"), text);
         }
         self.notes.push(format!(
             "resigner: by default {} would renew the bundle, but this fabric has no re-signer and stays without one. To get \
@@ -78,7 +81,10 @@ impl Work<'_> {
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
         let mut entitled = match parse(existing.as_deref().unwrap_or_default()) {
             Ok(listed) => listed,
-            Err(text) => return self.refuse::<()>(&path, text).map(drop),
+            Err(text) => {
+                self.conflict(&path, text);
+                return Ok(());
+            }
         };
         let single = known.last().filter(|last| last.head().nodes.len() == 1);
         let with_streams = single.into_iter().flat_map(Bundle::sections).filter(|section| section.streams.is_some());
@@ -88,12 +94,12 @@ impl Work<'_> {
         for tenant in plan.tenants.iter_mut().filter(|_| self.plan.nodes.len() != 1) {
             let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
             let home = known.homes.last(&tenant.id).filter(|home| {
-                entitled.contains(&tenant.id)
-                    && self.plan.nodes.iter().any(|node| node.id == **home)
-                    && carried
-                        .entry(home)
-                        .or_insert_with(|| tenants_of(self.plan, home).into_iter().collect())
-                        .contains(&tenant.id)
+                let is_planned = || self.plan.nodes.iter().any(|node| node.id == **home);
+                if !entitled.contains(&tenant.id) || !is_planned() {
+                    return false;
+                }
+                let tenants = carried.entry(home).or_insert_with(|| tenants_of(self.plan, home).into_iter().collect());
+                tenants.contains(&tenant.id)
             });
             if let Some(home) = home {
                 tenant.streams = Some(homeless.quotas.at(home.clone()));
@@ -103,7 +109,10 @@ impl Work<'_> {
                 self.conflicts.push(FileError { path: problem.place.to_string().into(), text });
             }
         }
-        if let Some(home) = single.and(kept.first()).and_then(|tenant| known.homes.last(tenant)) {
+        if let Some(tenant) = kept.first()
+            && single.is_some()
+            && let Some(home) = known.homes.last(tenant)
+        {
             self.notes.push(format!("home: the streams of these tenants stay on {home}: {}", some(kept.iter())));
         }
         // This file is written before the bundle, which then no longer shows that the homes were defaults.

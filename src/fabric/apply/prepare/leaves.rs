@@ -12,7 +12,7 @@ use glocal_core::name::{Label, NodeId};
 use glocal_core::time::UnixTime;
 use rustls_pki_types::{CertificateDer, ServerName};
 
-use super::{Authority, Work};
+use super::{Authority, Pair, Planned, Work};
 use crate::apply::{Action, ApplyError, Item, Renew, Write};
 use crate::diff::some;
 use crate::files::{FileError, PUBLIC};
@@ -57,18 +57,20 @@ impl Work<'_> {
         bundle: &Bundle,
     ) -> Result<(), ApplyError> {
         let now = self.now;
-        let [path, key_path] = files.clone();
+        let [path, key_path] = files;
         let start = start_of_validity(Some(bundle), request, now);
         let pair = self.pair(
-            files,
-            [format!("certificate of {what}"), format!("private key of {what}")],
+            Planned { path: path.clone(), what: format!("certificate of {what}") },
+            Planned { path: key_path.clone(), what: format!("private key of {what}") },
             |der| check_leaf(der, request, &ca.der),
             ca.signer("issued"),
             pki::new_key,
             |signer, key| Ok(vec![pki::issue_from(signer, request, key, start, now)?, ca.der.clone()]),
         )?;
-        let Some((der, _)) = pair else { return Ok(()) };
+        let Some(Pair { der, .. }) = pair else { return Ok(()) };
         let name = leaf_name(&der).map_err(|deny| FileError::at(&path)(deny.text("")))?;
+
+        // The last two items are the key and the certificate.
         let is_kept = |path: &Path| {
             self.items.iter().rev().take(2).any(|item| item.path == path && item.action() == Action::Kept)
         };
@@ -107,8 +109,11 @@ impl Work<'_> {
 
     /// Finds the certificates that the plan does not name, such as those of `glocal pki issue`.
     pub(super) fn other_leaves(&mut self, regions: &[(Label, Authority)], bundle: &Bundle) -> Result<(), ApplyError> {
+        if !self.found {
+            return Ok(());
+        }
         let mut paths = BTreeSet::new();
-        for directory in SEARCHED.iter().filter(|_| self.found) {
+        for directory in SEARCHED {
             find_certificates(self.out, Path::new(directory), SEARCH_DEPTH, &mut paths);
         }
         for item in &self.items {
@@ -117,13 +122,16 @@ impl Work<'_> {
         for path in paths {
             // These files are not the apply's own, so anything but a leaf of this fabric is left alone.
             let chain = read_certificates(&self.out.join(&path)).unwrap_or_default();
-            let Some((der, Ok(name))) = chain.first().map(|der| (der, leaf_name(der))) else { continue };
+            let Some(der) = chain.first() else { continue };
+            let Ok(name) = leaf_name(der) else { continue };
             let ca = regions
                 .iter()
                 .find(|(region, ca)| name.region.as_ref() == Some(region) && pki::is_signed_by(der, &ca.der));
             let Some((_, ca)) = ca else { continue };
             let leaf = Leaf { path, name, issuer: pki::key_id(&ca.der)?, is_new: false };
-            if let Some(request) = self.request_of(&leaf, bundle).filter(|_| self.is_due(&leaf.name, bundle)) {
+            if let Some(request) = self.request_of(&leaf, bundle)
+                && self.is_due(&leaf.name, bundle)
+            {
                 if self.options.renew != Renew::All {
                     self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
                     self.leaves.due_unplanned += 1;
@@ -167,6 +175,7 @@ impl Work<'_> {
     fn is_due(&self, name: &LeafName, bundle: &Bundle) -> bool {
         let mut start = name.not_before;
         if has_administrators(name, bundle) {
+            // Its renewals keep the first start of validity, so the age counts from the last renewal.
             start = start.max(UnixTime(name.not_after.0 - i64::from(self.plan.leaf_days) * DAY_SECONDS));
         }
         is_ageing(start, name.not_after, self.now)
@@ -250,7 +259,8 @@ fn has_administrators(name: &LeafName, bundle: &Bundle) -> bool {
 
 /// Adds the paths of the PEM files in a directory below `out`. Directories that cannot be read have none.
 fn find_certificates(out: &Path, directory: &Path, depth: usize, paths: &mut BTreeSet<PathBuf>) {
-    for entry in std::fs::read_dir(out.join(directory)).into_iter().flatten().flatten() {
+    let Ok(entries) = std::fs::read_dir(out.join(directory)) else { return };
+    for entry in entries.flatten() {
         let path = directory.join(entry.file_name());
         if path.extension().is_some_and(|extension| extension == "pem") && entry.path().is_file() {
             paths.insert(path);

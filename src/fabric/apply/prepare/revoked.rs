@@ -40,7 +40,9 @@ impl Work<'_> {
             let hits: Vec<_> = hits.map(hit).collect();
             let what = describe(planned);
             let mut doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
-            doubts.extend(hits_resigner.then(|| RESIGNER.to_owned()));
+            if hits_resigner {
+                doubts.push(RESIGNER.to_owned());
+            }
             self.warnings.extend(doubts.iter().map(|doubt| format!("revocation[{index}] ({what}) {doubt}")));
             found.push(NewRevocation { index, what, hits });
         }
@@ -129,7 +131,14 @@ fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
 
 /// Returns the keys `tenant` and `region` of a certificate, as far as they differ from those of the revocation.
 fn other_keys(planned: &RevocationPlan, name: &LeafName) -> Vec<String> {
-    let tenant = (name.tenant != planned.tenant).then(|| format!("tenant = \"{}\"", name.tenant));
-    let region = name.region.as_ref().filter(|region| **region != planned.region);
-    tenant.into_iter().chain(region.map(|region| format!("region = \"{region}\""))).collect()
+    let mut keys = Vec::new();
+    if name.tenant != planned.tenant {
+        keys.push(format!("tenant = \"{}\"", name.tenant));
+    }
+    if let Some(region) = &name.region
+        && *region != planned.region
+    {
+        keys.push(format!("region = \"{region}\""));
+    }
+    keys
 }

@@ -8,11 +8,9 @@ use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_pki::BundleKey;
 use glocal_wire::bundle::{Envelope, decode_head};
-use rcgen::KeyPair;
-use rustls_pki_types::CertificateDer;
 
 use super::super::{Above, ApplyError};
-use super::{Authority, RENEWAL_BY_ROOT, Work};
+use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
 use crate::bundle::{self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, administered, may_lack_changes};
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::homes::Homes;
@@ -79,7 +77,9 @@ impl Work<'_> {
                 let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
                 let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
                 homes.add(&in_force);
-                given.insert(in_force).head().version
+                let version = in_force.head().version;
+                given = Some(in_force);
+                version
             }
         };
         // The salt is written just before the first bundle, so version 1 has probably been signed and lost.
@@ -117,7 +117,8 @@ impl Work<'_> {
         homes: &Homes,
     ) -> Result<Option<Envelope>, ApplyError> {
         let files = ["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from);
-        let Some((certificate, key)) = self.bundle_key(root, files, "private key that signs bundles")? else {
+        let Some(Pair { der: certificate, key }) = self.bundle_key(root, files, "private key that signs bundles")?
+        else {
             return Ok(None);
         };
         let Some(salt) = self.salt()? else { return Ok(None) };
@@ -126,9 +127,12 @@ impl Work<'_> {
             changed.add(bundle);
         }
         let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, homes)?;
-        self.notes.extend(contents.keep_parts(&changed)?.iter().map(|tenant| {
-            format!("tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect")
-        }));
+        for tenant in contents.keep_parts(&changed)? {
+            self.notes.push(format!(
+                "tenant '{tenant}': its administrators have changed its rules; those in the plan have no effect"
+            ));
+        }
+
         let path = PathBuf::from(BUNDLE);
         if let Some(Held { envelope, bundle, .. }) = &known.held {
             self.warn_of_clock(bundle);
@@ -145,9 +149,14 @@ impl Work<'_> {
             if let Some(text) = self.objection(bundle, at_risk.first().copied()) {
                 return self.refuse(&path, text);
             }
-            self.warnings.extend(may_lack_changes(at_risk.into_iter()));
-            self.warnings.extend(bundle::needs_upgrade(bundle));
+            if let Some(warning) = may_lack_changes(at_risk.into_iter()) {
+                self.warnings.push(warning);
+            }
+            if let Some(warning) = bundle::needs_upgrade(bundle) {
+                self.warnings.push(warning);
+            }
         }
+
         let version = match bundle::next_version(known.last(), known.above, self.now) {
             Ok(version) => version,
             Err(text) => return self.refuse(&path, text),
@@ -207,14 +216,14 @@ impl Work<'_> {
         root: &Authority,
         files: [PathBuf; 2],
         what: &str,
-    ) -> Result<Option<(CertificateDer<'static>, Option<KeyPair>)>, ApplyError> {
+    ) -> Result<Option<Pair>, ApplyError> {
         let fabric = &self.plan.fabric;
         let now = self.now;
         let roots = root.roots()?;
-        let [path, _] = files.clone();
+        let [path, key_path] = files;
         let pair = self.pair(
-            files,
-            [format!("certificate of the bundle key, epoch {EPOCH}"), what.to_owned()],
+            Planned { path: path.clone(), what: format!("certificate of the bundle key, epoch {EPOCH}") },
+            Planned { path: key_path, what: what.to_owned() },
             |der| match BundleKey::verify(der, &roots, now) {
                 Ok(_) => Ok(()),
                 Err(error) => Err(format!("does not verify against root/root.pem: {error}")),
@@ -223,7 +232,7 @@ impl Work<'_> {
             pki::new_bundle_key,
             |ca, key| Ok(vec![pki::make_bundle_certificate(ca, fabric, EPOCH, key, now)?]),
         )?;
-        if let Some((der, _)) = &pair {
+        if let Some(Pair { der, .. }) = &pair {
             self.warn_of_age(&path, der, RENEWAL_BY_ROOT)?;
         }
         Ok(pair)
@@ -287,7 +296,8 @@ impl Work<'_> {
                     "is version {0}, which bundle/bundle.glocal does not replace; apply with --above {0}",
                     held.version
                 );
-                return self.refuse::<()>(&path, text).map(drop);
+                self.conflict(&path, text);
+                return Ok(());
             }
         }
         self.put(path, format!("bundle for {node}"), existing, narrowed, PUBLIC);
