@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! file     "glocal-streams-1" · random id 16 · record …
-//! record   length u32 · encrypted value; its place is the id and the number of the record
+//! record   length u32 · encrypted value; its associated data is the id and the number of the record
 //! first    generation u32 · tenant
 //! middle   count u32 · deleted ranges (start · end) · written rows (key · length u32 · value)
 //! last     empty
@@ -11,6 +11,7 @@
 //! So a reader detects records that are changed, missing, reordered or taken from another export.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use glocal_core::format::{self, UPGRADE_HINT};
@@ -35,7 +36,7 @@ pub(crate) struct Archive<'a, F> {
 }
 
 impl<F> Archive<'_, F> {
-    fn next_place(&mut self) -> Vec<u8> {
+    fn next_associated_data(&mut self) -> Vec<u8> {
         self.records += 1;
         [MAGIC.as_slice(), &self.id, &self.records.to_be_bytes()].concat()
     }
@@ -52,7 +53,10 @@ impl<'a, F: Write> Archive<'a, F> {
 
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
         let mut plain = length(edit.deleted.len())?.to_vec();
-        plain.extend(edit.deleted.iter().flat_map(|range| [range.start.encode(), range.end.encode()]).flatten());
+        for range in &edit.deleted {
+            plain.extend_from_slice(&range.start.encode());
+            plain.extend_from_slice(&range.end.encode());
+        }
         for row in &edit.written {
             plain.extend_from_slice(&row.key.encode());
             plain.extend_from_slice(&length(row.value.len())?);
@@ -67,8 +71,9 @@ impl<'a, F: Write> Archive<'a, F> {
     }
 
     fn write_record(&mut self, plain: &[u8]) -> Result<(), StoreError> {
-        let sealed = self.key.seal(&self.next_place(), plain)?;
-        self.file.write_all(&length(sealed.len())?).and_then(|()| self.file.write_all(&sealed)).map_err(interrupted)
+        let sealed = self.key.seal(&self.next_associated_data(), plain)?;
+        self.file.write_all(&length(sealed.len())?).map_err(interrupted)?;
+        self.file.write_all(&sealed).map_err(interrupted)
     }
 }
 
@@ -81,6 +86,7 @@ impl<'a, F: Read> Archive<'a, F> {
         if magic != MAGIC {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
+
         let mut archive = Self { id: read_array(&mut file)?, file, key, records: 0 };
         let mut first = archive.read_record()?;
         let exported = first.try_get_u32().map_err(|_| damaged())?;
@@ -97,20 +103,25 @@ impl<'a, F: Read> Archive<'a, F> {
     /// Returns the next changes, or `None` at the end of a complete export.
     pub(crate) fn read(&mut self) -> Result<Option<Edit>, StoreError> {
         let plain = self.read_record()?;
-        (!plain.is_empty()).then(|| decode(plain).ok_or_else(damaged)).transpose()
+        if plain.is_empty() {
+            return Ok(None);
+        }
+        decode(plain).map(Some).ok_or_else(damaged)
     }
 
     fn read_record(&mut self) -> Result<Bytes, StoreError> {
         let length = u32::from_be_bytes(read_array(&mut self.file)?) as usize;
+        // The length is not authenticated, so it needs a bound before the allocation.
         if length > EXPORT_RECORD_BYTES_MAX {
             return Err(damaged());
         }
         let mut sealed = vec![0; length];
         self.file.read_exact(&mut sealed).map_err(interrupted)?;
+        // In a later record, an unknown key is damage.
         if self.records == 0 && !self.key.knows(&sealed) {
             return Err(refused("is encrypted with another key; name its key file with --key-file"));
         }
-        self.key.open(&self.next_place(), &sealed).map(Bytes::from).ok_or_else(damaged)
+        self.key.open(&self.next_associated_data(), &sealed).map(Bytes::from).ok_or_else(damaged)
     }
 }
 
@@ -131,18 +142,21 @@ fn decode(mut plain: Bytes) -> Option<Edit> {
 
 fn read_array<const N: usize>(file: &mut impl Read) -> Result<[u8; N], StoreError> {
     let mut bytes = [0; N];
-    file.read_exact(&mut bytes).map(|()| bytes).map_err(interrupted)
+    file.read_exact(&mut bytes).map_err(interrupted)?;
+    Ok(bytes)
 }
 
 fn length(length: usize) -> Result<[u8; 4], StoreError> {
-    let allowed = u32::try_from(length).ok().filter(|_| length <= EXPORT_RECORD_BYTES_MAX);
-    allowed.map(u32::to_be_bytes).ok_or_else(|| refused("has a row that is too large"))
+    match u32::try_from(length) {
+        Ok(short) if length <= EXPORT_RECORD_BYTES_MAX => Ok(short.to_be_bytes()),
+        _ => Err(refused("has a row that is too large")),
+    }
 }
 
 fn interrupted(error: io::Error) -> StoreError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => refused("is incomplete; copy the whole file, or export again"),
-        _ => refused(&format!("was interrupted: {error}")),
+        _ => StoreError::ExportInterrupted(Arc::new(error)),
     }
 }
 

@@ -65,14 +65,16 @@ pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, 
     let file_bytes = file.len()?;
     let mut header = Header([0; HEADER_BYTES]);
     file.read(0, &mut header.0)?;
-    let mut unread = Vec::from_iter(header.trusted_tables().map(|root| (root, LIST_OF_TABLES)));
+    let Some(root) = header.trusted_tables() else { return Ok(None) };
+
+    let mut unread = vec![(root, LIST_OF_TABLES)];
     while let Some((pointer, shape)) = unread.pop() {
-        let Some(place) = header.place(pointer).filter(|place| place.end <= file_bytes) else {
+        let Some(extent) = header.extent(pointer).filter(|extent| extent.end <= file_bytes) else {
             return Ok(Some(header));
         };
-        let length = usize::try_from(place.end - place.start).map_err(|_| io::Error::from(ErrorKind::OutOfMemory))?;
+        let length = usize::try_from(extent.end - extent.start).map_err(|_| io::Error::from(ErrorKind::OutOfMemory))?;
         let mut page = vec![0; length];
-        file.read(place.start, &mut page)?;
+        file.read(extent.start, &mut page)?;
         let Some(children) = children(&page, pointer.checksum, shape) else { return Ok(Some(header)) };
         unread.extend(children);
     }
@@ -113,7 +115,7 @@ impl Header {
     }
 
     /// Returns the bytes of the file that a page covers.
-    fn place(&self, pointer: Pointer) -> Option<std::ops::Range<u64>> {
+    fn extent(&self, pointer: Pointer) -> Option<std::ops::Range<u64>> {
         let header_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_HEADER_PAGES_AT)?));
         let data_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_DATA_PAGES_AT)?));
         // A page number has 20 bits for the index, 20 for the region, and at the top 5 for the size as a power of two.

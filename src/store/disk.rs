@@ -32,7 +32,9 @@ impl Reserve {
         let mut file = options().create(true).append(true).open(&self.0)?;
         // Not every file system has `fallocate`.
         if rustix::fs::fallocate(&file, FallocateFlags::empty(), held, STORE_RESERVE_BYTES - held).is_err() {
-            io::copy(&mut io::Read::take(io::repeat(0), STORE_RESERVE_BYTES.saturating_sub(self.bytes())), &mut file)?;
+            let missing_bytes = STORE_RESERVE_BYTES.saturating_sub(self.bytes());
+            let mut zeros = io::Read::take(io::repeat(0), missing_bytes);
+            io::copy(&mut zeros, &mut file)?;
         }
         Ok(())
     }
@@ -102,11 +104,12 @@ pub(crate) fn is_no_space(error: &io::Error) -> bool {
 
 /// Returns true if the disk of a file is nearly full, by the percentage of `df`. `reusable_bytes` count as free.
 pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
-    rustix::fs::statvfs(path).is_ok_and(|disk| {
-        let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-        let needed = used.saturating_sub(reusable_bytes / disk.f_frsize.max(1));
-        needed.saturating_mul(100) > used.saturating_add(disk.f_bavail).saturating_mul(STORE_DISK_PERCENT_MAX)
-    })
+    let Ok(disk) = rustix::fs::statvfs(path) else { return false };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    let needed = used.saturating_sub(reusable_bytes / disk.f_frsize.max(1));
+    // Blocks that only root may use do not count.
+    let usable = used.saturating_add(disk.f_bavail);
+    needed.saturating_mul(100) > usable.saturating_mul(STORE_DISK_PERCENT_MAX)
 }
 
 /// Creates a file that is complete or absent after a crash. `fill` must sync the content. Never replaces a file.
@@ -115,7 +118,10 @@ pub(crate) fn create_whole<E: From<io::Error>>(path: &Path, fill: impl FnOnce(Fi
     draft.push(".draft");
     // A crash may have left a draft.
     let _ = std::fs::remove_file(&draft);
-    let linked = fill(options().create_new(true).open(&draft)?).and_then(|()| Ok(std::fs::hard_link(&draft, path)?));
+    let file = options().create_new(true).open(&draft)?;
+
+    // A link fails if the name exists. A rename would replace the file.
+    let linked = fill(file).and_then(|()| Ok(std::fs::hard_link(&draft, path)?));
     std::fs::remove_file(&draft)?;
     linked?;
     Ok(sync_name(path)?)

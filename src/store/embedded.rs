@@ -1,6 +1,6 @@
 //! Tables in `state_dir/streams.redb`. This module sees only encrypted values.
 //!
-//! Each tenant has a [`Head`], which names the *space* of its rows: a number in front of their keys. One small commit can therefore
+//! Each tenant has a [`TenantHead`], which names the *space* of its rows: a number in front of their keys. One small commit can therefore
 //! replace or drop all rows of a tenant.
 //!
 //! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe all the same,
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 use crate::disk::{self, Backend, Reserve};
-use crate::heads::{Head, HeadsMut};
+use crate::heads::{HeadsMut, TenantHead};
 use crate::ordered::Ordered;
 use crate::snapshot::{ADDRESS_BYTES, ROWS, Snapshot, Tables, address, damaged};
 use crate::{StoreError, bookkeeping, version};
@@ -42,10 +42,24 @@ pub(crate) struct Edit {
 /// Contents of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
 struct Changes<'a> {
-    heads: &'a [(TenantId, Head)],
+    heads: &'a [(TenantId, TenantHead)],
     edits: &'a [(u64, Edit)],
-    /// Space that becomes garbage (true), or is swept (false).
-    mark: Option<(u64, bool)>,
+    mark: Option<Mark>,
+}
+
+/// Change of the list of garbage.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    space: u64,
+    /// False if the space has been swept.
+    is_garbage: bool,
+}
+
+/// Transaction that is ready for its commit.
+struct Prepared {
+    transaction: WriteTransaction,
+    /// Sizes after the commit.
+    sizes: Sizes,
 }
 
 /// Bytes of all rows, and bytes of deleted rows that new rows have not replaced yet.
@@ -80,7 +94,7 @@ impl Embedded {
             reserve: Reserve(state_dir.join("streams.reserve")),
             database: Mutex::default(),
             latest: Mutex::default(),
-            failure: Mutex::new(Some(StoreError::Unavailable("the database is not open".to_owned()))),
+            failure: Mutex::new(Some(StoreError::NotOpen)),
             sizes: Mutex::default(),
             is_full: AtomicBool::new(false),
             has_two_phases: Arc::default(),
@@ -91,7 +105,10 @@ impl Embedded {
 
     /// Returns an error if the database must be opened.
     pub(crate) fn health(&self) -> Result<(), StoreError> {
-        self.failure.lock().clone().map_or(Ok(()), Err)
+        match &*self.failure.lock() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if the database certainly has no file.
@@ -106,12 +123,19 @@ impl Embedded {
     /// Closes the database, and opens its file if there is one.
     pub(crate) fn open(&self) -> Result<(), StoreError> {
         let has_file = self.attempt(|| {
-            let old = (self.latest.lock().take(), self.database.lock().take());
-            drop(old);
+            // Closing writes to the file and can panic, so it takes place here, and without the locks.
+            let tables = self.latest.lock().take();
+            let database = self.database.lock().take();
+            drop(tables);
+            drop(database);
             // A file that disappears while the broker runs is an error, not an empty store.
             Ok(self.path.try_exists()? || self.sizes.lock().live > 0)
         });
-        let opened = has_file.and_then(|has_file| if has_file { self.open_file().map(drop) } else { Ok(()) });
+        let opened = match has_file {
+            Ok(true) => self.open_file().map(drop),
+            Ok(false) => Ok(()),
+            Err(error) => Err(error),
+        };
         *self.failure.lock() = opened.clone().err();
         opened
     }
@@ -125,6 +149,7 @@ impl Embedded {
             StoreError::Corrupted(cause) => StoreError::Corrupted(format!("{cause}; {UNUSABLE_HINT}")),
             other => other,
         })?;
+
         let version = self.attempt(|| version::of_database(&database))?;
         version::check(&self.path, version)?;
         if version < version::CURRENT {
@@ -156,6 +181,7 @@ impl Embedded {
             }
             Ok(header)
         })?;
+
         let attached = self.attempt(|| self.attach(open()?));
         if let (Err(_), Some(header)) = (&attached, damaged_header) {
             // Rows are damaged, too. The file stays as it was found.
@@ -174,17 +200,20 @@ impl Embedded {
         }
         drop(transaction);
         *self.sizes.lock() = Sizes { live, free };
+
         if self.needs_compaction(self.lacks_room()) {
             tracing::info!("compacting {}", self.path.display());
             // The count is reset first, so that a compaction that fails is not repeated for ever.
             *self.sizes.lock() = Sizes { live, free: 0 };
-            self.prepare(&database, Changes::default())?.0.commit()?;
+            self.prepare(&database, Changes::default())?.transaction.commit()?;
             database.compact(redb::CompactionMode::Balanced)?;
             // The commits of a compaction do not allow a quick start after a crash.
-            self.prepare(&database, Changes::default())?.0.commit()?;
+            self.prepare(&database, Changes::default())?.transaction.commit()?;
         }
         self.publish(&database)?;
-        Ok(Arc::clone(self.database.lock().insert(Arc::new(database))))
+        let database = Arc::new(database);
+        *self.database.lock() = Some(Arc::clone(&database));
+        Ok(database)
     }
 
     fn create_file(&self) -> Result<Arc<Database>, StoreError> {
@@ -192,7 +221,8 @@ impl Embedded {
             self.reserve.fill()?;
             disk::create_whole(&self.path, |file| {
                 let database = self.attach(file)?;
-                let (transaction, _) = self.prepare(&database, Changes::default())?;
+                let transaction = self.prepare(&database, Changes::default())?.transaction;
+                // Readers cannot create tables, so all must exist from the start.
                 drop(HeadsMut::open(&transaction)?);
                 version::write(&transaction)?;
                 transaction.commit()?;
@@ -212,51 +242,64 @@ impl Embedded {
     }
 
     /// Stores heads and changes of spaces in one durable transaction.
-    pub(crate) fn write(&self, heads: &[(TenantId, Head)], edits: &[(u64, Edit)]) -> Result<(), StoreError> {
+    pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], edits: &[(u64, Edit)]) -> Result<(), StoreError> {
         self.commit(Changes { heads, edits, mark: None })
     }
 
     /// Stores changes of a space, and notes whether the space is garbage afterwards.
     pub(crate) fn write_marked(&self, space: u64, edits: &[(u64, Edit)], is_garbage: bool) -> Result<(), StoreError> {
-        self.commit(Changes { heads: &[], edits, mark: Some((space, is_garbage)) })
+        self.commit(Changes { heads: &[], edits, mark: Some(Mark { space, is_garbage }) })
     }
 
     fn commit(&self, changes: Changes<'_>) -> Result<(), StoreError> {
         self.health()?;
-        let database = self.database.lock().clone();
-        let written = database.map_or_else(|| self.create_file(), Ok).and_then(|database| {
-            let (transaction, sizes) = self.attempt(|| self.prepare(&database, changes))?;
-            self.has_two_phases.store(true, Ordering::Relaxed);
-            let committed = self.attempt(|| {
-                transaction.commit()?;
-                self.publish(&database)
-            });
-            self.has_two_phases.store(false, Ordering::Relaxed);
-            committed.map_err(|error| StoreError::Unknown(error.to_string()))?;
-            *self.sizes.lock() = sizes;
-            Ok(())
-        });
+        let written = self.try_commit(changes);
         if let Err(error) = &written {
-            self.failure.lock().get_or_insert_with(|| StoreError::Unavailable(error.to_string()));
+            // An I/O error has left its own reason already.
+            self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
         }
         self.measure();
         written
     }
 
-    fn prepare(&self, database: &Database, changes: Changes<'_>) -> Result<(WriteTransaction, Sizes), redb::Error> {
+    fn try_commit(&self, changes: Changes<'_>) -> Result<(), StoreError> {
+        // Creating the file takes this lock, too.
+        let database = self.database.lock().clone();
+        let database = match database {
+            Some(database) => database,
+            None => self.create_file()?,
+        };
+        let Prepared { transaction, sizes } = self.attempt(|| self.prepare(&database, changes))?;
+
+        // Until here, a failure has stored nothing. From here on, the disk may have the commit in spite of an error.
+        self.has_two_phases.store(true, Ordering::Relaxed);
+        let committed = self.attempt(|| {
+            transaction.commit()?;
+            self.publish(&database)
+        });
+        self.has_two_phases.store(false, Ordering::Relaxed);
+        committed.map_err(|error| StoreError::UnknownOutcome(Box::new(error)))?;
+
+        *self.sizes.lock() = sizes;
+        Ok(())
+    }
+
+    fn prepare(&self, database: &Database, changes: Changes<'_>) -> Result<Prepared, redb::Error> {
         let Changes { heads, edits, mark } = changes;
         let mut transaction = database.begin_write()?;
         // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
         transaction.set_quick_repair(true);
+
         if !heads.is_empty() || mark.is_some() {
             let mut table = HeadsMut::open(&transaction)?;
             for (tenant, head) in heads {
                 table.put(tenant, head)?;
             }
-            if let Some((space, is_garbage)) = mark {
+            if let Some(Mark { space, is_garbage }) = mark {
                 table.mark(space, is_garbage)?;
             }
         }
+
         let mut rows = transaction.open_table(ROWS)?;
         let size = |value: &[u8]| (ADDRESS_BYTES + value.len()) as u64;
         let mut added = 0;
@@ -267,13 +310,17 @@ impl Embedded {
                 rows.retain_in(&doomed.start..&doomed.end, |address, value| {
                     // A damaged key can lead the search to other rows.
                     let is_doomed = doomed.contains(address);
-                    removed += if is_doomed { size(value) } else { 0 };
+                    if is_doomed {
+                        removed += size(value);
+                    }
                     !is_doomed
                 })?;
             }
             for row in &edit.written {
                 added += size(&row.value);
-                removed += rows.insert(&address(*space, row.key), &*row.value)?.map_or(0, |old| size(old.value()));
+                if let Some(old) = rows.insert(&address(*space, row.key), &*row.value)? {
+                    removed += size(old.value());
+                }
             }
         }
         drop(rows);
@@ -281,7 +328,7 @@ impl Embedded {
         let live = (live + added).saturating_sub(removed);
         let free = (free + removed).saturating_sub(added);
         transaction.open_table(SIZES)?.insert((), (live, free))?;
-        Ok((transaction, Sizes { live, free }))
+        Ok(Prepared { transaction, sizes: Sizes { live, free } })
     }
 
     /// Refills the reserve, and finds out if the disk is full.
@@ -294,10 +341,11 @@ impl Embedded {
             // The next use opens the database again, which compacts it.
             self.failure.lock().get_or_insert(StoreError::Full);
         }
-        match (self.is_full.swap(is_full, Ordering::Relaxed), is_full) {
-            (false, true) => tracing::warn!("the disk of {} is full: new messages are refused", self.path.display()),
-            (true, false) => tracing::info!("the disk of {} has room again", self.path.display()),
-            _ => {}
+        let was_full = self.is_full.swap(is_full, Ordering::Relaxed);
+        if is_full && !was_full {
+            tracing::warn!("the disk of {} is full: new messages are refused", self.path.display());
+        } else if was_full && !is_full {
+            tracing::info!("the disk of {} has room again", self.path.display());
         }
     }
 
@@ -317,14 +365,19 @@ impl Embedded {
     /// Estimates the free space inside the file.
     fn reusable_bytes(&self) -> u64 {
         let Sizes { live, free } = *self.sizes.lock();
-        free.min(self.path.metadata().map_or(0, |file| file.blocks() * 512).saturating_sub(live))
+        // The length of a sparse file says nothing about the space that it takes.
+        let allocated_bytes = self.path.metadata().map_or(0, |file| file.blocks() * 512);
+        free.min(allocated_bytes.saturating_sub(live))
     }
 
     /// Returns the state after the last commit. No page is reused while it exists, so it must be short-lived.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         // The lock stays held, so that a database that is being opened again never looks like an empty one.
         let failure = self.failure.lock();
-        failure.clone().map_or_else(|| Ok(Snapshot { store: self, tables: self.latest.lock().clone() }), Err)
+        if let Some(error) = &*failure {
+            return Err(error.clone());
+        }
+        Ok(Snapshot { store: self, tables: self.latest.lock().clone() })
     }
 
     /// Shows the last commit to readers.
@@ -338,12 +391,13 @@ impl Embedded {
     pub(crate) fn attempt<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
         let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("a page")));
         result.map_err(|cause| {
-            let error = match &cause {
-                redb::Error::Io(cause) if disk::is_no_space(cause) => StoreError::Full,
+            let is_io = matches!(cause, redb::Error::Io(_));
+            let error = match cause {
+                redb::Error::Io(cause) if disk::is_no_space(&cause) => StoreError::Full,
                 redb::Error::Corrupted(cause) => StoreError::Corrupted(format!("{}: {cause}", self.path.display())),
-                _ => StoreError::Unavailable(format!("{}: {cause}", self.path.display())),
+                cause => StoreError::Database { path: self.path.clone(), source: Arc::new(cause) },
             };
-            if matches!(cause, redb::Error::Io(_)) {
+            if is_io {
                 *self.failure.lock() = Some(error.clone());
             }
             error

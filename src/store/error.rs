@@ -1,17 +1,30 @@
 //! Errors of the store, and their meaning for each operation of a home.
 
-use std::path::PathBuf;
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, OwnError, ReadError};
 
 /// Reason why the store did not do its work.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+///
+/// The text of an error does not repeat its source. [`Self::report`] joins the two. Sources are shared, because the store returns
+/// the same failure to every caller until it has recovered.
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// A key file cannot be used.
-    #[error("the key file {} {}", .0.display(), .1)]
-    Key(PathBuf, String),
+    #[error("the key file {} {reason}", path.display())]
+    Key {
+        /// Path of the file.
+        path: PathBuf,
+        /// Rest of the sentence, such as "cannot be read".
+        reason: String,
+        /// Error of the operating system, if there is one.
+        source: Option<Arc<io::Error>>,
+    },
     /// The tenant's rows were closed for a move, or belong to another generation.
     #[error("{0}")]
     Moved(String),
@@ -30,24 +43,72 @@ pub enum StoreError {
     /// The disk is full. Nothing was stored.
     #[error("the disk is full; make room in state_dir")]
     Full,
+    /// The database has not been opened yet.
+    #[error("the database is not open")]
+    NotOpen,
+    /// A later release has written the database.
+    #[error("{0}")]
+    NewerVersion(String),
     /// The database failed. Nothing was stored.
-    #[error("{0}")]
-    Unavailable(String),
+    #[error("{}", path.display())]
+    Database {
+        /// Path of the database.
+        path: PathBuf,
+        /// Error of redb.
+        source: Arc<redb::Error>,
+    },
     /// The database failed in a commit, which may be stored or not.
-    #[error("{0}")]
-    Unknown(String),
+    #[error(transparent)]
+    UnknownOutcome(Box<Self>),
+    /// An earlier commit has failed, and the database has not been opened again since. Nothing was stored.
+    #[error(transparent)]
+    EarlierFailure(Box<Self>),
+    /// An operator's command has ended the term of a tenant.
+    #[error("the term of '{0}' is over")]
+    TermOver(TenantId),
+    /// The cryptographic library failed. It gives no reason.
+    #[error("the cryptographic library failed")]
+    Cryptography,
+    /// A thread of the store did not start, or has ended.
+    #[error("a thread of the store failed")]
+    Thread(#[source] Arc<dyn Error + Send + Sync>),
+    /// An export cannot be written or read.
+    #[error("the export was interrupted")]
+    ExportInterrupted(#[source] Arc<io::Error>),
     /// An operator's command cannot be carried out.
     #[error("{0}")]
     Command(String),
 }
 
+impl StoreError {
+    /// Returns the text of the error and of its source, for an operator.
+    pub fn report(&self) -> String {
+        match self.source() {
+            Some(source) => format!("{self}: {source}"),
+            None => self.to_string(),
+        }
+    }
+
+    pub(crate) fn key(path: &Path, reason: &str) -> Self {
+        Self::Key { path: path.to_owned(), reason: reason.to_owned(), source: None }
+    }
+
+    pub(crate) fn key_io(path: &Path, reason: &str, source: io::Error) -> Self {
+        Self::Key { path: path.to_owned(), reason: reason.to_owned(), source: Some(Arc::new(source)) }
+    }
+
+    pub(crate) fn thread(source: impl Error + Send + Sync + 'static) -> Self {
+        Self::Thread(Arc::new(source))
+    }
+}
+
 impl From<StoreError> for OwnError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Key(..) => Self::NoKey(error.to_string()),
+            StoreError::Key { .. } => Self::NoKey(error.report()),
             StoreError::Moved(reason) => Self::Moved(reason),
-            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Damaged(error.to_string()),
-            _ => Self::Unavailable(error.to_string()),
+            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Damaged(error.report()),
+            _ => Self::Unavailable(error.report()),
         }
     }
 }
@@ -56,9 +117,9 @@ impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged(key) => Self::Damaged(key),
-            StoreError::DamagedHead(_) => Self::Corrupted(error.to_string()),
+            StoreError::DamagedHead(_) => Self::Corrupted(error.report()),
             StoreError::Corrupted(cause) => Self::Corrupted(format!("{cause}; run 'glocal stream check'")),
-            _ => Self::Unavailable(error.to_string()),
+            _ => Self::Unavailable(error.report()),
         }
     }
 }
@@ -67,8 +128,8 @@ impl From<StoreError> for CommitError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Full => Self::Full,
-            StoreError::Unknown(reason) => Self::Unknown(reason),
-            _ => Self::Refused(error.to_string()),
+            StoreError::UnknownOutcome(cause) => Self::Unknown(cause.report()),
+            _ => Self::Refused(error.report()),
         }
     }
 }

@@ -22,7 +22,7 @@ const GARBAGE: TableDefinition<u64, u64> = TableDefinition::new("garbage");
 
 /// State of one tenant in the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct TenantHead {
     pub(crate) space: u64,
     /// Generation of the home for which the rows were created or imported.
     pub(crate) generation: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Head {
     pub(crate) keys: Bytes,
 }
 
-impl Head {
+impl TenantHead {
     pub(crate) fn has_rows(&self) -> bool {
         !self.keys.is_empty()
     }
@@ -56,7 +56,7 @@ impl Head {
 pub(crate) enum Entry {
     #[default]
     Absent,
-    Sound(Head),
+    Sound(TenantHead),
     Damaged,
 }
 
@@ -69,7 +69,7 @@ impl Entry {
         }
     }
 
-    pub(crate) fn sound(self) -> Option<Head> {
+    pub(crate) fn sound(self) -> Option<TenantHead> {
         if let Self::Sound(head) = self { Some(head) } else { None }
     }
 }
@@ -84,8 +84,11 @@ fn find(
         return Ok(if checksum.is_some() { Entry::Damaged } else { Entry::Absent });
     };
     // redb panics if a flag is neither 0 nor 1.
-    let head = catch_unwind(AssertUnwindSafe(|| Head::from_stored(stored.value()))).ok();
-    Ok(head.filter(|head| checksum == Some(head.checksum(tenant))).map_or(Entry::Damaged, Entry::Sound))
+    let head = catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value()))).ok();
+    match head {
+        Some(head) if checksum == Some(head.checksum(tenant)) => Ok(Entry::Sound(head)),
+        _ => Ok(Entry::Damaged),
+    }
 }
 
 /// The tables after one commit.
@@ -120,15 +123,18 @@ impl Heads {
         }
         let mut entries = BTreeMap::new();
         for name in names {
-            // A damaged name can hide a listed one from the search.
-            let entry = Some(self.find(&name)?).filter(|entry| *entry != Entry::Absent);
-            entries.insert(name, entry.unwrap_or(Entry::Damaged));
+            let entry = match self.find(&name)? {
+                // A damaged name can hide a listed one from the search.
+                Entry::Absent => Entry::Damaged,
+                entry => entry,
+            };
+            entries.insert(name, entry);
         }
         Ok(entries)
     }
 
     /// Visits the sound heads until `is_wanted` returns true.
-    pub(crate) fn any(&self, is_wanted: impl Fn(&Head) -> bool) -> Result<bool, redb::Error> {
+    pub(crate) fn any(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, redb::Error> {
         for entry in self.heads.iter()? {
             if let Entry::Sound(head) = self.find(entry?.0.value())?
                 && is_wanted(&head)
@@ -144,7 +150,10 @@ impl Heads {
         let mut spaces = Vec::new();
         for entry in self.garbage.iter()? {
             let (space, checksum) = entry?;
-            spaces.extend(Some(space.value()).filter(|space| !*space == checksum.value()));
+            // A damaged number could name a space that is in use.
+            if checksum.value() == !space.value() {
+                spaces.push(space.value());
+            }
         }
         Ok(spaces)
     }
@@ -167,7 +176,7 @@ impl<'t> HeadsMut<'t> {
     }
 
     /// Stores a head. If it replaces a sound one with another space, that space becomes garbage.
-    pub(crate) fn put(&mut self, tenant: &TenantId, head: &Head) -> Result<(), redb::Error> {
+    pub(crate) fn put(&mut self, tenant: &TenantId, head: &TenantHead) -> Result<(), redb::Error> {
         let tenant = tenant.as_str();
         if let Entry::Sound(old) = find(&self.heads, &self.checksums, tenant)?
             && old.space != head.space
@@ -200,17 +209,19 @@ impl<'t> HeadsMut<'t> {
         let mut owners = BTreeMap::<u64, usize>::new();
         for entry in self.heads.iter()? {
             let (tenant, head) = entry?;
-            let head = Head::from_stored(head.value());
+            let head = TenantHead::from_stored(head.value());
             *owners.entry(head.space).or_default() += 1;
             heads.push((tenant.value().to_owned(), head));
         }
+
         let orphans: Vec<_> = filled.iter().filter(|space| !owners.contains_key(space)).collect();
-        let has_own_rows = |head: &Head| filled.contains(&head.space) && owners.get(&head.space) == Some(&1);
+        let has_own_rows = |head: &TenantHead| filled.contains(&head.space) && owners.get(&head.space) == Some(&1);
         let is_doubtful =
-            |head: &Head| !orphans.is_empty() && head.has_rows() && !head.is_closed && !has_own_rows(head);
+            |head: &TenantHead| !orphans.is_empty() && head.has_rows() && !head.is_closed && !has_own_rows(head);
         for (tenant, head) in heads.iter().filter(|(_, head)| !is_doubtful(head)) {
             self.checksums.insert(tenant.as_str(), head.checksum(tenant))?;
         }
+
         if heads.iter().all(|(_, head)| !head.has_rows() || has_own_rows(head)) {
             for space in &orphans {
                 self.mark(**space, true)?;

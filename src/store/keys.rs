@@ -1,7 +1,7 @@
 //! Lists of keys, and encryption with AES-256-GCM-SIV (RFC 8452).
 //!
 //! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the start of the
-//! key's SHA-256 hash. The *place* of a value is associated data, so a value that was moved does not decrypt.
+//! key's SHA-256 hash. The associated data says where a value belongs, so a value that was moved does not decrypt.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -43,8 +43,8 @@ impl Keys {
     /// # Errors
     /// The file is unreadable, malformed, or open to everybody.
     pub fn read(path: &Path) -> Result<Option<Self>, StoreError> {
-        let refused = |reason: &str| StoreError::Key(path.to_owned(), reason.to_owned());
-        let unreadable = |error| refused(&format!("cannot be read: {error}"));
+        let refused = |reason: &str| StoreError::key(path, reason);
+        let unreadable = |error| StoreError::key_io(path, "cannot be read", error);
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unreadable)?,
@@ -54,6 +54,8 @@ impl Keys {
             let advice = "run chmod 600 on it, or chmod 640 if the broker reads it through a group or an ACL";
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
+
+        // A buffer that grows would leave copies of the keys in freed memory. One more byte shows that the file is too long.
         let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
         let text = std::str::from_utf8(&text).unwrap_or_default();
@@ -72,8 +74,11 @@ impl Keys {
     /// The file exists or cannot be written.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         let keys = Self::random()?;
-        disk::create_whole(path, |mut file| file.write_all(keys.text().as_bytes()).and_then(|()| file.sync_all()))
-            .map_err(|error: io::Error| StoreError::Key(path.to_owned(), format!("cannot be created: {error}")))?;
+        let fill = |mut file: File| {
+            file.write_all(keys.text().as_bytes())?;
+            file.sync_all()
+        };
+        disk::create_whole(path, fill).map_err(|error| StoreError::key_io(path, "cannot be created", error))?;
         Ok(keys)
     }
 
@@ -87,7 +92,8 @@ impl Keys {
         let mut secrets = Zeroizing::new(Vec::with_capacity(text.len() / 2));
         let mut digits = text.split_whitespace().flat_map(str::chars).map(|digit| digit.to_digit(16));
         while let Some(high) = digits.next() {
-            secrets.push(u8::try_from(high? * 16 + digits.next()??).ok()?);
+            let low = digits.next()?;
+            secrets.push(u8::try_from(high? * 16 + low?).ok()?);
         }
         Self::from_secrets(secrets)
     }
@@ -96,7 +102,9 @@ impl Keys {
     pub fn text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
         for secret in self.secrets.chunks(KEY_BYTES) {
-            secret.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+            for byte in secret {
+                let _ = write!(text, "{byte:02x}");
+            }
             text.push('\n');
         }
         text
@@ -112,7 +120,7 @@ impl Keys {
     }
 
     pub(crate) fn random() -> Result<Self, StoreError> {
-        Self::from_secrets(random::<KEY_BYTES>()?.to_vec().into()).ok_or_else(failed)
+        Self::from_secrets(random::<KEY_BYTES>()?.to_vec().into()).ok_or(StoreError::Cryptography)
     }
 
     /// Returns these keys and a new one with another id.
@@ -120,7 +128,8 @@ impl Keys {
         loop {
             let new = Self::random()?;
             if !self.knows(&new.label()) {
-                return Self::from_secrets([self.secrets.as_slice(), &new.secrets].concat().into()).ok_or_else(failed);
+                return Self::from_secrets([self.secrets.as_slice(), &new.secrets].concat().into())
+                    .ok_or(StoreError::Cryptography);
             }
         }
     }
@@ -128,7 +137,7 @@ impl Keys {
     /// Returns the last key alone.
     pub(crate) fn without_old(&self) -> Result<Self, StoreError> {
         let newest = self.secrets.last_chunk::<KEY_BYTES>();
-        newest.and_then(|secret| Self::from_secrets(secret.to_vec().into())).ok_or_else(failed)
+        newest.and_then(|secret| Self::from_secrets(secret.to_vec().into())).ok_or(StoreError::Cryptography)
     }
 
     pub(crate) fn has_old(&self) -> bool {
@@ -145,48 +154,51 @@ impl Keys {
         self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))
     }
 
-    pub(crate) fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
-        let (label, cipher) = self.ciphers.last().ok_or_else(failed)?;
+    pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
+        let (label, cipher) = self.ciphers.last().ok_or(StoreError::Cryptography)?;
         let nonce = random::<NONCE_LEN>()?;
         let mut sealed = Vec::with_capacity(LABEL_BYTES + NONCE_LEN + plain.len() + AES_256_GCM_SIV.tag_len());
-        [label.as_slice(), &nonce, plain].into_iter().for_each(|part| sealed.extend_from_slice(part));
+        sealed.extend_from_slice(label);
+        sealed.extend_from_slice(&nonce);
+        sealed.extend_from_slice(plain);
         if !guard::off(Guard::Encryption) {
             let (_, text) = sealed.split_at_mut(LABEL_BYTES + NONCE_LEN);
-            let tag = cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), text);
-            sealed.extend_from_slice(tag.map_err(|_| failed())?.as_ref());
+            let tag = cipher.seal_in_place_separate_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::from(associated_data),
+                text,
+            );
+            sealed.extend_from_slice(tag.map_err(|_| StoreError::Cryptography)?.as_ref());
         }
         Ok(sealed.into())
     }
 
-    /// Decrypts a value. Returns `None` if it was changed, or belongs to another key or place.
-    pub(crate) fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts a value. Returns `None` if it was changed, or belongs to another key or other associated data.
+    pub(crate) fn open(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        // Ids are short, so two keys of a file can share one. Each key with the value's id is tried.
         self.ciphers.iter().find_map(|(label, cipher)| {
             let (nonce, text) = sealed.strip_prefix(label)?.split_first_chunk()?;
             let nonce = Nonce::assume_unique_for_key(*nonce);
             let mut text = text.to_vec();
             if !guard::off(Guard::Encryption) {
-                let length = cipher.open_in_place(nonce, Aad::from(place), &mut text).ok()?.len();
+                let length = cipher.open_in_place(nonce, Aad::from(associated_data), &mut text).ok()?.len();
                 text.truncate(length);
             }
             Some(text)
         })
     }
 
-    pub(crate) fn seal_keys(&self, place: &[u8], keys: &Self) -> Result<Bytes, StoreError> {
-        self.seal(place, &keys.secrets)
+    pub(crate) fn seal_keys(&self, associated_data: &[u8], keys: &Self) -> Result<Bytes, StoreError> {
+        self.seal(associated_data, &keys.secrets)
     }
 
-    pub(crate) fn open_keys(&self, place: &[u8], sealed: &[u8]) -> Option<Self> {
-        Self::from_secrets(self.open(place, sealed)?.into())
+    pub(crate) fn open_keys(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Self> {
+        Self::from_secrets(self.open(associated_data, sealed)?.into())
     }
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], StoreError> {
     let mut bytes = [0; N];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| failed())?;
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| StoreError::Cryptography)?;
     Ok(bytes)
-}
-
-fn failed() -> StoreError {
-    StoreError::Unavailable("the cryptographic library failed".to_owned())
 }

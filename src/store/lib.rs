@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `local` | threads: [`Local`] is the store that a broker uses |
-//! | `sealed` | tenants: terms, generations, encryption of each value, and the operator's commands |
+//! | `encrypted` | tenants: terms, generations, encryption of each value, and the operator's commands |
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
 //! | `embedded`, `snapshot` | commits and reads in redb, which see only encrypted values |
@@ -14,19 +14,19 @@ mod archive;
 mod bookkeeping;
 mod disk;
 mod embedded;
+mod encrypted;
 mod error;
 mod heads;
 mod keys;
 mod local;
 mod master;
 mod ordered;
-mod sealed;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod version;
 
+pub use encrypted::{EncryptedStore, Import, Inspection};
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;
-pub use sealed::{Import, Inspection, Sealed};

@@ -15,7 +15,7 @@ use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
 use crate::embedded::Embedded;
-use crate::heads::Head;
+use crate::heads::TenantHead;
 use crate::{Keys, StoreError, disk};
 
 #[derive(Debug)]
@@ -24,22 +24,33 @@ pub(crate) struct Master {
     /// Held while the file is read, so that older content never replaces newer content.
     loading: Mutex<()>,
     keys: Mutex<Option<Arc<Keys>>>,
-    /// Time and result of the last look at the file.
-    verdict: Mutex<Option<(Instant, Result<(), StoreError>)>>,
+    verdict: Mutex<Option<Verdict>>,
     /// Label of the last key that is known to be on stable storage.
     synced: Mutex<Vec<u8>>,
 }
 
+/// Result of the last look at the file.
+#[derive(Clone, Debug)]
+struct Verdict {
+    at: Instant,
+    result: Result<(), StoreError>,
+}
+
 impl Master {
     pub(crate) fn new(path: PathBuf) -> Self {
-        let (loading, keys, verdict, synced) = Default::default();
-        Self { path, loading, keys, verdict, synced }
+        Self {
+            path,
+            loading: Mutex::default(),
+            keys: Mutex::default(),
+            verdict: Mutex::default(),
+            synced: Mutex::default(),
+        }
     }
 
     /// Returns the result of a recent [`Self::check`], without I/O.
     pub(crate) fn recent(&self) -> Option<Result<(), StoreError>> {
-        let (time, verdict) = self.verdict.lock().clone()?;
-        (time.elapsed() < Duration::from_millis(STORE_RETRY_MS)).then_some(verdict)
+        let Verdict { at, result } = self.verdict.lock().clone()?;
+        (at.elapsed() < Duration::from_millis(STORE_RETRY_MS)).then_some(result)
     }
 
     /// Acts as if the last look at the file was long ago.
@@ -66,17 +77,24 @@ impl Master {
 
     /// Returns the keys that are in the file now, on stable storage. Creates the file for a store without data keys.
     pub(crate) fn durable(&self, tables: &Embedded) -> Result<Arc<Keys>, StoreError> {
-        self.note(self.load(tables).and_then(|loaded| {
-            let keys = match loaded {
-                Some(keys) => keys,
-                None => Keys::create(&self.path).and_then(|_| self.load(tables))?.ok_or_else(|| self.missing())?,
-            };
-            self.sync(&keys).map(|()| keys)
-        }))
+        self.note(self.load_durably(tables))
+    }
+
+    fn load_durably(&self, tables: &Embedded) -> Result<Arc<Keys>, StoreError> {
+        let keys = match self.load(tables)? {
+            Some(keys) => keys,
+            None => {
+                Keys::create(&self.path)?;
+                // Only keys that were read from the file are used.
+                self.load(tables)?.ok_or_else(|| self.missing())?
+            }
+        };
+        self.sync(&keys)?;
+        Ok(keys)
     }
 
     /// Decrypts the data keys of a tenant.
-    pub(crate) fn open(&self, tenant: &TenantId, head: &Head) -> Result<Keys, StoreError> {
+    pub(crate) fn open(&self, tenant: &TenantId, head: &TenantHead) -> Result<Keys, StoreError> {
         let master = self.keys.lock().clone().ok_or_else(|| self.missing())?;
         master.open_keys(tenant.as_str().as_bytes(), &head.keys).ok_or_else(|| {
             self.refused(&format!("does not decrypt the keys of '{tenant}'; add the key that they were stored with"))
@@ -84,24 +102,29 @@ impl Master {
     }
 
     pub(crate) fn refused(&self, reason: &str) -> StoreError {
-        StoreError::Key(self.path.clone(), reason.to_owned())
+        StoreError::key(&self.path, reason)
     }
 
     fn missing(&self) -> StoreError {
         self.refused("is missing, and the stored streams need it; restore it from your copy")
     }
 
+    /// Remembers a result for [`Self::recent`], and passes it on.
     fn note<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
-        if let Ok(_) | Err(StoreError::Key(..)) = result {
-            *self.verdict.lock() = Some((Instant::now(), result.as_ref().map(drop).map_err(Clone::clone)));
-        }
+        let verdict = match &result {
+            Ok(_) => Ok(()),
+            Err(error @ StoreError::Key { .. }) => Err(error.clone()),
+            // A failure of the database says nothing about the file.
+            Err(_) => return result,
+        };
+        *self.verdict.lock() = Some(Verdict { at: Instant::now(), result: verdict });
         result
     }
 
     fn load(&self, tables: &Embedded) -> Result<Option<Arc<Keys>>, StoreError> {
         let _loading = self.loading.lock();
         let snapshot = tables.snapshot()?;
-        let is_needed = snapshot.any_head(Head::has_rows)?;
+        let is_needed = snapshot.any_head(TenantHead::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
         };
@@ -109,7 +132,9 @@ impl Master {
         if is_needed && !snapshot.any_head(|head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
             return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
         }
-        Ok(Some(Arc::clone(self.keys.lock().insert(Arc::new(keys)))))
+        let keys = Arc::new(keys);
+        *self.keys.lock() = Some(Arc::clone(&keys));
+        Ok(Some(keys))
     }
 
     /// Syncs the file, which an operator may have written a moment ago.
@@ -125,8 +150,10 @@ impl Master {
             ErrorKind::ReadOnlyFilesystem,
             ErrorKind::PermissionDenied,
         ];
-        if let Some(error) = synced.err().filter(|error| !harmless.contains(&error.kind())) {
-            return Err(self.refused(&format!("cannot be synced: {error}")));
+        if let Err(error) = synced
+            && !harmless.contains(&error.kind())
+        {
+            return Err(StoreError::key_io(&self.path, "cannot be synced", error));
         }
         *self.synced.lock() = keys.label().to_vec();
         Ok(())

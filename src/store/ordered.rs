@@ -25,8 +25,13 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)?;
-        if offset == 0 {
-            out.iter_mut().zip(self.header.lock().iter().flatten()).for_each(|(to, from)| *to = *from);
+        // redb must read what it has written, even if the file does not have it yet.
+        if offset == 0
+            && let Some(header) = &*self.header.lock()
+        {
+            for (to, from) in out.iter_mut().zip(header) {
+                *to = *from;
+            }
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefi
 
 use crate::StoreError;
 use crate::embedded::Embedded;
-use crate::heads::{Entry, Head, Heads};
+use crate::heads::{Entry, Heads, TenantHead};
 
 /// Length of the key of a row in the database: the number of its space, and its [`Key`].
 pub(crate) const ADDRESS_BYTES: usize = 8 + Key::BYTES;
@@ -63,7 +63,7 @@ impl Snapshot<'_> {
         self.look(|tables| tables.heads.find(tenant.as_str()))
     }
 
-    pub(crate) fn head(&self, tenant: &TenantId) -> Result<Option<Head>, StoreError> {
+    pub(crate) fn head(&self, tenant: &TenantId) -> Result<Option<TenantHead>, StoreError> {
         match self.entry(tenant)? {
             Entry::Absent => Ok(None),
             Entry::Sound(head) => Ok(Some(head)),
@@ -72,7 +72,7 @@ impl Snapshot<'_> {
     }
 
     /// Returns true if a sound head is wanted.
-    pub(crate) fn any_head(&self, is_wanted: impl Fn(&Head) -> bool) -> Result<bool, StoreError> {
+    pub(crate) fn any_head(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, StoreError> {
         self.look(|tables| tables.heads.any(is_wanted))
     }
 
@@ -150,7 +150,10 @@ impl Snapshot<'_> {
     }
 
     fn look<T: Default>(&self, work: impl FnOnce(&Tables) -> Result<T, redb::Error>) -> Result<T, StoreError> {
-        self.tables.as_ref().map_or_else(|| Ok(T::default()), |tables| self.store.attempt(|| work(tables)))
+        match &self.tables {
+            Some(tables) => self.store.attempt(|| work(tables)),
+            None => Ok(T::default()),
+        }
     }
 }
 
@@ -177,6 +180,7 @@ impl Reader {
                 self.leave_out(&rest, next)?;
                 continue;
             };
+            // The size is checked before a row, not after it. So a read that has a rest always has more rows.
             if self.bytes >= self.bytes_max && !self.scan.rows.rows.is_empty() {
                 return Ok(Some(if rest.is_backward { rest } else { KeyRange { start: key, ..rest } }));
             }

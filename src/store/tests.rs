@@ -18,7 +18,7 @@ use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term};
 use tempfile::TempDir;
 
 pub(crate) use self::recorder::Recorder;
-use crate::{Import, Sealed};
+use crate::{EncryptedStore, Import};
 
 /// Rows of one tenant.
 type Model = BTreeMap<Key, Bytes>;
@@ -27,7 +27,7 @@ const REPLACE: Import = Import { generation: 1, replaces: true, key: None };
 
 /// Store without threads in a temporary directory. Chores run only when the test asks for them.
 struct Site {
-    store: Sealed,
+    store: EncryptedStore,
     dir: TempDir,
 }
 
@@ -37,7 +37,7 @@ impl Site {
     }
 
     fn at(dir: TempDir) -> Self {
-        Self { store: Sealed::new(dir.path(), dir.path().join("stream-key")), dir }
+        Self { store: EncryptedStore::new(dir.path(), dir.path().join("stream-key")), dir }
     }
 
     fn restart(self) -> Self {
@@ -122,8 +122,12 @@ fn apply(model: &mut Model, changes: &TenantChanges) {
 }
 
 #[track_caller]
-fn refused<T>(result: Result<T, impl ToString>, reason: &str) {
-    let text = result.err().expect("a refusal").to_string();
+fn refused<T>(result: Result<T, impl std::error::Error>, reason: &str) {
+    let error = result.err().expect("a refusal");
+    let text = match error.source() {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    };
     assert!(text.contains(reason), "'{text}' does not say '{reason}'");
 }
 

@@ -60,5 +60,5 @@ pub(crate) fn of_file(path: &Path) -> Option<u64> {
 /// Refuses the version of a later release.
 pub(crate) fn check(path: &Path, version: u64) -> Result<(), StoreError> {
     format::check(version, CURRENT)
-        .map_err(|newer| StoreError::Unavailable(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
+        .map_err(|newer| StoreError::NewerVersion(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
 }

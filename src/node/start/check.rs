@@ -115,7 +115,7 @@ fn check_ready_file(config: &Config) -> Result<(), StartError> {
 
 fn check_stream_key(config: &Config) -> Result<(), String> {
     let store = streams::store(config);
-    let Some(file) = store.inspect_key().map_err(|error| error.to_string())? else { return Ok(()) };
+    let Some(file) = store.inspect_key().map_err(|error| error.report())? else { return Ok(()) };
     may_create(config, file)
         .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
 }

@@ -54,7 +54,8 @@ fn a_rotation_survives_commits_restarts_and_another_rotation() {
 fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
     let site = Site::new();
     let a = tenant("a");
-    let (b, _) = (site.fill("b", 3), site.fill("a", 100));
+    let b = site.fill("b", 3);
+    site.fill("a", 100);
     let term = site.store.own(&a).unwrap();
     site.store.erase(&a, Some(1)).unwrap();
     refused(site.store.commit(&[writes("a", term, &[row(1, "late")])]), "another term");
@@ -191,5 +192,5 @@ fn messages_leave_half_of_the_reserve_to_deletions() {
     std::fs::remove_dir(&site.store.tables.reserve.0).unwrap();
     site.settle();
     site.commit(writes("a", Term(0), &[row(2, "x")])).unwrap();
-    assert_eq!(site.store.is_rotating(&a), Ok(false));
+    assert!(!site.store.is_rotating(&a).unwrap());
 }

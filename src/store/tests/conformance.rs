@@ -107,7 +107,7 @@ async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
     let term = store.own(&a).await.unwrap();
     let other = store.own(&b).await.unwrap();
     store.commit(&[writes("a", term, &[row(1, "old")]), writes("b", other, &[])]).await.unwrap();
-    let recorder = &store.sealed.tables.recorder;
+    let recorder = &store.encrypted.tables.recorder;
     let gate = recorder.gate.lock();
     let syncs = recorder.syncs.load(Ordering::SeqCst);
     let held = store.clone();

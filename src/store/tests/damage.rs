@@ -244,7 +244,8 @@ fn an_export_names_a_damaged_message_and_keeps_it_damaged() {
     assert_eq!(site.store.check(None, &mut |_| Ok(())).unwrap().findings, exported);
 
     damage(Row { key: CATALOG.start, value: "noise".into() });
-    assert_eq!(site.store.export(&acme, None, &mut Vec::new()), Err(StoreError::Damaged(CATALOG.start)));
+    let refused = site.store.export(&acme, None, &mut Vec::new());
+    assert!(matches!(refused, Err(StoreError::Damaged(key)) if key == CATALOG.start), "{refused:?}");
     site.store.import(&acme, REPLACE, &mut &file[..]).unwrap();
     assert_eq!(site.rows("acme")[&key(2)], UNREADABLE);
     assert_eq!(site.store.check(None, &mut |_| Ok(())).unwrap().findings, exported);

@@ -8,7 +8,7 @@ use glocal_stream::store::{CommitError, KeyRange, Term};
 
 use super::{Site, key, refused, row, tenant, writes};
 use crate::embedded::Edit;
-use crate::{Keys, Sealed, StoreError};
+use crate::{EncryptedStore, Keys, StoreError};
 
 #[test]
 fn a_bad_master_key_is_refused_until_it_is_repaired() {
@@ -85,7 +85,7 @@ fn a_key_that_disappears_stops_only_new_tenants() {
 #[test]
 fn nothing_is_stored_if_the_key_cannot_be_created() {
     let mut site = Site::new();
-    site.store = Sealed::new(site.dir.path(), site.dir.path().join("missing/key"));
+    site.store = EncryptedStore::new(site.dir.path(), site.dir.path().join("missing/key"));
     assert!(site.commit(writes("a", Term(0), &[row(1, "x")])).is_err());
     assert_eq!(fs::read_dir(site.dir.path()).unwrap().count(), 0);
 }
@@ -103,7 +103,7 @@ fn the_old_master_key_is_needed_until_it_is_rotated() {
     refused(site.store.own(&tenant("a")), "does not decrypt the keys of 'a'");
     assert!(site.rows("b") == b, "other tenants continue");
     site.write_key(old.clone() + &new);
-    assert_eq!(site.store.rotate_master(), Ok(2));
+    assert_eq!(site.store.rotate_master().unwrap(), 2);
     let site = site.restart();
     site.write_key(&old);
     refused(site.store.own(&tenant("a")), "belongs to another store");
@@ -126,12 +126,14 @@ fn changed_or_moved_values_are_errors_for_their_readers() {
     }
     for value in forged {
         site.store.tables.write(&[], &[(space, Edit { written: vec![row(1, value)], ..Edit::default() })]).unwrap();
-        assert_eq!(site.store.read(&a, &[KeyRange::ALL], usize::MAX).err(), Some(StoreError::Damaged(key(1))));
+        let read = site.store.read(&a, &[KeyRange::ALL], usize::MAX);
+        assert!(matches!(read, Err(StoreError::Damaged(damaged)) if damaged == key(1)), "{read:?}");
         site.store.read(&a, &[KeyRange::new(key(0), key(1))], usize::MAX).unwrap();
     }
     site.store.rotate(&a).unwrap();
     site.settle();
-    assert_eq!(site.store.read(&a, &[KeyRange::ALL], usize::MAX).err(), Some(StoreError::Damaged(key(1))));
+    let read = site.store.read(&a, &[KeyRange::ALL], usize::MAX);
+    assert!(matches!(read, Err(StoreError::Damaged(damaged)) if damaged == key(1)), "{read:?}");
     let head = site.store.tables.snapshot().unwrap().head(&tenant("b")).unwrap().unwrap();
     site.store.tables.write(&[(a.clone(), head)], &[]).unwrap();
     refused(site.store.own(&a), "does not decrypt the keys of 'a'");

@@ -11,7 +11,7 @@ use std::time::Duration;
 use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::TenantId;
 pub use glocal_store::Keys;
-use glocal_store::{Import, Inspection, Sealed, StoreError};
+use glocal_store::{EncryptedStore, Import, Inspection, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -60,7 +60,7 @@ pub(super) async fn answer(context: &Context, request: &str, stream: BufReader<U
     let Some(result) = context.stop.run_until_cancelled(run(context, request, socket.clone())).await else {
         return Ok(());
     };
-    let line = format!("{}\n", result.unwrap_or_else(|error| json!({ "error": error.to_string() })));
+    let line = format!("{}\n", result.unwrap_or_else(|error| json!({ "error": error.report() })));
     socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
 }
 
@@ -70,7 +70,7 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     let Request { action, tenant, key } = serde_json::from_str(request).map_err(refused)?;
     let store = context.streams.store();
     if action == Action::Rotate && tenant.is_none() {
-        let tenants = store.run(Sealed::rotate_master).await?;
+        let tenants = store.run(EncryptedStore::rotate_master).await?;
         tracing::info!(tenants, "an operator has rotated the master key of streams");
         return Ok(json!({ "tenants": tenants }));
     }
@@ -87,8 +87,8 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     let subject = Subject { context, tenant };
     match action {
         Action::Rotate => {
-            subject.run(Sealed::rotate).await?;
-            while subject.run(Sealed::is_rotating).await? {
+            subject.run(EncryptedStore::rotate).await?;
+            while subject.run(EncryptedStore::is_rotating).await? {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -97,7 +97,8 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
             if action == Action::Close {
                 subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
             }
-            let export = move |store: &Sealed, tenant: &TenantId| store.export(tenant, key.as_ref(), &mut socket);
+            let export =
+                move |store: &EncryptedStore, tenant: &TenantId| store.export(tenant, key.as_ref(), &mut socket);
             let inspection = subject.run(export).await?;
             let findings = findings(&inspection);
             return Ok(
@@ -105,15 +106,16 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
             );
         }
         Action::Check => {
-            let check =
-                move |store: &Sealed, tenant: &TenantId| store.check(Some(tenant), &mut |rows| socket.report(rows));
+            let check = move |store: &EncryptedStore, tenant: &TenantId| {
+                store.check(Some(tenant), &mut |rows| socket.report(rows))
+            };
             return Ok(describe(context, &subject.run(check).await?));
         }
         Action::Import | Action::Replace => {
             let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
             let generation = generation.ok_or_else(|| refused(elsewhere))?;
             let replaces = action == Action::Replace;
-            let import = move |store: &Sealed, tenant: &TenantId| {
+            let import = move |store: &EncryptedStore, tenant: &TenantId| {
                 store.import(tenant, Import { generation, replaces, key: key.as_ref() }, &mut socket)
             };
             subject.depose(import).await?;
@@ -145,7 +147,7 @@ struct Subject<'a> {
 impl Subject<'_> {
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Sealed, &TenantId) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let tenant = self.tenant.clone();
         self.context.streams.store().run(move |store| work(store, &tenant)).await
@@ -154,10 +156,10 @@ impl Subject<'_> {
     /// Runs work that ends the tenant's term, and makes the home forget the rows in its memory.
     async fn depose(
         &self,
-        work: impl FnOnce(&Sealed, &TenantId) -> Result<(), StoreError> + Send + 'static,
+        work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
         let result = self.run(work).await;
-        if !matches!(result, Err(StoreError::Command(_) | StoreError::Key(..)))
+        if !matches!(result, Err(StoreError::Command(_) | StoreError::ExportInterrupted(_) | StoreError::Key { .. }))
             && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str())
         {
             self.context.streams.reopen(tenant.key()).await;

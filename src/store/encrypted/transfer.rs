@@ -13,10 +13,10 @@ use glocal_core::name::TenantId;
 use glocal_stream::check::{Checker, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
-use super::{Chore, Inspection, Sealed, Space, Writer, admit, open_row, seal_rows, with_keys};
+use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
 use crate::archive::Archive;
 use crate::embedded::Edit;
-use crate::heads::{Entry, Head};
+use crate::heads::{Entry, TenantHead};
 use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
@@ -77,6 +77,7 @@ impl Reading {
         for row in &mut rows {
             row.value = match open_row(space.keys, space.tenant, row) {
                 Ok(opened) => opened.value,
+                // No home could open the tenant after an import.
                 Err(error) if row.key.kind.is_catalog() => return Err(error),
                 Err(_) => Bytes::from_static(UNREADABLE),
             };
@@ -88,7 +89,7 @@ impl Reading {
     }
 }
 
-impl Sealed {
+impl EncryptedStore {
     /// Ends the term of a tenant for a move. This store refuses the tenant from now on, but can still export it.
     ///
     /// `generation` is `None` if this broker is not the tenant's home. A home also closes a tenant that has no rows yet.
@@ -98,12 +99,18 @@ impl Sealed {
     pub fn close(&self, tenant: &TenantId, generation: Option<u32>) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
         let stored = self.tables.snapshot()?.head(tenant)?;
-        let head = match generation.filter(|generation| admit(tenant, stored, *generation) == Ok(None)) {
-            Some(generation) => writer.new_head(tenant, generation, &*self.master.durable(&self.tables)?)?,
-            None => self.stored(tenant)?,
+        let head = match generation {
+            Some(generation) if matches!(admit(tenant, stored, generation), Ok(None)) => {
+                let master = self.master.durable(&self.tables)?;
+                writer.new_head(tenant, generation, &master)?
+            }
+            _ => self.stored(tenant)?,
         };
-        self.master.durable(&self.tables).and_then(|_| self.master.open(tenant, &head))?;
-        self.depose(&mut writer, tenant, Head { is_closed: true, ..head })
+
+        // A tenant whose keys do not decrypt could not be exported afterwards, so it stays open.
+        self.master.durable(&self.tables)?;
+        self.master.open(tenant, &head)?;
+        self.depose(&mut writer, tenant, TenantHead { is_closed: true, ..head })
     }
 
     /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged rows.
@@ -119,6 +126,8 @@ impl Sealed {
         }
         writer.exports.insert(head.space, Backlog::default());
         drop(writer);
+
+        // The home commits meanwhile. The backlog must be removed after a failure, too.
         let archive = Archive::create(out, key.unwrap_or(&master), tenant, head.generation);
         let result = archive.and_then(|archive| self.copy_out(tenant, head.space, archive));
         self.writer.lock().exports.remove(&head.space);
@@ -140,6 +149,8 @@ impl Sealed {
             let keys = self.master.open(tenant, &head)?;
             let rows = reading.step(&snapshot, &Space { tenant, head: &head, keys: &keys })?;
             drop(snapshot);
+
+            // The backlog is taken after the read, so it has every commit that the rows lack.
             let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
             let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the disk failed"))?;
             let mut step = Edit::default();
@@ -152,7 +163,10 @@ impl Sealed {
                 bytes += size_of::<Row>() + row.value.len();
                 step.written.push(row);
             }
-            std::iter::once(step).chain(backlog.edits).try_for_each(|edit| archive.write(&edit))?;
+            archive.write(&step)?;
+            for edit in backlog.edits {
+                archive.write(&edit)?;
+            }
         }
         archive.finish()?;
         Ok(reading.inspection)
@@ -176,12 +190,17 @@ impl Sealed {
         let mut writer = self.writer.lock();
         writer.imports.remove(&space);
         let result = filled.and_then(|keys| {
+            // The tenant may have got rows while the lock was free.
             let old = self.replaced(&writer, tenant, import)?;
-            let head = Head { space, generation: import.generation, ..Head::default() };
+            let head = TenantHead { space, generation: import.generation, ..TenantHead::default() };
             let head = with_keys(head, tenant, &keys, &*self.master.durable(&self.tables)?)?;
             self.depose(&mut writer, tenant, head).map(|()| old)
         });
-        writer.chores.push_back(Chore::Sweep(*result.as_ref().unwrap_or(&space)));
+        let garbage = match &result {
+            Ok(replaced) => *replaced,
+            Err(_) => space,
+        };
+        writer.chores.push_back(Chore::Sweep(garbage));
         result.map(drop)
     }
 
@@ -190,10 +209,15 @@ impl Sealed {
         let entry = self.tables.snapshot()?.entry(tenant)?;
         let is_damaged = entry == Entry::Damaged;
         let head = entry.sound().unwrap_or_default();
-        let obstacle = match (head.has_rows() || is_damaged, head.is_closed && head.generation >= import.generation) {
-            (_, true) if !import.replaces => "has closed the",
-            (true, _) if !import.replaces => "already stores",
-            _ => return Ok(head.space),
+        if import.replaces {
+            return Ok(head.space);
+        }
+        let obstacle = if head.is_closed && head.generation >= import.generation {
+            "has closed the"
+        } else if head.has_rows() || is_damaged {
+            "already stores"
+        } else {
+            return Ok(head.space);
         };
         Err(StoreError::Command(format!("this broker {obstacle} streams of '{tenant}'; add --replace to replace them")))
     }
@@ -209,6 +233,8 @@ impl Sealed {
                 bytes += size(&edit);
                 edits.push((space, Edit { written: seal_rows(&keys, tenant, &edit.written)?, ..edit }));
             }
+
+            // The lock is taken only now, so that a slow input does not stop the home.
             let _writer = self.writer()?;
             if self.tables.is_full() {
                 return Err(StoreError::Full);

@@ -7,10 +7,10 @@ use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Rows};
 
 use super::check::Space;
-use super::{Sealed, open_row, seal_rows, with_keys};
+use super::{EncryptedStore, open_row, seal_rows, with_keys};
 use crate::StoreError;
 use crate::embedded::Edit;
-use crate::heads::{Entry, Head};
+use crate::heads::{Entry, TenantHead};
 
 #[derive(Debug)]
 pub(super) enum Chore {
@@ -20,7 +20,7 @@ pub(super) enum Chore {
     Sweep(u64),
 }
 
-impl Sealed {
+impl EncryptedStore {
     /// Gives a tenant a new data key. Its rows are encrypted again in the background: see [`Self::is_rotating`].
     ///
     /// # Errors
@@ -30,7 +30,9 @@ impl Sealed {
         let head = self.stored(tenant)?;
         let master = self.master.durable(&self.tables)?;
         let keys = self.master.open(tenant, &head)?.with_new()?;
-        self.tables.write(&[(tenant.clone(), with_keys(head, tenant, &keys, &master)?)], &[])?;
+        let head = with_keys(head, tenant, &keys, &master)?;
+        self.tables.write(&[(tenant.clone(), head)], &[])?;
+
         // A rotation that is under way must begin again: the rows behind it have a key that is old now.
         writer.chores.retain(|chore| !matches!(chore, Chore::Reseal(other, _) if other == tenant));
         writer.chores.push_back(Chore::Reseal(tenant.clone(), KeyRange::ALL));
@@ -57,13 +59,19 @@ impl Sealed {
         if !master.has_old() {
             return Err(self.master.refused("has only one key; append the output of 'openssl rand -hex 32' to it"));
         }
-        let entries = self.tables.snapshot()?.entries()?.into_iter();
-        let mut heads: Vec<_> = entries.filter_map(|(tenant, entry)| Some((tenant, entry.sound()?))).collect();
-        heads.retain(|(_, head)| head.has_rows());
-        for (tenant, head) in &mut heads {
-            *head = with_keys(head.clone(), tenant, &self.master.open(tenant, head)?, &master)?;
+        let entries = self.tables.snapshot()?.entries()?;
+        let mut heads = Vec::new();
+        for (tenant, entry) in entries {
+            if let Entry::Sound(head) = entry
+                && head.has_rows()
+            {
+                let keys = self.master.open(&tenant, &head)?;
+                let head = with_keys(head, &tenant, &keys, &master)?;
+                heads.push((tenant, head));
+            }
         }
-        self.tables.write(&heads, &[]).map(|()| heads.len())
+        self.tables.write(&heads, &[])?;
+        Ok(heads.len())
     }
 
     /// Deletes the data keys of a tenant and ends its term. Its rows are deleted in the background. This needs no master key.
@@ -82,7 +90,7 @@ impl Sealed {
         };
         let generation = old.generation.max(generation.unwrap_or_default());
         let is_closed = old.is_closed && generation == old.generation;
-        self.depose(&mut writer, tenant, Head { generation, is_closed, ..Head::default() })?;
+        self.depose(&mut writer, tenant, TenantHead { generation, is_closed, ..TenantHead::default() })?;
         writer.chores.push_back(Chore::Sweep(old.space));
         Ok(())
     }
@@ -97,11 +105,15 @@ impl Sealed {
                 Chore::Reseal(tenant, range) => self.reseal(tenant, *range),
                 Chore::Sweep(space) => self.sweep(*space),
             };
-            if let Ok(rest) = rest {
-                writer.chores.extend(rest);
-                return true;
+            match rest {
+                Ok(Some(rest)) => {
+                    writer.chores.push_back(rest);
+                    return true;
+                }
+                Ok(None) => return true,
+                // A chore that fails must not hold up the others.
+                Err(_) => writer.chores.push_back(chore),
             }
-            writer.chores.push_back(chore);
         }
         false
     }
@@ -118,12 +130,14 @@ impl Sealed {
         // The old key must stay while a damaged key hides sound rows.
         Space { tenant, head: &head, keys: &keys }.check_bounds(&snapshot, range, &read)?;
         drop(snapshot);
+
         let Rows { rows, rest } = read;
         // A damaged row stays as it is, and remains an error for its readers.
         let old = rows.iter().filter(|row| !row.value.starts_with(&keys.label()));
         let plain: Vec<_> = old.filter_map(|row| open_row(&keys, tenant, row).ok()).collect();
         let edits = [(head.space, Edit { deleted: Vec::new(), written: seal_rows(&keys, tenant, &plain)? })];
         if rest.is_empty() {
+            // The old keys go in the same commit as the last rows that need them.
             let head = with_keys(head, tenant, &keys.without_old()?, &*self.master.durable(&self.tables)?)?;
             self.tables.write(&[(tenant.clone(), head)], &edits)?;
             tracing::info!("the streams of '{tenant}' are encrypted with a new key, and the old key is deleted");
@@ -136,7 +150,11 @@ impl Sealed {
     fn sweep(&self, space: u64) -> Result<Option<Chore>, StoreError> {
         let Rows { rows, rest } = self.tables.snapshot()?.rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
         let end = rest.first().map_or(KeyRange::ALL.end, |rest| rest.start);
-        let deleted = Vec::from_iter(rows.first().map(|first| KeyRange::new(first.key, end)));
+        let deleted = match rows.first() {
+            Some(first) => vec![KeyRange::new(first.key, end)],
+            None => Vec::new(),
+        };
+        // A space without rows needs a commit only to leave the list of garbage.
         if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
             self.tables.write_marked(space, &[(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
         }

@@ -6,8 +6,8 @@ use glocal_stream::check::{Checker, Finding};
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Rows};
 
-use super::{Sealed, open_row, place};
-use crate::heads::{Entry, Head};
+use super::{EncryptedStore, associated_data, open_row};
+use crate::heads::{Entry, TenantHead};
 use crate::snapshot::{ADDRESS_BYTES, Neighbour, Snapshot, key_in};
 use crate::{Keys, StoreError};
 
@@ -38,7 +38,7 @@ impl Inspection {
     }
 }
 
-impl Sealed {
+impl EncryptedStore {
     /// Reads and decrypts all rows of one tenant or of all, while the home runs. It changes nothing. `progress` gets the number of rows
     /// so far, and ends the check with its error.
     ///
@@ -52,9 +52,12 @@ impl Sealed {
         let mut entries = self.snapshot()?.named_entries()?;
         self.master.check(&self.tables)?;
         entries.retain(|name, entry| only.is_none_or(|tenant| tenant.as_str() == name) && entry.may_have_rows());
-        if let Some(tenant) = only.filter(|_| entries.is_empty()) {
+        if let Some(tenant) = only
+            && entries.is_empty()
+        {
             return Err(super::not_stored(tenant));
         }
+
         let mut inspection = Inspection::default();
         for (name, entry) in entries {
             inspection.tenants += 1;
@@ -114,8 +117,12 @@ fn check_step(
     }
     for row in &scan.rows.rows {
         inspection.rows += 1;
+        // A scan walks along the rows, but the home searches for them. A damaged key can mislead only the search.
         let is_found = snapshot.finds(space.head.space, row.key)?;
-        let value = open_row(space.keys, space.tenant, row).ok().filter(|_| is_found).map(|row| row.value);
+        let value = match open_row(space.keys, space.tenant, row) {
+            Ok(row) if is_found => Some(row.value),
+            _ => None,
+        };
         if let Some(finding) = checker.check(row.key, value.as_ref()) {
             inspection.note(name, finding);
         }
@@ -126,7 +133,7 @@ fn check_step(
 /// Rows of one tenant.
 pub(super) struct Space<'a> {
     pub(super) tenant: &'a TenantId,
-    pub(super) head: &'a Head,
+    pub(super) head: &'a TenantHead,
     pub(super) keys: &'a Keys,
 }
 
@@ -144,6 +151,8 @@ impl Space<'_> {
         let is_stray = |neighbour: &Neighbour<'_>| {
             key_in(self.head.space, &neighbour.address).is_some_and(is_missed) || self.belongs_into(range, neighbour)
         };
+
+        // A row exactly at an end of the range shows that the search has found this end.
         if !has_row(&|key| key == range.start) {
             snapshot.check_around(self.head.space, range.start, is_stray)?;
         }
@@ -164,7 +173,7 @@ impl Space<'_> {
             *address.get_mut(bit / 8)? ^= 1 << (bit % 8);
             key_in(self.head.space, &address).filter(|key| range.contains(key))
         };
-        let decrypts = |key: Key| self.keys.open(&place(self.tenant, key), neighbour.value).is_some();
+        let decrypts = |key: Key| self.keys.open(&associated_data(self.tenant, key), neighbour.value).is_some();
         let candidates: Vec<_> = (0..8 * ADDRESS_BYTES).filter_map(flipped).collect();
         // A sound neighbour costs at most one decryption.
         !candidates.is_empty() && !own_key.is_some_and(decrypts) && candidates.into_iter().any(decrypts)

@@ -26,14 +26,14 @@ use self::chores::Chore;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
 use crate::embedded::{Edit, Embedded};
-use crate::heads::Head;
+use crate::heads::TenantHead;
 use crate::master::Master;
 use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
 /// Encrypted database. Its public methods are the operator's commands; they block their thread.
 #[derive(Debug)]
-pub struct Sealed {
+pub struct EncryptedStore {
     pub(crate) tables: Embedded,
     pub(crate) master: Master,
     tenants: Mutex<Tenants>,
@@ -100,8 +100,9 @@ struct Writer {
 }
 
 impl Writer {
-    fn new_head(&mut self, tenant: &TenantId, generation: u32, master: &Keys) -> Result<Head, StoreError> {
-        with_keys(Head { space: self.new_space(), generation, ..Head::default() }, tenant, &Keys::random()?, master)
+    fn new_head(&mut self, tenant: &TenantId, generation: u32, master: &Keys) -> Result<TenantHead, StoreError> {
+        let head = TenantHead { space: self.new_space(), generation, ..TenantHead::default() };
+        with_keys(head, tenant, &Keys::random()?, master)
     }
 
     const fn new_space(&mut self) -> u64 {
@@ -110,11 +111,22 @@ impl Writer {
     }
 }
 
-impl Sealed {
+/// Tenants that get their first rows in one commit.
+#[derive(Debug, Default)]
+struct Newcomers {
+    heads: HashMap<TenantId, TenantHead>,
+    /// Result of reading the key file. The commit reads it once, and only if it has such a tenant.
+    master: Option<Result<Arc<Keys>, StoreError>>,
+}
+
+impl EncryptedStore {
     pub(crate) fn new(state_dir: &Path, key_file: PathBuf) -> Self {
-        let tables = Embedded::new(state_dir);
-        let master = Master::new(key_file);
-        Self { tables, master, tenants: Mutex::default(), writer: FairMutex::default() }
+        Self {
+            tables: Embedded::new(state_dir),
+            master: Master::new(key_file),
+            tenants: Mutex::default(),
+            writer: FairMutex::default(),
+        }
     }
 
     pub(crate) fn set_generation(&self, tenant: &TenantId, generation: u32) {
@@ -135,32 +147,46 @@ impl Sealed {
     pub(crate) fn own_empty(&self, tenant: &TenantId) -> Option<Result<Term, StoreError>> {
         let verdict = self.master.recent()?;
         let mut tenants = self.tenants.lock();
-        let state = tenants.is_empty(tenant).then(|| tenants.begin_term(tenant))?;
-        Some(admit(tenant, None, state.generation).and(verdict).map(|()| state.term))
+        if !tenants.is_empty(tenant) {
+            return None;
+        }
+        let state = tenants.begin_term(tenant);
+        let admitted = admit(tenant, None, state.generation);
+        Some(admitted.and(verdict).map(|()| state.term))
     }
 
     pub(crate) fn own(&self, tenant: &TenantId) -> Result<Term, StoreError> {
-        let begun = {
-            let mut tenants = self.tenants.lock();
-            let is_free = tenants.are_listed && !tenants.writing.contains(tenant) && self.tables.health().is_ok();
-            is_free.then(|| tenants.begin_term(tenant))
-        };
-        let state = match begun {
-            Some(state) => state,
-            None => self.writer().map(|_writer| self.tenants.lock().begin_term(tenant))?,
-        };
+        let state = self.begin_term(tenant)?;
         let head = admit(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
+
+        // The home must learn of a wrong key now, before it accepts messages.
         self.master.check(&self.tables)?;
-        head.map(|head| self.master.open(tenant, &head)).transpose()?;
+        if let Some(head) = head {
+            self.master.open(tenant, &head)?;
+        }
         Ok(state.term)
+    }
+
+    /// Begins a term as soon as no commit of the old one can be stored any more.
+    fn begin_term(&self, tenant: &TenantId) -> Result<Tenant, StoreError> {
+        let mut tenants = self.tenants.lock();
+        // A tenant need not wait for a transaction that has only changes of others.
+        if tenants.are_listed && !tenants.writing.contains(tenant) && self.tables.health().is_ok() {
+            return Ok(tenants.begin_term(tenant));
+        }
+        // The lock of the writer always comes first.
+        drop(tenants);
+        let _writer = self.writer()?;
+        Ok(self.tenants.lock().begin_term(tenant))
     }
 
     pub(crate) fn read(&self, tenant: &TenantId, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         let snapshot = self.snapshot()?;
         let state = *self.tenants.lock().entry(tenant);
         if !state.is_owned {
-            return Err(StoreError::Unavailable(format!("the term of '{tenant}' is over")));
+            return Err(StoreError::TermOver(tenant.clone()));
         }
+
         let Some(head) = admit(tenant, snapshot.head(tenant)?, state.generation)? else { return Ok(Rows::default()) };
         let keys = self.master.open(tenant, &head)?;
         let rows = snapshot.rows(head.space, ranges, bytes_max)?;
@@ -186,50 +212,75 @@ impl Sealed {
 
     fn seal_and_write(&self, writer: &mut Writer, changes: &[TenantChanges]) -> Result<(), CommitError> {
         let snapshot = self.tables.snapshot()?;
-        let mut heads = HashMap::new();
+        let mut newcomers = Newcomers::default();
         let mut edits = Vec::new();
         let mut deposed = Vec::new();
-        let mut master: Option<Result<Arc<Keys>, StoreError>> = None;
-        for TenantChanges { tenant, term, deleted, written } in changes {
+        for change in changes {
+            let tenant = &change.tenant;
+            // The term is read under the same lock that marks the tenant as writing, so no new term can begin unnoticed.
             let state = *self.tenants.lock().begin_write(tenant);
             let stored = match snapshot.head(tenant) {
                 Err(StoreError::DamagedHead(_)) => {
                     deposed.push(tenant.clone());
                     continue;
                 }
-                stored => stored?.filter(|_| !heads.contains_key(tenant)),
+                stored => stored?,
             };
-            let mut seal = |stored: Option<Head>| -> Result<_, StoreError> {
-                let head = match admit(tenant, stored.or_else(|| heads.get(tenant).cloned()), state.generation)? {
-                    Some(head) => head,
-                    None => {
-                        let master = master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
-                        let head = writer.new_head(tenant, state.generation, &master)?;
-                        heads.entry(tenant.clone()).or_insert(head).clone()
-                    }
-                };
-                let written = seal_rows(&self.master.open(tenant, &head)?, tenant, written)?;
-                Ok((head.space, Edit { deleted: deleted.clone(), written }))
-            };
-            // The next call of `own` tells the reason.
-            match (state.is_owned && state.term == *term).then(|| seal(stored)) {
-                Some(Ok(edit)) => edits.push(edit),
-                _ => deposed.push(tenant.clone()),
+            if !state.is_owned || state.term != change.term {
+                deposed.push(tenant.clone());
+                continue;
+            }
+            let head = self.head_for_commit(writer, &mut newcomers, tenant, stored, state.generation);
+            match head.and_then(|head| self.seal_changes(&head, change)) {
+                Ok(edit) => edits.push(edit),
+                // The next call of `own` tells the reason.
+                Err(_) => deposed.push(tenant.clone()),
             }
         }
+        // While a snapshot exists, the commit cannot reuse freed pages.
         drop(snapshot);
+
         if !deposed.is_empty() {
             return Err(CommitError::Deposed(deposed));
         }
-        self.tables.write(&Vec::from_iter(heads), &edits)?;
+        self.tables.write(&Vec::from_iter(newcomers.heads), &edits)?;
         for ((space, _), change) in edits.iter().zip(changes) {
-            writer.exports.get_mut(space).into_iter().for_each(|backlog| backlog.push(change));
+            if let Some(backlog) = writer.exports.get_mut(space) {
+                backlog.push(change);
+            }
         }
         Ok(())
     }
 
+    /// Returns the head under which a commit stores the rows of a tenant. A tenant without rows gets a new one.
+    fn head_for_commit(
+        &self,
+        writer: &mut Writer,
+        newcomers: &mut Newcomers,
+        tenant: &TenantId,
+        stored: Option<TenantHead>,
+        generation: u32,
+    ) -> Result<TenantHead, StoreError> {
+        // A commit may name a tenant twice, and must not give it two spaces.
+        let known = newcomers.heads.get(tenant).cloned().or(stored);
+        if let Some(head) = admit(tenant, known, generation)? {
+            return Ok(head);
+        }
+        let master = newcomers.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
+        let head = writer.new_head(tenant, generation, &master)?;
+        newcomers.heads.insert(tenant.clone(), head.clone());
+        Ok(head)
+    }
+
+    /// Encrypts the changes of a tenant. Returns them with the number of its space.
+    fn seal_changes(&self, head: &TenantHead, changes: &TenantChanges) -> Result<(u64, Edit), StoreError> {
+        let keys = self.master.open(&changes.tenant, head)?;
+        let written = seal_rows(&keys, &changes.tenant, &changes.written)?;
+        Ok((head.space, Edit { deleted: changes.deleted.clone(), written }))
+    }
+
     /// Ends the term of a tenant, and stores its new head.
-    fn depose(&self, _writer: &mut Writer, tenant: &TenantId, head: Head) -> Result<(), StoreError> {
+    fn depose(&self, _writer: &mut Writer, tenant: &TenantId, head: TenantHead) -> Result<(), StoreError> {
         self.tenants.lock().begin_write(tenant).is_owned = false;
         let result = self.tables.write(&[(tenant.clone(), head)], &[]);
         self.tenants.lock().writing.clear();
@@ -238,20 +289,30 @@ impl Sealed {
 
     /// Returns a snapshot, and opens the database if necessary. The caller must not hold the lock of the [`Writer`].
     fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
-        self.tables.snapshot().or_else(|_| self.writer().and_then(|_| self.tables.snapshot()))
+        if let Ok(snapshot) = self.tables.snapshot() {
+            return Ok(snapshot);
+        }
+        let _writer = self.writer()?;
+        self.tables.snapshot()
     }
 
     /// Waits for the running transaction, and opens the database if necessary.
     fn writer(&self) -> Result<FairMutexGuard<'_, Writer>, StoreError> {
         let mut writer = self.writer.lock();
         if let Err(error) = self.tables.health() {
+            // Opening is slow. Without a pause, each caller would repeat it.
             if writer.failed_at.is_some_and(|time| time.elapsed() < Duration::from_millis(STORE_RETRY_MS)) {
                 return Err(error);
             }
             self.tenants.lock().are_listed = false;
             // The outcome of the last commit may be unknown.
-            writer.exports.values_mut().for_each(Backlog::abandon);
-            self.tables.open().inspect_err(|_| writer.failed_at = Some(Instant::now()))?;
+            for backlog in writer.exports.values_mut() {
+                backlog.abandon();
+            }
+            if let Err(error) = self.tables.open() {
+                writer.failed_at = Some(Instant::now());
+                return Err(error);
+            }
             self.tables.measure();
         }
         if !self.tenants.lock().are_listed {
@@ -269,10 +330,20 @@ impl Sealed {
             self.tenants.lock().entry(&tenant).may_have_head = true;
             let Some(head) = entry.sound() else { continue };
             named.insert(head.space);
-            writer.chores.extend(head.is_rotating.then_some(Chore::Reseal(tenant, KeyRange::ALL)));
+            if head.is_rotating {
+                writer.chores.push_back(Chore::Reseal(tenant, KeyRange::ALL));
+            }
         }
+
         let garbage = snapshot.garbage()?;
-        writer.chores.extend(garbage.iter().filter(|space| !named.contains(space)).map(|space| Chore::Sweep(*space)));
+        for space in &garbage {
+            // The space of a running import is listed as garbage, too.
+            if !named.contains(space) {
+                writer.chores.push_back(Chore::Sweep(*space));
+            }
+        }
+
+        // A new space must be empty, so spaces with rows count even if no head names them.
         let used = named.into_iter().chain(garbage).chain(snapshot.spaces()?);
         writer.last_space = used.fold(writer.last_space, u64::max);
         self.tenants.lock().are_listed = true;
@@ -280,8 +351,8 @@ impl Sealed {
     }
 
     /// Returns the head of a tenant that must have rows.
-    fn stored(&self, tenant: &TenantId) -> Result<Head, StoreError> {
-        let head = self.tables.snapshot()?.head(tenant)?.filter(Head::has_rows);
+    fn stored(&self, tenant: &TenantId) -> Result<TenantHead, StoreError> {
+        let head = self.tables.snapshot()?.head(tenant)?.filter(TenantHead::has_rows);
         head.ok_or_else(|| not_stored(tenant))
     }
 }
@@ -293,16 +364,17 @@ fn not_stored(tenant: &TenantId) -> StoreError {
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.
 ///
 /// A home starts empty only in generation 1. Otherwise the old and the new home could each write a history of their own.
-fn admit(tenant: &TenantId, head: Option<Head>, generation: u32) -> Result<Option<Head>, StoreError> {
-    let (stored, is_closed) = head.as_ref().map_or((1, false), |head| (head.generation, head.is_closed));
+fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result<Option<TenantHead>, StoreError> {
+    let stored = head.as_ref().map_or(1, |head| head.generation);
+    let is_closed = head.as_ref().is_some_and(|head| head.is_closed);
     if (stored == generation && !is_closed) || guard::off(Guard::Generation) {
-        return Ok(head.filter(Head::has_rows));
+        return Ok(head.filter(TenantHead::has_rows));
     }
     Err(StoreError::Moved(match stored.cmp(&generation) {
         std::cmp::Ordering::Equal => {
             format!("the streams of '{tenant}' were closed for a move; name the new home in the plan")
         }
-        std::cmp::Ordering::Less if head.as_ref().is_some_and(Head::has_rows) => format!(
+        std::cmp::Ordering::Less if head.as_ref().is_some_and(TenantHead::has_rows) => format!(
             "the home of '{tenant}' has moved back here (generation {generation}), and this broker still has its streams \
              of generation {stored}; run 'glocal stream export' where the newest streams are, which may be here, and \
              then 'glocal stream import --replace' here"
@@ -317,20 +389,23 @@ fn admit(tenant: &TenantId, head: Option<Head>, generation: u32) -> Result<Optio
     }))
 }
 
-fn with_keys(head: Head, tenant: &TenantId, keys: &Keys, master: &Keys) -> Result<Head, StoreError> {
-    Ok(Head { keys: master.seal_keys(tenant.as_str().as_bytes(), keys)?, is_rotating: keys.has_old(), ..head })
+fn with_keys(head: TenantHead, tenant: &TenantId, keys: &Keys, master: &Keys) -> Result<TenantHead, StoreError> {
+    Ok(TenantHead { keys: master.seal_keys(tenant.as_str().as_bytes(), keys)?, is_rotating: keys.has_old(), ..head })
 }
 
-fn place(tenant: &TenantId, key: Key) -> Vec<u8> {
+/// Binds a value to its key and tenant, so that it does not decrypt anywhere else.
+fn associated_data(tenant: &TenantId, key: Key) -> Vec<u8> {
     [&key.encode(), tenant.as_str().as_bytes()].concat()
 }
 
 fn seal_rows(keys: &Keys, tenant: &TenantId, rows: &[Row]) -> Result<Vec<Row>, StoreError> {
-    rows.iter().map(|row| Ok(Row { key: row.key, value: keys.seal(&place(tenant, row.key), &row.value)? })).collect()
+    rows.iter()
+        .map(|row| Ok(Row { key: row.key, value: keys.seal(&associated_data(tenant, row.key), &row.value)? }))
+        .collect()
 }
 
 fn open_row(keys: &Keys, tenant: &TenantId, row: &Row) -> Result<Row, StoreError> {
-    let value = keys.open(&place(tenant, row.key), &row.value).ok_or(StoreError::Damaged(row.key))?;
+    let value = keys.open(&associated_data(tenant, row.key), &row.value).ok_or(StoreError::Damaged(row.key))?;
     Ok(Row { key: row.key, value: value.into() })
 }
 
