@@ -74,9 +74,11 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
         if is_stopping && task.jobs.is_empty() && began >= task.settles_at {
             return;
         }
-        let settles_at = Some(task.settles_at).filter(|at| is_stopping && began < *at);
+        // A task that stops must wake when it may end, even if the home has nothing to do.
+        let settles_at = (is_stopping && began < task.settles_at).then_some(task.settles_at);
+        let next_turn = [wakes_at, settles_at].into_iter().flatten().min();
         let timer = async {
-            match wakes_at.into_iter().chain(settles_at).min() {
+            match next_turn {
                 Some(at) if at <= context.clock.now() => {}
                 Some(at) => tokio::time::sleep_until(context.clock.instant(at)).await,
                 None => std::future::pending().await,
@@ -85,19 +87,20 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
         // The sessions that this turn has woken run first.
         tokio::task::yield_now().await;
         tokio::select! {
-            biased;
-            Ok(()) = changes.changed() => {
-                let current = context.shared.policy().epoch();
-                if std::mem::replace(&mut epoch, current) != current {
-                    task.follow_bundle();
+                biased;
+                Ok(()) = changes.changed() => {
+                    let current = context.shared.policy().epoch();
+                    if epoch != current {
+        epoch = current;
+                        task.follow_bundle();
+                    }
                 }
+                Some(request) = requests.recv() => task.on_request(request),
+                Some(done) = task.jobs.join_next() => task.on_joined(done),
+                news = arrived(&context) => task.on_news(news),
+                () = timer => {}
+                () = context.stop.cancelled(), if !is_stopping => {}
             }
-            Some(request) = requests.recv() => task.on_request(request),
-            Some(done) = task.jobs.join_next() => task.on_joined(done),
-            news = arrived(&context) => task.on_news(news),
-            () = timer => {}
-            () = context.stop.cancelled(), if !is_stopping => {}
-        }
     }
 }
 
@@ -137,7 +140,9 @@ impl Task {
             self.on_joined(done);
         }
         let now = self.now();
-        self.on_news(arrived(&self.context).now_or_never().unwrap_or_default());
+        if let Some(news) = arrived(&self.context).now_or_never() {
+            self.on_news(news);
+        }
         if !self.backlog.is_empty() {
             // An operation may wait for its turn before its change waits for a commit.
             self.settles_at = now.time.plus_millis(2 * COMMIT_DELAY_MS_MAX);
@@ -145,16 +150,23 @@ impl Task {
         }
         if now.time >= self.retry_at {
             self.retry_at = now.time.plus_millis(HOME_RETRY_MS);
-            std::mem::take(&mut self.congested).into_iter().for_each(|tenant| self.retry(tenant));
+            for tenant in std::mem::take(&mut self.congested) {
+                self.retry(tenant);
+            }
         }
+
         self.act(now);
         self.open_stored();
         if self.opening.is_empty() && self.listings == 0 {
-            self.waiters.drain(..).for_each(|done| _ = done.send(()));
+            for waiter in self.waiters.drain(..) {
+                let _ = waiter.send(());
+            }
         }
-        let takes = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
-        let retries = (!self.congested.is_empty()).then_some(self.retry_at);
-        self.home.wakes_at().into_iter().chain(takes).chain(retries).min()
+
+        // The queues of the mesh announce only new messages, not those that were left for lack of room.
+        let takes_at = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
+        let retries_at = (!self.congested.is_empty()).then_some(self.retry_at);
+        [self.home.wakes_at(), takes_at, retries_at].into_iter().flatten().min()
     }
 
     fn on_joined(&mut self, done: Result<Done, JoinError>) {

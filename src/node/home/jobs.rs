@@ -13,6 +13,7 @@ use glocal_stream::keeper::Answer;
 use glocal_stream::store::{CommitError, OwnError, ReadError, Rows, Store as _, TenantChanges, Term};
 
 use super::Task;
+use super::tenants::Subjects;
 
 /// Result of a job.
 pub(super) enum Done {
@@ -34,7 +35,10 @@ impl Task {
         let mut actions = self.home.poll(now);
         // The disk works while the answers are sent. Answers may also wait for new subscriptions.
         actions.sort_by_key(|action| matches!(action, Action::Send(..)));
-        actions.into_iter().for_each(|action| self.carry_out(action));
+        for action in actions {
+            self.carry_out(action);
+        }
+
         reliable::flush(&mut self.batch, &self.context.shared, now.time);
         let ended: Vec<_> = Command::end_finished(&mut self.batch).collect();
         if !ended.is_empty() {
@@ -65,7 +69,7 @@ impl Task {
                 let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
                 self.jobs.spawn(async move { Done::Stored(store.commit(&changes).await) });
             }
-            Action::Subscribe(tenant, filters) => self.subscribe(tenant, Some(filters)),
+            Action::Subscribe(tenant, filters) => self.subscribe(tenant, Subjects::Known(filters)),
             Action::Send(tenant, answers) => self.send(tenant, answers),
             Action::Report(tenant, reason) => match tenant.and_then(|tenant| self.id(tenant)) {
                 Some(tenant) => tracing::error!(%tenant, "streams of '{tenant}': {reason}"),
@@ -88,22 +92,25 @@ impl Task {
             Done::Listed(listed) => self.on_listed(listed),
             Done::Owned(tenant, result) => {
                 if result.is_err() {
-                    self.subscribe(tenant, None);
+                    self.subscribe(tenant, Subjects::Unreadable);
                 }
                 self.home.owned(tenant, result, self.now());
             }
             Done::Read(tenant, rows) => {
                 if rows.is_err() {
-                    self.subscribe(tenant, None);
+                    self.subscribe(tenant, Subjects::Unreadable);
                 }
+                // A failed read makes the home forget the counts. A successful one may give the ledger its first ones.
                 self.count(tenant);
                 self.home.read(tenant, rows, self.now());
                 self.count(tenant);
             }
             Done::Stored(result) => {
                 let streams = &self.context.streams;
-                if result.is_ok() { &streams.commits } else { &streams.failed_commits }.add(1);
-                if result.is_err() {
+                if result.is_ok() {
+                    streams.commits.add(1);
+                } else {
+                    streams.failed_commits.add(1);
                     // The home is about to forget the counts of the tenants in the commit.
                     self.count_all();
                 }

@@ -45,6 +45,7 @@ impl Task {
             let Taken { arrivals, since, left_since, is_left } = self.context.shared.reliable.home.take(tenant);
             // The tenant may have got another home since the messages were queued.
             if self.served.contains_key(&tenant) || self.open(tenant) {
+                // The home dates each operation by the backlog, so that no lease ends while its acknowledgement is queued.
                 self.home.set_backlog(tenant, since);
                 for arrival in arrivals {
                     self.offer(tenant, arrival);
@@ -61,9 +62,12 @@ impl Task {
             Arrival::Request(Request { subject, headers, payload, reply, caller }) => {
                 let rights =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
-                let origin = reply.as_ref().map(|to| to.origin).filter(|origin| *origin != self.context.shared.own);
+                let origin = reply.as_ref().map(|to| to.origin);
                 let operation = Operation { subject, headers, payload, reply: reply.map(address), rights };
-                if let Some(origin) = origin.filter(|_| operation.is_pull()) {
+                if let Some(origin) = origin
+                    && origin != self.context.shared.own
+                    && operation.is_pull()
+                {
                     self.watch(tenant, origin);
                 }
                 self.home.offer(tenant, operation);

@@ -23,10 +23,17 @@ pub(super) struct Served {
     knows_subjects: bool,
     /// True while the control task changes the subscriptions.
     is_subscribing: bool,
-    /// Next argument for [`Port::subscribe`].
-    wanted: Option<Option<Vec<RawFilter>>>,
+    /// Subjects for the next change of the subscriptions. Only the latest ones count.
+    wanted: Option<Subjects>,
     /// Answers that wait until other brokers know the subscriptions.
     pub(super) held: Vec<Answer>,
+}
+
+/// Subjects of a tenant's streams.
+pub(super) enum Subjects {
+    Known(Vec<RawFilter>),
+    /// The tenant's rows cannot be read.
+    Unreadable,
 }
 
 impl Task {
@@ -54,13 +61,18 @@ impl Task {
         self.act(self.now());
         for tenant in left {
             self.opening.remove(&tenant);
-            let close = self.served.remove(&tenant).map(|served| served.port.close());
-            self.command(tenant, close.into_iter().collect(), Done::Nothing);
+            let commands = match self.served.remove(&tenant) {
+                Some(served) => vec![served.port.close()],
+                None => Vec::new(),
+            };
+            self.command(tenant, commands, Done::Nothing);
         }
+
+        // After a move, a tenant is opened even without rows, so that the log asks for the import.
         let mut is_home = false;
         for tenant in self.context.shared.tenants().iter() {
-            if let Some(terms) =
-                tenant.section().streams.as_ref().filter(|terms| terms.home == self.context.shared.node)
+            if let Some(terms) = &tenant.section().streams
+                && terms.home == self.context.shared.node
             {
                 is_home = true;
                 if terms.generation > 1 {
@@ -107,18 +119,13 @@ impl Task {
             payload_bytes: shared.max_payload_bytes,
         };
         self.context.streams.store().set_generation(tenant.id(), generation);
-        self.home.set(
-            key,
-            quota,
-            tenant.section().weight,
-            tenant.memory(),
-            u128::from(rand_u64()) << 64 | u128::from(rand_u64()),
-        );
+        let secret = u128::from(rand_u64()) << 64 | u128::from(rand_u64());
+        self.home.set(key, quota, tenant.section().weight, tenant.memory(), secret);
+
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
-            let port = Port::open(shared, tenant);
             Box::new(Served {
-                port,
+                port: Port::open(shared, tenant),
                 generation,
                 knows_subjects: false,
                 is_subscribing: false,
@@ -126,7 +133,9 @@ impl Task {
                 held: Vec::new(),
             })
         });
-        if std::mem::replace(&mut served.generation, generation) != generation {
+        // The store admits rows by generation, so it must be asked again.
+        if served.generation != generation {
+            served.generation = generation;
             self.reopen(key);
         }
         true
@@ -143,31 +152,44 @@ impl Task {
         }
     }
 
-    /// Subscribes to the subjects of a tenant's streams. `None` means that they cannot be read: then known ones stay.
-    pub(super) fn subscribe(&mut self, tenant: TenantKey, filters: Option<Vec<RawFilter>>) {
+    /// Subscribes to the subjects of a tenant's streams. If they cannot be read, known ones stay.
+    pub(super) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
-        if filters.is_none() && served.knows_subjects {
-            self.opening.remove(&tenant);
-            return;
+        match subjects {
+            Subjects::Known(_) => served.knows_subjects = true,
+            Subjects::Unreadable if served.knows_subjects => {
+                self.opening.remove(&tenant);
+                return;
+            }
+            Subjects::Unreadable => {}
         }
-        served.knows_subjects = filters.is_some();
-        served.wanted = Some(filters);
+        served.wanted = Some(subjects);
         self.announce(tenant);
     }
 
     pub(super) fn on_subscribed(&mut self, tenant: TenantKey) {
         self.opening.remove(&tenant);
-        self.served.get_mut(&tenant).into_iter().for_each(|served| served.is_subscribing = false);
+        if let Some(served) = self.served.get_mut(&tenant) {
+            served.is_subscribing = false;
+        }
         self.announce(tenant);
     }
 
     /// Begins the next change of a tenant's subscriptions. The held answers follow when other brokers know it.
     pub(super) fn announce(&mut self, tenant: TenantKey) {
-        let Some(served) = self.served.get_mut(&tenant).filter(|served| !served.is_subscribing) else { return };
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        if served.is_subscribing {
+            // One change runs at a time. Its end leads here again.
+            return;
+        }
         let held = std::mem::take(&mut served.held);
-        if let Some(filters) = served.wanted.take() {
+        if let Some(subjects) = served.wanted.take() {
             served.is_subscribing = true;
-            let commands = served.port.subscribe(&self.context.shared, filters.as_deref());
+            let filters = match &subjects {
+                Subjects::Known(filters) => Some(filters.as_slice()),
+                Subjects::Unreadable => None,
+            };
+            let commands = served.port.subscribe(&self.context.shared, filters);
             self.command(tenant, commands, Done::Subscribed(tenant, held));
         } else {
             self.await_interest(tenant, held);
