@@ -53,6 +53,7 @@ impl Checker {
             Kind::Tenant => TenantRow::decode(value).is_some(),
             Kind::Stream => {
                 let Ok(row) = serde_json::from_slice::<StreamRow>(value) else { return false };
+                // The rows of streams come before all rows that belong to them, so their findings get the name.
                 self.names.insert(key.stream, row.config.name);
                 true
             }
@@ -63,6 +64,7 @@ impl Checker {
             Kind::Index => decode_block(value).is_some(),
             Kind::Subject => SubjectRow::decode(value).is_some(),
             Kind::Message => Stored::decode(value).is_some(),
+            // These values have no decoder here. Only an export marks one as damaged.
             Kind::Keys | Kind::Ids | Kind::Schedule => *value != UNREADABLE,
         }
     }

@@ -58,13 +58,24 @@ impl Clock {
 
     /// Returns the time of this clock at a monotonic instant.
     pub(crate) const fn ns_at(&self, time: Time) -> u64 {
-        let later = self.ns.saturating_add(time.micros_since(self.at).saturating_mul(1000));
-        later.saturating_sub(self.at.micros_since(time).saturating_mul(1000))
+        // `micros_since` saturates, so at least one of the two is zero.
+        let ahead_ns = time.micros_since(self.at).saturating_mul(1000);
+        let behind_ns = self.at.micros_since(time).saturating_mul(1000);
+        self.ns.saturating_add(ahead_ns).saturating_sub(behind_ns)
     }
 
     /// Returns the monotonic instant at which this clock shows `ns`, or its present if that is over.
     pub(crate) const fn time_at(&self, ns: u64) -> Time {
+        // Rounding down would wake the keeper before the work is due.
         self.at.plus_micros(ns.saturating_sub(self.ns).div_ceil(1000))
+    }
+}
+
+/// Returns the earlier of two times. `None` means never.
+pub(crate) fn earliest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, other) => one.or(other),
     }
 }
 
@@ -91,8 +102,9 @@ pub(crate) fn duration_ns(text: &str) -> Option<u64> {
     let mut seconds = 0.0;
     while !text.is_empty() {
         let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        // The first match counts, so "ms" stands before "m".
         let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
-        seconds = seconds + number.parse::<f64>().ok()? * unit;
+        seconds += number.parse::<f64>().ok()? * unit;
         text = rest;
     }
     std::time::Duration::try_from_secs_f64(seconds).ok()?.as_nanos().try_into().ok()

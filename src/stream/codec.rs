@@ -28,6 +28,16 @@ impl Write for Vec<u8> {
     }
 }
 
+/// Maps 0, -1, 1, -2 … to 0, 1, 2, 3 …, so that small negative numbers stay short.
+pub(crate) const fn zigzag(number: i64) -> u64 {
+    ((number << 1) ^ (number >> 63)).cast_unsigned()
+}
+
+/// Reverses [`zigzag`].
+pub(crate) const fn unzigzag(number: u64) -> i64 {
+    (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
+}
+
 /// Reader of a stored value. Every method returns `None` if the value ends too early.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Read<'a>(pub(crate) &'a [u8]);

@@ -32,6 +32,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError>
         b"" | b"null" | b"[]" => Value::Object(serde_json::Map::new()),
         body => serde_json::from_slice(body).map_err(|error| invalid_json(&error))?,
     };
+    // Some clients send null for a setting that they leave at its default.
     T::deserialize(without_nulls(value)).map_err(|error| invalid_json(&error))
 }
 

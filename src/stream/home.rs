@@ -22,6 +22,7 @@ use glocal_core::quota::turns::{Turns, Usage};
 use glocal_core::time::{Time, Timers};
 
 use crate::Now;
+use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
@@ -89,7 +90,7 @@ pub struct Home {
     asked: BTreeSet<TenantKey>,
     next: Cycle,
     /// Operations and answers of the running commit. It is empty if no commit runs.
-    running: BTreeMap<TenantKey, (Vec<Operation>, Vec<Answer>)>,
+    running: BTreeMap<TenantKey, Unconfirmed>,
     /// Start of the last commit.
     commit_began: Time,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
@@ -98,6 +99,22 @@ pub struct Home {
     /// Faults without the losses of present members.
     faults: Faults,
     actions: Vec<Action>,
+}
+
+/// Share of one tenant in the running commit.
+#[derive(Debug)]
+struct Unconfirmed {
+    /// Operations that are refused or decided again if the commit fails.
+    operations: Vec<Operation>,
+    /// Answers that leave if it succeeds.
+    answers: Vec<Answer>,
+}
+
+/// Result of a tenant's turn.
+#[derive(Clone, Copy, Debug, Default)]
+struct Spent {
+    weight: u32,
+    cost: u64,
 }
 
 /// Work that was done for the next commit.
@@ -124,20 +141,19 @@ impl Cycle {
 
 impl Default for Home {
     fn default() -> Self {
-        let (members, woken, timers, asked, next, running, commit_began, actions) = Default::default();
         Self {
-            members,
+            members: BTreeMap::new(),
             turns: Turns::new(1),
-            woken,
-            timers,
-            asked,
-            next,
-            running,
-            commit_began,
+            woken: BTreeSet::new(),
+            timers: Timers::default(),
+            asked: BTreeSet::new(),
+            next: Cycle::default(),
+            running: BTreeMap::new(),
+            commit_began: Time::default(),
             polled_at: Time::default(),
             is_full: false,
             faults: Faults::default(),
-            actions,
+            actions: Vec::new(),
         }
     }
 }
@@ -165,7 +181,7 @@ impl Home {
     /// Reads a tenant's rows again under a new term, because they were changed from outside. Its pulls end.
     pub fn reopen(&mut self, tenant: TenantKey) {
         let Some(member) = self.member(tenant) else { return };
-        let mut statuses = member.restart(Vec::new(), Vec::new(), Time::default());
+        let mut statuses = member.restart(Vec::new(), Vec::new(), Time::IMMEDIATELY);
         statuses.extend(member.keeper.close());
         member.refusal = None;
         send(&mut self.actions, tenant, statuses);
@@ -223,12 +239,18 @@ impl Home {
     /// Takes the result of [`Action::Own`].
     pub fn owned(&mut self, tenant: TenantKey, result: Result<Term, OwnError>, now: Now) {
         self.asked.remove(&tenant);
-        let Some(member) = self.member(tenant).filter(|member| member.access == Access::Asked) else { return };
+        let Some(member) = self.member(tenant) else { return };
+        // A restart in the meantime has made the result useless.
+        if member.access != Access::Asked {
+            return;
+        }
         match result {
             Ok(term) => member.access = Access::Owned(term),
             Err(error) => {
-                let is_new_damage = matches!(error, OwnError::Damaged(_)) && member.refusal.is_none();
-                self.faults.damaged += u64::from(is_new_damage);
+                // A refused tenant tries again and again, but its damage counts once.
+                if matches!(error, OwnError::Damaged(_)) && member.refusal.is_none() {
+                    self.faults.damaged += 1;
+                }
                 self.refuse(tenant, error.to_string(), now);
             }
         }
@@ -256,7 +278,7 @@ impl Home {
 
     /// Takes the result of [`Action::Commit`].
     pub fn stored(&mut self, result: &Result<(), CommitError>, now: Now) {
-        for (tenant, (operations, answers)) in std::mem::take(&mut self.running) {
+        for (tenant, Unconfirmed { operations, answers }) in std::mem::take(&mut self.running) {
             let answers = match (self.member(tenant), result) {
                 (Some(member), Ok(())) => {
                     member.keeper.committed();
@@ -264,12 +286,15 @@ impl Home {
                     answers
                 }
                 (Some(member), Err(error)) => member.fail(error, operations, answers, now.time),
+                // The tenant was removed during the commit. Its changes are stored all the same.
                 (None, Ok(())) => answers,
                 (None, Err(_)) => continue,
             };
             send(&mut self.actions, tenant, answers);
         }
-        self.actions.extend(result.as_ref().err().map(|error| Action::Report(None, error.to_string())));
+        if let Err(error) = result {
+            self.actions.push(Action::Report(None, error.to_string()));
+        }
     }
 
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
@@ -282,17 +307,20 @@ impl Home {
             self.join_late(tenant, now);
             self.visit(tenant, now.time);
         }
+
         let end = self.next.cost + HOME_TURN_BYTES_MAX;
         while !self.next.is_full()
             && self.next.cost < end
             && let Some(tenant) = self.turns.admit()
         {
-            let (weight, cost) = self.turn(tenant, now).unwrap_or_default();
+            let Spent { weight, cost } = self.turn(tenant, now).unwrap_or_default();
             self.visit(tenant, now.time);
             self.turns.finish(Some(tenant), Usage { payer: Some(tenant), weight, nanos: cost }, None);
             self.turns.release();
         }
+
         if self.next.tenants.is_empty() {
+            // Work without changes gets no commit, so nothing else would ever empty the cycle.
             self.next = Cycle::default();
         } else if self.commit_at().is_some_and(|time| time <= now.time) {
             self.begin_commit(now.time);
@@ -302,10 +330,11 @@ impl Home {
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.
     pub fn wakes_at(&self) -> Option<Time> {
-        if !self.woken.is_empty() || !self.actions.is_empty() || (!self.turns.is_idle() && !self.next.is_full()) {
-            return Some(Time::default());
+        let can_step = !self.turns.is_idle() && !self.next.is_full();
+        if can_step || !self.woken.is_empty() || !self.actions.is_empty() {
+            return Some(Time::IMMEDIATELY);
         }
-        self.timers.first().into_iter().chain(self.commit_at()).min()
+        earliest(self.timers.first(), self.commit_at())
     }
 
     /// Returns the usage of all tenants together.
@@ -343,8 +372,11 @@ impl Home {
     /// Refuses a tenant's operations until its rows can be read.
     fn refuse(&mut self, tenant: TenantKey, reason: String, now: Now) {
         let Some(member) = self.members.get_mut(&tenant) else { return };
-        send(&mut self.actions, tenant, member.restart(Vec::new(), Vec::new(), now.time.plus_millis(STREAM_RETRY_MS)));
-        if member.refusal.replace(reason.clone()).is_none_or(|old| old != reason) {
+        let statuses = member.restart(Vec::new(), Vec::new(), now.time.plus_millis(STREAM_RETRY_MS));
+        send(&mut self.actions, tenant, statuses);
+        // Each attempt fails anew, but the log gets a reason once.
+        if member.refusal.as_ref() != Some(&reason) {
+            member.refusal = Some(reason.clone());
             self.actions.push(Action::Report(Some(tenant), reason));
         }
     }
@@ -352,15 +384,17 @@ impl Home {
     /// Gives one quantum of a full cycle to a tenant that was idle and has little work, as fq_codel does (RFC 8290). A flood
     /// fills each cycle at once. Without this rule, other tenants would lose one cycle for each row that they must read.
     fn join_late(&mut self, tenant: TenantKey, now: Now) {
-        let late = &self.next.late;
-        let has_room =
-            late.get(&tenant).map_or(late.len() < COMMIT_LATE_TENANTS_MAX, |cost| *cost < COMMIT_QUANTUM_BYTES);
-        let is_sparse = || self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time));
-        if self.next.is_full()
-            && has_room
-            && !self.is_slow(now.time)
-            && is_sparse()
-            && let Some((weight, cost)) = self.turn(tenant, now)
+        // More work would only lengthen the wait for a slow disk.
+        if !self.next.is_full() || self.is_slow(now.time) {
+            return;
+        }
+        let has_room = match self.next.late.get(&tenant) {
+            Some(cost) => *cost < COMMIT_QUANTUM_BYTES,
+            None => self.next.late.len() < COMMIT_LATE_TENANTS_MAX,
+        };
+        if has_room
+            && self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time))
+            && let Some(Spent { weight, cost }) = self.turn(tenant, now)
         {
             *self.next.late.entry(tenant).or_default() += cost;
             self.turns.charge(Usage { payer: Some(tenant), weight, nanos: cost });
@@ -371,14 +405,15 @@ impl Home {
         !self.running.is_empty() && self.commit_began.plus_millis(COMMIT_SLOW_MS) <= now
     }
 
-    /// Lets a tenant make steps for one quantum. Returns its weight and the cost of the steps.
-    fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<(u32, u64)> {
+    /// Lets a tenant make steps for one quantum. Returns `None` if it cannot use its rows now.
+    fn turn(&mut self, tenant: TenantKey, now: Now) -> Option<Spent> {
         let member = self.members.get_mut(&tenant)?;
         member.has_turn = false;
         member.keeper.is_full = self.is_full;
         let Access::Owned(term) = member.access else { return None };
         let began = self.next.cost;
         let was_full = self.next.is_full();
+        // A turn ends when it fills the cycle. One that joins a full cycle gets its whole quantum.
         while self.next.cost - began < COMMIT_QUANTUM_BYTES && self.next.is_full() == was_full {
             let step = member.step(now);
             self.next.cost += member.keeper.take_cost();
@@ -394,7 +429,7 @@ impl Home {
                 }
             }
         }
-        Some((member.weight, self.next.cost - began))
+        Some(Spent { weight: member.weight, cost: self.next.cost - began })
     }
 
     /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
@@ -409,23 +444,17 @@ impl Home {
         } else if is_slow {
             send(&mut self.actions, tenant, member.refuse(Operation::is_publish));
         }
-        self.actions.extend(member.report_lost(now).map(|line| Action::Report(Some(tenant), line)));
-        for key in member.take_damaged() {
-            self.faults.damaged += 1;
-            self.actions.push(Action::Report(Some(tenant), ReadError::Damaged(key).to_string()));
-        }
         member.account();
+        pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
+
         let keeper = &mut member.keeper;
-        send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
-        self.actions.extend(keeper.output.jump.take().map(|line| Action::Report(Some(tenant), line)));
-        if std::mem::take(&mut keeper.output.filters_changed) {
-            self.actions.push(Action::Subscribe(tenant, keeper.filters()));
-        }
         if keeper.has_changes() {
+            // Changes for which nobody waits can share a later commit.
             let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
-            self.next.due = Some(self.next.due.map_or(due, |other| other.min(due)));
+            self.next.due = earliest(self.next.due, Some(due));
             self.next.tenants.insert(tenant);
         } else if !is_running {
+            // All that these answers have seen is stored.
             member.decided = Vec::new();
             send(&mut self.actions, tenant, std::mem::take(&mut keeper.output.answers));
         } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
@@ -433,34 +462,43 @@ impl Home {
             self.next.tenants.insert(tenant);
             self.next.due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
         }
-        let mut next = match member.access {
-            Access::Wanted(from) if !is_running && !self.asked.contains(&tenant) => Some(from),
-            Access::Owned(_) if !member.has_turn => member.wakes_at(),
-            _ => None,
-        };
-        if next.take_if(|time| *time <= now).is_some() {
-            if let Access::Wanted(_) = member.access {
+
+        let mut next = None;
+        match member.access {
+            // A new term would depose the tenant's running commit, and an old result could be taken for the new one.
+            Access::Wanted(_) if is_running || self.asked.contains(&tenant) => {}
+            Access::Wanted(from) if from > now => next = Some(from),
+            Access::Wanted(_) => {
                 member.access = Access::Asked;
                 self.asked.insert(tenant);
                 self.actions.push(Action::Own(tenant));
-            } else {
-                member.has_turn = true;
-                self.turns.wait(Some(tenant), tenant);
             }
+            Access::Owned(_) if !member.has_turn => match member.wakes_at() {
+                Some(time) if time <= now => {
+                    member.has_turn = true;
+                    self.turns.wait(Some(tenant), tenant);
+                }
+                later => next = later,
+            },
+            // The turn, or the result from the store, leads to the next visit.
+            Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
-        let next = next.into_iter().chain(member.stalls_at(now).filter(|time| *time > now));
-        let next = next.chain(member.reports_lost_at()).min();
+        let stalls_at = member.stalls_at(now).filter(|time| *time > now);
+        let next = earliest(next, earliest(stalls_at, member.reports_lost_at()));
         self.timers.set(tenant, next);
     }
 
     /// Returns the time at which the next commit begins. Returns `None` while one runs, and if nothing has changed.
     fn commit_at(&self) -> Option<Time> {
-        let due = self.next.due.filter(|_| self.running.is_empty())?;
-        Some(if self.next.is_full() {
-            Time::default()
-        } else {
-            due.max(self.commit_began.plus_millis(COMMIT_PAUSE_MS))
-        })
+        if !self.running.is_empty() {
+            return None;
+        }
+        let due = self.next.due?;
+        if self.next.is_full() {
+            return Some(Time::IMMEDIATELY);
+        }
+        // The pause lets more operations share one sync of the disk.
+        Some(due.max(self.commit_began.plus_millis(COMMIT_PAUSE_MS)))
     }
 
     fn begin_commit(&mut self, now: Time) {
@@ -471,11 +509,15 @@ impl Home {
                 continue;
             };
             let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };
+
             let (deleted, written) = member.keeper.changes();
             self.turns.charge(Usage { payer: Some(tenant), weight: member.weight, nanos: member.keeper.take_cost() });
             let answers = std::mem::take(&mut member.keeper.output.answers);
-            self.running.insert(tenant, (std::mem::take(&mut member.decided), answers));
-            backlogs += usize::from(member.has_turn);
+            let operations = std::mem::take(&mut member.decided);
+            self.running.insert(tenant, Unconfirmed { operations, answers });
+            if member.has_turn {
+                backlogs += 1;
+            }
             commit.push(Changes { tenant, term, deleted, written });
         }
         if !commit.is_empty() {
@@ -483,6 +525,27 @@ impl Home {
             self.next.is_short = (1..commit.len()).contains(&backlogs);
             self.actions.push(Action::Commit(commit));
         }
+    }
+}
+
+/// Passes on the results of a tenant that depend on no commit.
+fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, member: &mut Member, now: Time) {
+    if let Some(line) = member.report_lost(now) {
+        actions.push(Action::Report(Some(tenant), line));
+    }
+    for key in member.take_damaged() {
+        faults.damaged += 1;
+        actions.push(Action::Report(Some(tenant), ReadError::Damaged(key).to_string()));
+    }
+
+    let keeper = &mut member.keeper;
+    send(actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
+    if let Some(line) = keeper.output.jump.take() {
+        actions.push(Action::Report(Some(tenant), line));
+    }
+    if keeper.output.filters_changed {
+        keeper.output.filters_changed = false;
+        actions.push(Action::Subscribe(tenant, keeper.filters()));
     }
 }
 

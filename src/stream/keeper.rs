@@ -10,17 +10,13 @@
 //! `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant continue, see `aside`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, PULL_PREFIX};
 use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
-use glocal_core::name::{RawFilter, RawName};
+use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use crate::Now;
-use crate::clock::Clock;
+use crate::clock::{Clock, earliest};
 use crate::error::ApiError;
 use crate::key::Key;
 use crate::store::KeyRange;
@@ -29,6 +25,7 @@ mod acknowledge;
 mod advisory;
 mod agenda;
 mod answers;
+mod api;
 mod aside;
 mod cache;
 mod catalog;
@@ -39,11 +36,16 @@ mod damage;
 mod dead;
 mod deliver;
 mod flow;
+mod get;
 mod headers;
 mod ids;
+mod job;
 mod jumps;
 mod messages;
+mod operation;
+mod owner;
 mod persist;
+mod progress;
 mod publish;
 mod pull;
 mod retention;
@@ -57,93 +59,21 @@ mod tests;
 mod usage;
 
 use agenda::Agenda;
-use aside::{ASIDE, Aside};
+use aside::Aside;
 use cache::Cache;
-use catalog::{Catalog, Place};
+use catalog::Catalog;
 use damage::Rebuild;
 use flow::Flow;
 use ids::Ids;
+use job::Job;
 use jumps::Rescheduling;
-use search::Job;
+pub use operation::{Address, Answer, Operation, Rights, Target};
+use owner::{ConsumerId, Owner, StreamId};
+use progress::{MissingRows, Progress, StepError, done};
 pub use usage::{Lost, Totals};
 
-/// Place of the work that belongs to no stream.
-const TENANT: Place = (0, 0);
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
 const STEP_COST: u64 = 32;
-
-/// Rights of the agent that sent a message.
-pub trait Rights: Send + Sync {
-    /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
-    fn is_own(&self) -> bool;
-
-    /// Returns true if the agent may read all names that a filter matches.
-    fn may_read(&self, filter: &RawFilter) -> bool;
-
-    /// Returns true if the agent may write a name.
-    fn may_write(&self, name: RawName<'_>) -> bool;
-}
-
-/// Requester of an answer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
-    /// Reply subject.
-    pub inbox: Arc<str>,
-    /// Broker at which the request entered. Only the caller knows its meaning.
-    pub origin: u32,
-    /// Token by which this broker recognises the requester.
-    pub token: u64,
-}
-
-/// Message for the home of a tenant: a publish, a request of the JetStream API, or an acknowledgement.
-#[derive(Clone)]
-pub struct Operation {
-    /// Subject of the message.
-    pub subject: Arc<str>,
-    /// Header block, or empty.
-    pub headers: Bytes,
-    /// Payload.
-    pub payload: Bytes,
-    /// Requester, if the message has a reply subject.
-    pub reply: Option<Address>,
-    /// Rights of the sender.
-    pub rights: Arc<dyn Rights>,
-}
-
-impl Operation {
-    /// Returns the size of the operation for the order of tenants.
-    pub fn bytes(&self) -> u64 {
-        const OVERHEAD: usize = 64;
-        (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
-    }
-
-    /// Returns true if the operation stores a message.
-    pub fn is_publish(&self) -> bool {
-        !self.subject.starts_with("$JS.")
-    }
-
-    /// Returns true if the operation asks for deliveries.
-    pub fn is_pull(&self) -> bool {
-        self.subject.starts_with(PULL_PREFIX)
-            || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))
-    }
-
-    /// Returns true if a session's broker has sent the operation about the session's pulls.
-    pub(crate) fn is_flow(&self) -> bool {
-        self.subject.starts_with(FLOW_PREFIX)
-    }
-
-    /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
-    pub(crate) fn can_be_refused(&self) -> bool {
-        self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
-    }
-}
-
-impl fmt::Debug for Operation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} bytes", self.subject, self.payload.len())
-    }
-}
 
 /// Result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,37 +88,6 @@ pub(crate) enum Step {
     Idle,
     /// The caller must pass these rows to [`Keeper::give`] before the next step.
     Missing(KeyRange),
-}
-
-/// Target of an answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// One requester, who sees the subject `shown` if there is one.
-    Requester {
-        /// Requester.
-        to: Address,
-        /// Subject that the client sees instead of its inbox.
-        shown: Option<Arc<str>>,
-    },
-    /// All subscribers of a subject.
-    Subject(String),
-}
-
-/// Message that the home sends after the commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// Target.
-    pub target: Target,
-    /// Subject for the receiver's own answer, or empty.
-    pub reply: String,
-    /// Header block, or empty.
-    pub headers: Bytes,
-    /// Payload.
-    pub payload: Bytes,
-    /// True for messages and statuses of a consumer, which must stay in order.
-    pub is_delivery: bool,
-    /// True if other brokers must know the new subjects of the home first.
-    pub awaits_interest: bool,
 }
 
 /// Results of steps. The caller takes them away.
@@ -221,20 +120,19 @@ pub struct Quota {
     pub payload_bytes: u32,
 }
 
-/// Reason why a step has not completed its work.
-#[derive(Debug)]
-enum Stop {
-    /// These rows must be read first.
-    Missing(KeyRange),
-    /// A part of the work is done, and the next step continues it.
-    More,
-    Refused(ApiError),
+/// Delivery that was acknowledged. A client that has missed the answer repeats the acknowledgement.
+#[derive(Clone, Copy, Debug)]
+struct Finished {
+    consumer: ConsumerId,
+    /// Time until which a repetition is answered.
+    until: Time,
 }
 
-impl From<ApiError> for Stop {
-    fn from(error: ApiError) -> Self {
-        Self::Refused(error)
-    }
+/// Numbers of API requests since the start.
+#[derive(Clone, Copy, Debug, Default)]
+struct Requests {
+    total: u64,
+    refused: u64,
 }
 
 /// Streams and consumers of one tenant.
@@ -262,12 +160,11 @@ pub(crate) struct Keeper {
     /// Progress of the operation that has begun and is not complete.
     job: Option<Box<Job>>,
     aside: Aside,
-    /// Acknowledged deliveries by number, with their consumer and the time until which a repetition is answered.
-    finished: BTreeMap<u64, (Place, Time)>,
+    /// Acknowledged deliveries by number.
+    finished: BTreeMap<u64, Finished>,
     flow: Flow,
     rebuilds: VecDeque<Rebuild>,
-    /// Numbers of all requests and of refused requests since the start.
-    requests: (u64, u64),
+    requests: Requests,
 }
 
 impl Keeper {
@@ -293,7 +190,7 @@ impl Keeper {
             finished: BTreeMap::new(),
             flow: Flow::default(),
             rebuilds: VecDeque::new(),
-            requests: (0, 0),
+            requests: Requests::default(),
         }
     }
 
@@ -308,41 +205,36 @@ impl Keeper {
             return Step::Missing(range);
         }
         self.end_dead_pulls();
-        let due = if self.job.is_some() { None } else { self.agenda.next(now.time, operation.is_some()) };
-        let cost = self.cache.cost;
+
+        // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps aside.
+        let due = if self.has_begun() { None } else { self.agenda.next(now.time, operation.is_some()) };
+        let cost_before = self.cache.cost;
         let result = match (due, operation) {
-            (Some(place), _) => self.maintain(place).map(|()| Step::Worked),
-            (None, Some(operation)) => match self.held_stream(operation) {
-                None => self.decide(operation).map(|()| Step::Decided),
-                Some(stream) if self.hold(stream, operation) => Ok(Step::SetAside),
-                Some(_) => self.maintain(ASIDE).map(|()| Step::Worked),
-            },
+            (Some(owner), _) => self.maintain(owner).map(|()| Progress::Done(Step::Worked)),
+            (None, Some(operation)) => self.decide_or_hold(operation),
             (None, None) => return Step::Idle,
         };
         self.cache.cost += STEP_COST;
-        if let Err(Stop::Missing(range)) = result {
-            return Step::Missing(range);
-        }
-        self.agenda.charge(due.is_some(), self.cache.cost - cost);
-        if self.cache.added_bytes > (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX) {
-            self.cache.evict();
-        }
-        if self.cache.has_garbage() {
-            self.agenda.wake(TENANT, now.time);
-        } else if !self.cache.is_empty() {
-            self.agenda.wake(TENANT, now.time.plus_millis(ROW_CACHE_MS));
-        }
-        match (result, operation) {
-            (Ok(step), _) => step,
-            (Err(_), Some(operation)) if self.set_aside(operation, self.cache.cost - cost) => Step::SetAside,
-            (Err(_), _) => Step::Worked,
+        let progress = match result {
+            Ok(progress) => progress,
+            // Nothing is evicted now: the repeated step needs the rows that this one has found, too.
+            Err(MissingRows(range)) => return Step::Missing(range),
+        };
+
+        let cost = self.cache.cost - cost_before;
+        self.agenda.charge(due.is_some(), cost);
+        self.limit_cache();
+        match (progress, operation) {
+            (Progress::Done(step), _) => step,
+            (Progress::More, Some(operation)) if self.set_aside(operation, cost) => Step::SetAside,
+            (Progress::More, _) => Step::Worked,
         }
     }
 
     /// Returns the time of the next work that needs no operation.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         let has_work = self.opening.is_some() || !self.rebuilds.is_empty() || self.flow.ends_pulls();
-        if has_work { Some(Time::default()) } else { self.agenda.wakes_at() }
+        if has_work { Some(Time::IMMEDIATELY) } else { self.agenda.wakes_at() }
     }
 
     /// Returns the cost of all work since the last call. The unit is one written byte, or about 10 ns of the processor.
@@ -357,76 +249,129 @@ impl Keeper {
 
     /// Returns the subjects of all streams, sorted.
     pub(crate) fn filters(&mut self) -> Vec<RawFilter> {
-        let mut filters: Vec<_> = self.catalog.routes.iter().map(|route| route.filter.clone()).collect();
+        let mut filters: Vec<_> = self.catalog.filters.iter().map(|stored| stored.filter.clone()).collect();
         filters.sort();
         self.cache.visit(filters.len());
         filters
     }
 
-    fn decide(&mut self, operation: &Operation) -> Result<(), Stop> {
-        self.job.as_deref_mut().into_iter().for_each(Job::rewind);
+    /// Makes one step of an operation, unless it must wait behind an earlier publish.
+    fn decide_or_hold(&mut self, operation: &Operation) -> Result<Progress<Step>, MissingRows> {
+        let Some(stream) = self.held_stream(operation) else {
+            done!(self.decide(operation)?);
+            return Ok(Progress::Done(Step::Decided));
+        };
+        if self.hold(stream, operation) {
+            return Ok(Progress::Done(Step::SetAside));
+        }
+        // Too many publishes are held. Only the long requests can make room, so they get this step.
+        self.maintain(Owner::LongRequests)?;
+        Ok(Progress::Done(Step::Worked))
+    }
+
+    /// Makes one step of an operation. A refusal completes it, too.
+    fn decide(&mut self, operation: &Operation) -> Result<Progress, MissingRows> {
+        if let Some(job) = &mut self.job {
+            job.rewind();
+        }
         self.cache.cost += (operation.subject.len() + operation.headers.len() + operation.payload.len()) as u64;
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             Some(("$JS.API.", request)) => self.request(request, operation),
             Some(("$JS.ACK.", _)) => self.acknowledge(operation),
             _ if operation.is_flow() => {
                 self.control_flow(operation);
-                Ok(())
+                Ok(Progress::Done(()))
             }
             _ => self.publish(operation),
         };
-        let is_request = u64::from(!operation.is_publish() && operation.can_be_refused());
+
+        // An incomplete operation always has a job, because the job marks it as begun.
         match result {
-            Ok(()) => {}
-            Err(Stop::Refused(error)) => {
-                self.requests.1 += is_request;
-                self.lost.refused += u64::from(operation.is_publish() && operation.reply.is_none());
-                self.output.answers.extend(self.refusal(operation, &error));
-            }
-            Err(stop) => {
+            Ok(Progress::Done(())) => {}
+            Ok(Progress::More) => {
                 self.job.get_or_insert_default();
-                return Err(stop);
+                return Ok(Progress::More);
             }
+            Err(StepError::Missing(range)) => {
+                self.job.get_or_insert_default();
+                return Err(MissingRows(range));
+            }
+            Err(StepError::Refused(error)) => self.refuse(operation, &error),
         }
-        self.requests.0 += is_request;
+        if operation.is_request() {
+            self.requests.total += 1;
+        }
         self.job = None;
+        Ok(Progress::Done(()))
+    }
+
+    /// Counts and answers a refused operation.
+    fn refuse(&mut self, operation: &Operation, error: &ApiError) {
+        if operation.is_request() {
+            self.requests.refused += 1;
+        }
+        // Nobody tells this publisher, so the log and the metrics must.
+        if operation.is_publish() && operation.reply.is_none() {
+            self.lost.refused += 1;
+        }
+        if let Some(refusal) = self.refusal(operation, error) {
+            self.output.answers.push(refusal);
+        }
+    }
+
+    /// Makes one step of an owner's timed work, and notes when the owner has work again.
+    fn maintain(&mut self, owner: Owner) -> Result<(), MissingRows> {
+        let result = match owner {
+            Owner::Tenant => Ok(self.free_memory()),
+            Owner::Stream(stream) => self.maintain_stream(stream),
+            Owner::Consumer(consumer) => self.maintain_consumer(consumer),
+            Owner::LongRequests => self.continue_aside(),
+        };
+        let next = match result {
+            Ok(Progress::Done(next)) => next,
+            Ok(Progress::More) => Some(self.now),
+            // Timed work has no client to tell. The pause keeps a damaged row from using up the tenant's share.
+            Err(StepError::Refused(_)) => Some(self.now.plus_millis(STREAM_RETRY_MS)),
+            Err(StepError::Missing(range)) => {
+                // An earlier time stays, so that the owner keeps its turn while the rows are read.
+                self.agenda.wake(owner, self.now);
+                return Err(MissingRows(range));
+            }
+        };
+        self.agenda.set(owner, next);
         Ok(())
     }
 
-    /// Makes one step of the work that is due at a place, and notes when the place has work again.
-    fn maintain(&mut self, place: Place) -> Result<(), Stop> {
-        let result = match place {
-            TENANT => Ok(self.free_memory()),
-            ASIDE => self.continue_aside(),
-            (stream, 0) => self.maintain_stream(stream),
-            _ => self.maintain_consumer(place),
-        };
-        let next = match result {
-            Ok(next) => next,
-            Err(Stop::More) => Some(self.now),
-            Err(Stop::Refused(_)) => Some(self.now.plus_millis(STREAM_RETRY_MS)),
-            Err(missing) => {
-                self.agenda.wake(place, self.now);
-                return Err(missing);
-            }
-        };
-        self.agenda.set(place, next);
-        Ok(())
+    /// Empties a cache that is too large, and plans the next call of [`Self::free_memory`].
+    fn limit_cache(&mut self) {
+        let cache_bytes_max = (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX);
+        if self.cache.added_bytes > cache_bytes_max {
+            self.cache.evict();
+        }
+        if self.cache.has_garbage() {
+            self.agenda.wake(Owner::Tenant, self.now);
+        } else if !self.cache.is_empty() {
+            self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
+        }
     }
 
     /// Forgets cached rows, old acknowledgements and idle windows. Returns the time for the next call.
-    fn free_memory(&mut self) -> Option<Time> {
+    fn free_memory(&mut self) -> Progress<Option<Time>> {
         if self.cache.has_garbage() {
             self.cache.free_garbage();
-            return Some(self.now);
+            return Progress::More;
         }
         self.cache.evict();
-        while let Some(first) = self.finished.first_entry().filter(|first| first.get().1 <= self.now) {
-            first.remove();
+        while let Some(oldest) = self.finished.first_entry()
+            && oldest.get().until <= self.now
+        {
+            oldest.remove();
         }
-        let finished_at = self.finished.first_key_value().map(|(_, (_, until))| *until);
-        let next = finished_at.into_iter().chain(self.forget_idle_windows()).min();
-        next.map(|time| time.plus_millis(ROW_CACHE_MS))
+
+        let finished_at = self.finished.first_key_value().map(|(_, finished)| finished.until);
+        let windows_at = self.forget_idle_windows();
+        // The delay lets one call free many entries.
+        Progress::Done(earliest(finished_at, windows_at).map(|time| time.plus_millis(ROW_CACHE_MS)))
     }
 
     fn job(&mut self) -> &mut Job {

@@ -122,11 +122,12 @@ impl Key {
         let (stream, rest) = rest.split_first_chunk::<4>()?;
         let (a, rest) = rest.split_first_chunk::<8>()?;
         let b: [u8; 8] = rest.try_into().ok()?;
-        let kind = *Kind::ALL.get(usize::from(kind))?;
-        let stream = u32::from_be_bytes(*stream);
-        let a = u64::from_be_bytes(*a);
-        let b = u64::from_be_bytes(b);
-        Some(Self { kind, stream, a, b })
+        Some(Self {
+            kind: *Kind::ALL.get(usize::from(kind))?,
+            stream: u32::from_be_bytes(*stream),
+            a: u64::from_be_bytes(*a),
+            b: u64::from_be_bytes(b),
+        })
     }
 }
 

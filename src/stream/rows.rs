@@ -7,7 +7,7 @@ use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Clock;
-use crate::codec::{Read, Write};
+use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 
 /// Number of sequences in a row of the index.
@@ -171,9 +171,10 @@ pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, c
             Phase::Due => 3,
             Phase::Dead => 4,
         };
+        // A repeated delivery has a higher number than the next message, so the difference can be negative.
         let step = open.delivery.wrapping_sub(number).cast_signed();
         out.number(seq - last).number(u64::from(open.deliveries) << 3 | phase);
-        out.number((step << 1 ^ step >> 63).cast_unsigned()).number(open.lane.into());
+        out.number(zigzag(step)).number(open.lane.into());
         if let Phase::Delayed(time) = open.phase {
             out.number(clock.ns_at(time));
         }
@@ -195,7 +196,7 @@ pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Ti
         let step = read.number()?;
         let lane = read.small()?;
         let deliveries = u32::try_from(head >> 3).ok()?;
-        delivery = delivery.wrapping_add(step >> 1 ^ 0_u64.wrapping_sub(step & 1));
+        delivery = delivery.wrapping_add_signed(unzigzag(step));
         let phase = match head & 7 {
             0 => Phase::Held,
             1 => Phase::Leased(lease(deliveries)),
@@ -229,6 +230,7 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
     let mut last = &Entry::default();
     for entry in entries {
         let subject = if entry.subject == last.subject { "" } else { &entry.subject };
+        // The clock can jump back, so the difference of two times wraps.
         out.number(entry.seq - last.seq).number(entry.ns.wrapping_sub(last.ns));
         out.number(entry.bytes << 1 | u64::from(entry.is_rollup)).number(entry.due_ns).bytes(subject.as_bytes());
         last = entry;
@@ -264,6 +266,11 @@ pub(crate) struct SubjectRow {
 }
 
 impl SubjectRow {
+    /// Returns the sequence of the oldest message, if the row names all messages.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        if self.newest.len() as u64 == self.messages { self.newest.first().copied() } else { None }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut last = 0;
@@ -279,7 +286,8 @@ impl SubjectRow {
         let mut read = Read(value);
         let mut row = Self { messages: read.number()?, from: read.number()?, newest: Vec::new() };
         while !read.is_over() {
-            row.newest.push(read.number()?.checked_add(row.newest.last().copied().unwrap_or(0))?);
+            let last = row.newest.last().copied().unwrap_or(0);
+            row.newest.push(last.checked_add(read.number()?)?);
         }
         Some(row)
     }

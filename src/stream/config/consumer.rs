@@ -171,6 +171,8 @@ impl ConsumerConfig {
         if !is_name(&self.name) {
             return Err(ApiError::consumer_config("a consumer's name is one word without '.', '*', '>' and slashes"));
         }
+
+        // The limits of the stream are defaults, too, and come before the general ones.
         let limits = stream.consumer_limits();
         if self.max_ack_pending == 0 {
             self.max_ack_pending = limits.max_ack_pending.unwrap_or(0);
@@ -206,6 +208,7 @@ impl ConsumerConfig {
             self.max_ack_pending = match self.max_ack_pending {
                 0 => PENDING,
                 pending if (1..=ACK_PENDING_MAX).contains(&pending) => pending,
+                // Open messages are in memory, so even "no limit" has one.
                 _ => ACK_PENDING_MAX,
             };
         }
@@ -237,8 +240,9 @@ impl ConsumerConfig {
         if self.deliver_policy == DeliverPolicy::LastPerSubject {
             return refuse("the deliver policy 'last_per_subject' is not supported");
         }
-        let is_time = |text: &String| clock::parse(text).is_some();
-        if !self.pause_until.as_ref().is_none_or(is_time) {
+        if let Some(text) = &self.pause_until
+            && clock::parse(text).is_none()
+        {
             return refuse("'pause_until' is not a time in RFC 3339");
         }
         if stream.retention == Retention::WorkQueue {
@@ -261,10 +265,14 @@ impl ConsumerConfig {
     /// The first setting that is too high.
     pub(crate) fn check_limits(&self, stream: &StreamConfig) -> Result<(), ApiError> {
         let limits = stream.consumer_limits();
-        if let Some(max) = limits.max_ack_pending.filter(|max| self.max_ack_pending > *max) {
+        if let Some(max) = limits.max_ack_pending
+            && self.max_ack_pending > max
+        {
             return Err(ApiError::new(400, 10121, format!("max_ack_pending is above the stream's limit of {max}")));
         }
-        if let Some(max) = limits.inactive_threshold.filter(|max| self.inactive_threshold > *max) {
+        if let Some(max) = limits.inactive_threshold
+            && self.inactive_threshold > max
+        {
             return Err(ApiError::new(
                 400,
                 10153,
@@ -338,9 +346,10 @@ impl ConsumerConfig {
 
     /// Returns the maximum number of unacknowledged messages of one subject.
     pub(crate) fn per_subject(&self) -> Option<u32> {
-        u32::try_from(self.max_ack_pending_per_subject)
-            .ok()
-            .filter(|max| *max > 0 && self.ack_policy != AckPolicy::None)
+        if self.ack_policy == AckPolicy::None {
+            return None;
+        }
+        u32::try_from(self.max_ack_pending_per_subject).ok().filter(|max| *max > 0)
     }
 
     /// Returns true if only the latest delivery of a message can acknowledge it. Order by subject needs that: a late

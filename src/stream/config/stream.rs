@@ -178,11 +178,18 @@ impl StreamConfig {
             &mut self.max_msgs_per_subject,
             &mut self.max_msg_size,
         ];
-        limits.into_iter().filter(|limit| **limit <= 0).for_each(|limit| *limit = -1);
+        for limit in limits {
+            if *limit <= 0 {
+                *limit = -1;
+            }
+        }
         if self.subjects.is_empty() {
             self.subjects = [self.name.clone()].into();
         }
-        self.allow_rollup_hdrs |= self.allow_msg_schedules;
+        // A schedule replaces the earlier messages of its subject, as a roll-up does.
+        if self.allow_msg_schedules {
+            self.allow_rollup_hdrs = true;
+        }
         if self.sealed {
             self.max_age = 0;
             self.discard = Discard::New;
@@ -195,8 +202,10 @@ impl StreamConfig {
             let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
             self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
         }
-        let metadata = self.metadata.0.take().unwrap_or_default().into_iter();
-        self.metadata = Rare::from(metadata.filter(|(key, _)| !is_from_server(key)).collect::<BTreeMap<_, _>>());
+        // A client that sends back an answer must get an equal configuration.
+        let mut metadata = self.metadata.0.take().unwrap_or_default();
+        metadata.retain(|key, _| !is_from_server(key));
+        self.metadata = Rare::from(*metadata);
     }
 
     fn check(&self) -> Result<Vec<RawFilter>, ApiError> {
@@ -230,6 +239,8 @@ impl StreamConfig {
             return refuse("discard new per subject requires discard new policy and max msgs per subject");
         }
         let filters = parse_filters(&self.subjects, || ApiError::stream_config("duplicate subjects detected"))?;
+
+        // Such a stream would also store requests of the API, or the answers to its own publishers.
         let is_reserved = |filter: &&RawFilter| {
             filter.tokens().next().is_none_or(|first| ["*", ">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first))
         };

@@ -27,6 +27,13 @@ pub(super) enum Access {
 }
 
 #[derive(Debug)]
+struct Queued {
+    /// Lower bound for the time of the operation's arrival.
+    arrival: Time,
+    operation: Operation,
+}
+
+#[derive(Debug)]
 pub(super) struct Member {
     pub(super) keeper: Keeper,
     pub(super) weight: u32,
@@ -34,8 +41,8 @@ pub(super) struct Member {
     pub(super) access: Access,
     /// Reason why the tenant's rows cannot be used.
     pub(super) refusal: Option<String>,
-    /// Operations that are not decided yet, each with a lower bound for the time of its arrival.
-    queue: VecDeque<(Time, Operation)>,
+    /// Operations that are not decided yet.
+    queue: VecDeque<Queued>,
     queue_bytes: u64,
     /// Arrival of the oldest request or acknowledgement that the caller has not passed on yet.
     pub(super) backlog_since: Option<Time>,
@@ -61,7 +68,7 @@ impl Member {
             keeper,
             weight: 1,
             memory,
-            access: Access::Wanted(Time(0)),
+            access: Access::Wanted(Time::IMMEDIATELY),
             refusal: None,
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -71,17 +78,18 @@ impl Member {
             was_deposed: false,
             has_turn: false,
             lost_logged: 0,
-            logs_lost_at: Time(0),
+            logs_lost_at: Time::IMMEDIATELY,
             damaged: BTreeSet::new(),
         }
     }
 
     pub(super) fn push(&mut self, arrival: Time, operation: Operation) {
         self.queue_bytes += operation.bytes();
-        self.queue.push_back((arrival, operation));
+        self.queue.push_back(Queued { arrival, operation });
     }
 
     pub(super) fn has_room(&self) -> bool {
+        // Two operations always fit, however large they are.
         self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
 
@@ -98,14 +106,18 @@ impl Member {
 
     pub(super) fn step(&mut self, now: Now) -> Step {
         let first = self.queue.front();
-        self.keeper.undecided_since = first.map(|(arrival, _)| *arrival).or(self.backlog_since);
-        let step = self.keeper.step(first.map(|(_, operation)| operation), now);
+        self.keeper.undecided_since = first.map(|queued| queued.arrival).or(self.backlog_since);
+        let step = self.keeper.step(first.map(|queued| &queued.operation), now);
         self.decided.append(&mut self.keeper.output.completed);
         match step {
             Step::Decided | Step::SetAside => {
-                let operation = self.queue.pop_front().map(|(_, operation)| operation);
-                self.queue_bytes -= operation.as_ref().map_or(0, Operation::bytes);
-                self.decided.extend(operation.filter(|_| step == Step::Decided));
+                if let Some(Queued { operation, .. }) = self.queue.pop_front() {
+                    self.queue_bytes -= operation.bytes();
+                    // An operation that was set aside comes back among the completed ones.
+                    if step == Step::Decided {
+                        self.decided.push(operation);
+                    }
+                }
                 self.waits_since = None;
             }
             Step::Idle => self.queue.shrink_to_fit(),
@@ -116,26 +128,30 @@ impl Member {
 
     /// Returns the time of the next step.
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        if self.queue.is_empty() { self.keeper.wakes_at() } else { Some(Time::default()) }
+        if self.queue.is_empty() { self.keeper.wakes_at() } else { Some(Time::IMMEDIATELY) }
     }
 
     /// Returns the time from which waiting operations are refused, unless one is decided before.
     pub(super) fn stalls_at(&mut self, now: Time) -> Option<Time> {
-        self.waits_since = (!self.queue.is_empty()).then(|| self.waits_since.unwrap_or(now));
-        self.waits_since.map(|since| since.plus_millis(2 * COMMIT_SLOW_MS))
+        if self.queue.is_empty() {
+            self.waits_since = None;
+            return None;
+        }
+        let since = self.waits_since.get_or_insert(now);
+        Some(since.plus_millis(2 * COMMIT_SLOW_MS))
     }
 
     /// Refuses the waiting operations for which `refuses` returns true, if their senders get an error. All others stay, and
     /// their senders wait when the queue is full. Returns the refusals.
     pub(super) fn refuse(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
-        let mut has_begun = self.keeper.has_begun();
-        self.queue_bytes = 0;
-        for (arrival, operation) in std::mem::take(&mut self.queue) {
-            let may_refuse = !std::mem::take(&mut has_begun) && refuses(&operation);
-            match may_refuse.then(|| self.keeper.refusal(&operation, &ApiError::unavailable())).flatten() {
-                Some(refusal) => refusals.push(refusal),
-                None => self.push(arrival, operation),
+        for Queued { arrival, operation } in self.take_unbegun() {
+            if refuses(&operation)
+                && let Some(refusal) = self.keeper.refusal(&operation, &ApiError::unavailable())
+            {
+                refusals.push(refusal);
+            } else {
+                self.push(arrival, operation);
             }
         }
         refusals
@@ -145,25 +161,37 @@ impl Member {
     /// tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
-        let mut has_begun = self.keeper.has_begun();
-        self.queue_bytes = 0;
-        for (arrival, operation) in std::mem::take(&mut self.queue) {
+        for Queued { arrival, operation } in self.take_unbegun() {
+            // `has_room` must stay true, so that the caller keeps taking the tenant's messages.
             let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
                 && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
-            if std::mem::take(&mut has_begun) || (fits && !sheds(&operation)) {
+            if fits && !sheds(&operation) {
                 self.push(arrival, operation);
-            } else {
-                refusals.extend(self.give_up(&operation, &ApiError::unavailable()));
+            } else if let Some(refusal) = self.give_up(&operation, &ApiError::unavailable()) {
+                refusals.push(refusal);
             }
         }
         refusals
     }
 
+    /// Empties the queue. An operation that has begun stays, because it may have changed rows already.
+    fn take_unbegun(&mut self) -> VecDeque<Queued> {
+        let mut taken = std::mem::take(&mut self.queue);
+        self.queue_bytes = 0;
+        if self.keeper.has_begun()
+            && let Some(Queued { arrival, operation }) = taken.pop_front()
+        {
+            self.push(arrival, operation);
+        }
+        taken
+    }
+
     /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
     fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         let refusal = self.keeper.refusal(operation, error);
-        let is_lost = refusal.is_none() && !operation.subject.starts_with("$JS.API.") && !operation.is_flow();
-        self.keeper.lost.unavailable += u64::from(is_lost);
+        if refusal.is_none() && !operation.subject.starts_with("$JS.API.") && !operation.is_flow() {
+            self.keeper.lost.unavailable += 1;
+        }
         refusal
     }
 
@@ -174,7 +202,9 @@ impl Member {
 
     /// Returns a line for the log about operations that were lost since the last one.
     pub(super) fn report_lost(&mut self, now: Time) -> Option<String> {
-        self.reports_lost_at().filter(|time| *time <= now)?;
+        if self.reports_lost_at()? > now {
+            return None;
+        }
         let count = self.keeper.lost.total() - self.lost_logged;
         self.lost_logged += count;
         self.logs_lost_at = now.plus_millis(LOST_LOG_MS);
@@ -200,12 +230,18 @@ impl Member {
     ) -> Vec<Answer> {
         let mut answers = Vec::new();
         // One deposed tenant fails the commit for all. `own` tells them apart, so all decide their operations once more.
-        let repeats = matches!(error, CommitError::Deposed(_)) && !std::mem::replace(&mut self.was_deposed, true);
+        let is_deposed = matches!(error, CommitError::Deposed(_));
+        let repeats = is_deposed && !self.was_deposed;
+        self.was_deposed |= is_deposed;
         if !repeats {
-            let refusal = if *error == CommitError::Full { ApiError::no_storage() } else { ApiError::unavailable() };
+            // After an unknown outcome, a refusal could be wrong. The senders get no answer.
             if !matches!(error, CommitError::Unknown(_)) {
-                let refused = operations.iter().filter(|operation| operation.can_be_refused());
-                answers.extend(refused.filter_map(|operation| self.give_up(operation, &refusal)));
+                let reason = if *error == CommitError::Full { ApiError::no_storage() } else { ApiError::unavailable() };
+                for operation in operations.iter().filter(|operation| operation.can_be_refused()) {
+                    if let Some(refusal) = self.give_up(operation, &reason) {
+                        answers.push(refusal);
+                    }
+                }
             }
             // A repeated acknowledgement is harmless, and it frees space.
             operations.retain(|operation| !operation.can_be_refused());
@@ -223,7 +259,8 @@ impl Member {
         repeated.retain(|operation| !operation.is_pull() && !operation.is_flow());
         for operation in repeated.into_iter().rev() {
             self.queue_bytes += operation.bytes();
-            self.queue.push_front((Time::default(), operation));
+            // The time of arrival is not known any more. With the earliest one, no lease ends before the repetition.
+            self.queue.push_front(Queued { arrival: Time::default(), operation });
         }
         self.access = Access::Wanted(from);
         self.keeper.reset(lost)

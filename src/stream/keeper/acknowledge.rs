@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
-use glocal_core::time::Time;
+
 use serde::Deserialize;
 
 use super::advisory::Event;
 use super::headers::raw_value;
-use super::{Address, Answer, Keeper, Operation, Place, Stop, TENANT};
+use super::{Address, Answer, ConsumerId, Finished, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::clock::duration_ns;
 use crate::config::{AckPolicy, read_json};
 use crate::rows::{Open, Phase};
@@ -33,8 +33,9 @@ enum Word<'b> {
 /// Delivery that the subject of an acknowledgement names.
 #[derive(Clone, Copy)]
 struct Delivery {
-    place: Place,
+    consumer: ConsumerId,
     seq: u64,
+    /// Number of the delivery, which is unique in the tenant.
     number: u64,
     /// State of the message, if this is its latest delivery.
     latest: Option<Open>,
@@ -81,30 +82,41 @@ fn delay_ns(text: &[u8]) -> Option<u64> {
 
 impl Keeper {
     /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success.
-    pub(super) fn acknowledge(&mut self, operation: &Operation) -> Result<(), Stop> {
+    pub(super) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         if !operation.rights.is_own() {
-            return Ok(());
+            return Ok(Progress::Done(()));
         }
         let asks_for_fence =
             raw_value(&operation.headers, "Glocal-Tell").is_some_and(|value| value.trim_ascii() == b"stale");
         let delivery = self.delivery(&operation.subject);
+
         let mut is_valid = false;
-        if let (Some(delivery), Some(word)) = (delivery, Word::parse(&operation.payload)) {
+        if let Some(delivery) = delivery
+            && let Some(word) = Word::parse(&operation.payload)
+        {
             // Delivery numbers can be guessed.
-            self.check_reader(delivery.place, operation)?;
-            let consumer = self.catalog.consumer_mut(delivery.place)?;
+            self.check_reader(delivery.consumer, operation)?;
+            let consumer = self.catalog.consumer_mut(delivery.consumer)?;
             consumer.used_at = self.now;
             let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
             is_valid = match delivery.latest {
-                Some(open) => self.answer_latest(delivery, open, word, is_fenced).map(|()| true)?,
-                None => self.answer_earlier(delivery, word, is_fenced)?,
+                Some(open) => {
+                    done!(self.answer_latest(delivery, open, word, is_fenced)?);
+                    true
+                }
+                None => done!(self.answer_earlier(delivery, word, is_fenced)?),
             };
-            if let (Word::Next(request), true) = (word, is_valid) {
-                return self.pull(delivery.place, operation, request);
+            // The reply subject now belongs to the pull, so it gets no confirmation.
+            if is_valid && let Word::Next(request) = word {
+                self.pull(delivery.consumer, operation, request)?;
+                return Ok(Progress::Done(()));
             }
         }
-        self.catalog.stale_acknowledgements += u64::from(!is_valid);
-        let Some(to) = operation.reply.clone() else { return Ok(()) };
+
+        if !is_valid {
+            self.catalog.stale_acknowledgements += 1;
+        }
+        let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
         if is_valid {
             self.output.answers.push(Answer::plain(to, Bytes::new()));
         } else if asks_for_fence {
@@ -112,126 +124,153 @@ impl Keeper {
         } else if delivery.is_none() {
             self.output.answers.push(Answer::no_responders(to, &operation.subject));
         }
-        Ok(())
+        Ok(Progress::Done(()))
     }
 
     /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`.
     fn delivery(&self, subject: &str) -> Option<Delivery> {
+        // The tenth token is empty if the subject has no more than nine.
         let mut tokens = subject.split('.');
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let place = self.catalog.place(stream, consumer).ok()?;
+        let id = self.catalog.consumer_id(stream, consumer).ok()?;
         let seq = seq.parse().ok()?;
         let number = number.parse().ok()?;
-        let open = self.catalog.consumer(place).ok()?.open().get(&seq).copied();
-        Some(Delivery { place, seq, number, latest: open.filter(|open| open.delivery == number && number != 0) })
+        let open = self.catalog.consumer(id).ok()?.open().get(&seq).copied();
+        // An open message that no worker has got has the delivery number 0.
+        let latest = open.filter(|open| open.delivery == number && number != 0);
+        Some(Delivery { consumer: id, seq, number, latest })
     }
 
     /// Changes the state of a message for its latest delivery.
-    fn answer_latest(&mut self, delivery: Delivery, open: Open, word: Word<'_>, is_fenced: bool) -> Result<(), Stop> {
-        let Delivery { place, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(place)?;
+    fn answer_latest(
+        &mut self,
+        delivery: Delivery,
+        open: Open,
+        word: Word<'_>,
+        is_fenced: bool,
+    ) -> Result<Progress, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
         match word {
             Word::Done | Word::Next(_) => {
-                self.succeed(delivery, is_fenced)?;
+                done!(self.succeed(delivery, is_fenced)?);
+                // The lease was over already, so the workers are behind, see `Consumer::grace_end`.
                 if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
-                    self.catalog.consumer_mut(place)?.late_at = Some(self.now);
+                    self.catalog.consumer_mut(id)?.late_at = Some(self.now);
                 }
             }
+            // Only a redrive revives a message that was given up.
             Word::InProgress | Word::Retry { .. } if !open.phase.is_active() => {}
             Word::InProgress => {
                 let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
-                self.set_open(place, seq, Some(Open { phase, ..open }))?;
+                self.set_open(id, seq, Some(Open { phase, ..open }))?;
             }
             Word::Retry { delay_ns } => {
                 let due = self.now.plus_micros(delay_ns / 1000);
                 let phase = if delay_ns == 0 { Phase::Due } else { Phase::Delayed(due) };
-                self.retry(place, seq, Open { phase, ..open })?;
-                self.advise(Event::Retried, place, seq, open)?;
+                self.retry(id, seq, Open { phase, ..open })?;
+                self.advise(Event::Retried, id, seq, open)?;
             }
             Word::Terminate { reason } => {
-                match consumer.row.config.dead_letter() {
-                    Some(_) => {
-                        self.give_up(place, seq, open, if reason.is_empty() { b"terminated" } else { reason })?;
-                    }
-                    None => self.finish(place, seq)?,
+                if consumer.row.config.dead_letter().is_some() {
+                    let reason = if reason.is_empty() { b"terminated" } else { reason };
+                    self.give_up(id, seq, open, reason)?;
+                } else {
+                    self.finish(id, seq)?;
                 }
-                self.remember(place, number)?;
-                self.advise(Event::Terminated { reason }, place, seq, open)?;
+                self.remember(id, number)?;
+                self.advise(Event::Terminated { reason }, id, seq, open)?;
             }
         }
-        Ok(())
+        Ok(Progress::Done(()))
     }
 
     /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is invalid.
-    fn answer_earlier(&mut self, delivery: Delivery, word: Word<'_>, is_fenced: bool) -> Result<bool, Stop> {
-        let Delivery { place, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(place)?;
+    fn answer_earlier(
+        &mut self,
+        delivery: Delivery,
+        word: Word<'_>,
+        is_fenced: bool,
+    ) -> Result<Progress<bool>, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
         // An unfenced worker that repeats itself after a whole lease is late.
-        let is_recent = |until: Time| is_fenced || until > self.now;
-        let is_repeated =
-            self.finished.get(&number).is_some_and(|&(finished, until)| finished == place && is_recent(until));
+        let is_repeated = self
+            .finished
+            .get(&number)
+            .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now));
         if is_repeated || !consumer.acknowledges() {
-            return Ok(!is_fenced || word.is_success() || matches!(word, Word::Terminate { .. }));
+            // A fenced worker must not hear that it still has a finished message.
+            let finishes = word.is_success() || matches!(word, Word::Terminate { .. });
+            return Ok(Progress::Done(!is_fenced || finishes));
         }
-        if is_fenced || number == 0 || number > self.catalog.tenant.delivery {
-            return Ok(false);
+
+        let was_issued = (1..=self.catalog.tenant.delivery).contains(&number);
+        if is_fenced || !was_issued {
+            return Ok(Progress::Done(false));
         }
         if word.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
-            self.succeed(delivery, false)?;
-            self.catalog.consumer_mut(place)?.late_at = Some(self.now);
-            return Ok(true);
+            done!(self.succeed(delivery, false)?);
+            self.catalog.consumer_mut(id)?.late_at = Some(self.now);
+            return Ok(Progress::Done(true));
         }
+
         // Nothing is left to do for a message that is done or has expired, and its worker must not wait for a timeout.
-        Ok(seq <= consumer.position.looked && !consumer.open().contains_key(&seq))
+        let is_closed = seq <= consumer.position.looked && !consumer.open().contains_key(&seq);
+        Ok(Progress::Done(is_closed))
     }
 
     /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
-    fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<(), Stop> {
-        let Delivery { place, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(place)?;
+    fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
         if consumer.row.config.ack_policy == AckPolicy::All {
+            // The cursor keeps later steps from passing the same uncovered messages again.
             let cursor = self.job.as_ref().map_or(0, |job| job.cursor);
-            let is_covered =
-                |open: &Open| if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
-            let mut lower = consumer.open().range(cursor..seq).inspect(|_| self.cache.visit(1));
-            if let Some((&lower, &open)) = lower.find(|(_, open)| is_covered(open)) {
-                self.count_done(place, lower, open.delivery)?;
-                self.job().cursor = lower;
-                return Err(Stop::More);
+            for (&lower, &open) in consumer.open().range(cursor..seq) {
+                self.cache.visit(1);
+                // With a fence, a message that was delivered again after this one belongs to its new worker.
+                let is_covered = if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
+                if is_covered {
+                    self.count_done(id, lower, open.delivery)?;
+                    self.job().cursor = lower;
+                    return Ok(Progress::More);
+                }
             }
         }
         if let Some(&open) = consumer.open().get(&seq) {
-            self.count_done(place, seq, open.delivery)?;
+            self.count_done(id, seq, open.delivery)?;
         }
-        Ok(())
+        Ok(Progress::Done(()))
     }
 
-    fn count_done(&mut self, place: Place, seq: u64, number: u64) -> Result<(), Stop> {
-        self.finish(place, seq)?;
+    fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
+        self.finish(id, seq)?;
         self.catalog.tenant.acknowledged += 1;
-        self.remember(place, number)
+        self.remember(id, number)
     }
 
     /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
-    fn remember(&mut self, place: Place, number: u64) -> Result<(), Stop> {
+    fn remember(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
         if number == 0 {
             return Ok(());
         }
-        self.finished.insert(number, (place, self.catalog.consumer(place)?.lease_end(1, self.now)));
+        let until = self.catalog.consumer(id)?.lease_end(1, self.now);
+        self.finished.insert(number, Finished { consumer: id, until });
         if self.finished.len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max / 8 {
             self.finished.pop_first();
         }
-        self.agenda.wake(TENANT, self.now.plus_millis(ROW_CACHE_MS));
+        self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
         Ok(())
     }
 
     /// Ends a delivery without success. The message gets the state `open`, unless this was its last delivery.
-    pub(super) fn retry(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
-        if self.catalog.consumer(place)?.row.config.is_last(open.deliveries) {
-            return self.give_up(place, seq, open, b"too many deliveries");
+    pub(super) fn retry(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
+        if self.catalog.consumer(id)?.row.config.is_last(open.deliveries) {
+            return self.give_up(id, seq, open, b"too many deliveries");
         }
-        self.set_open(place, seq, Some(open))
+        self.set_open(id, seq, Some(open))
     }
 
     /// Ends the pulls of a requester that has gone. Cancels the delivery with the subject `reply`, which does not count.
@@ -240,11 +279,13 @@ impl Keeper {
             return;
         }
         self.lose_requester(to);
-        if let Some(Delivery { place, seq, latest: Some(open), .. }) = self.delivery(reply)
+        if let Some(Delivery { consumer: id, seq, latest: Some(open), .. }) = self.delivery(reply)
             && matches!(open.phase, Phase::Leased(_))
         {
             let open = Open { deliveries: open.deliveries - 1, delivery: 0, phase: Phase::Due, ..open };
-            self.catalog.tenant.delivered -= u64::from(self.set_open(place, seq, Some(open)).is_ok());
+            if self.set_open(id, seq, Some(open)).is_ok() {
+                self.catalog.tenant.delivered -= 1;
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use glocal_core::limits::DEAD_REASON_CHARS_MAX;
 use serde_json::json;
 
 use super::answers::merged;
-use super::{Answer, Keeper, Place, Target};
+use super::{Answer, ConsumerId, Keeper, Target};
 use crate::clock::text_of;
 use crate::error::ApiError;
 use crate::rows::Open;
@@ -23,9 +23,9 @@ pub(super) enum Event<'r> {
 
 impl Keeper {
     /// Publishes an event about the delivery `open` of a message.
-    pub(super) fn advise(&mut self, event: Event<'_>, place: Place, seq: u64, open: Open) -> Result<(), ApiError> {
-        let stream = &self.catalog.stream(place.0)?.row.config.name;
-        let consumer = &self.catalog.consumer(place)?.row.config.name;
+    pub(super) fn advise(&mut self, event: Event<'_>, id: ConsumerId, seq: u64, open: Open) -> Result<(), ApiError> {
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let consumer = &self.catalog.consumer(id)?.row.config.name;
         let (token, kind, details) = match event {
             Event::Retried => ("MSG_NAKED", "nak", json!({ "consumer_seq": open.delivery })),
             Event::Terminated { reason } => {
@@ -34,7 +34,8 @@ impl Keeper {
             }
             Event::GivenUp => ("MAX_DELIVERIES", "max_deliver", json!({ "id": open.delivery.to_string() })),
             Event::Damaged => {
-                let id = format!("{}-{}-{seq}-damaged", place.0, place.1);
+                // The message may never have been delivered, so no delivery number identifies the event.
+                let id = format!("{}-{}-{seq}-damaged", id.stream.0, id.number);
                 ("MAX_DELIVERIES", "max_deliver", json!({ "id": id, "reason": "damaged" }))
             }
         };
@@ -47,6 +48,7 @@ impl Keeper {
             "stream_seq": seq,
             "deliveries": open.deliveries,
         });
+
         let payload = merged(facts, details).to_string();
         self.cache.cost += payload.len() as u64;
         let target = Target::Subject(format!("$JS.EVENT.ADVISORY.CONSUMER.{token}.{stream}.{consumer}"));

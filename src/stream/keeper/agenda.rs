@@ -5,43 +5,77 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, SETTLING_STEPS_MAX, SETTLING_STEPS_MIN};
 use glocal_core::time::{Time, Timers};
 
-use super::Place;
+use super::{ConsumerId, Owner, StreamId};
 
 /// Times at which streams and consumers have work. A time may be too early, but never too late.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
-    timers: Timers<Place>,
+    timers: Timers<Rank>,
     /// Streams that may break their retention rules, each with a number of steps. These steps come first, so that no client
     /// sees that state.
-    unsettled: BTreeMap<u32, u64>,
+    unsettled: BTreeMap<StreamId, u64>,
     /// Streams for which these steps were not enough. They continue as timed work, so that the tenant's other streams go on.
-    behind: BTreeSet<u32>,
+    behind: BTreeSet<StreamId>,
     /// Consumers that wait for a congested broker, or for credit.
-    pub(super) blocked: BTreeSet<Place>,
+    pub(super) blocked: BTreeSet<ConsumerId>,
     /// Cost by which timed work is ahead of operations. While both wait, each gets half of the tenant's share.
     lead: u64,
 }
 
+/// Order of the owners whose work is due at the same time: the tenant, each stream before its consumers, the long requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    stream: u32,
+    /// 0 for the stream itself.
+    consumer: u32,
+}
+
+impl Rank {
+    const FIRST: Self = Self { stream: 0, consumer: 0 };
+    const LAST: Self = Self { stream: u32::MAX, consumer: u32::MAX };
+
+    const fn of(owner: Owner) -> Self {
+        match owner {
+            Owner::Tenant => Self::FIRST,
+            Owner::Stream(stream) => Self { stream: stream.0, consumer: 0 },
+            Owner::Consumer(id) => Self { stream: id.stream.0, consumer: id.number },
+            Owner::LongRequests => Self::LAST,
+        }
+    }
+
+    const fn owner(self) -> Owner {
+        match self {
+            Self::FIRST => Owner::Tenant,
+            Self::LAST => Owner::LongRequests,
+            Self { stream, consumer: 0 } => Owner::Stream(StreamId(stream)),
+            Self { stream, consumer } => Owner::Consumer(ConsumerId { stream: StreamId(stream), number: consumer }),
+        }
+    }
+}
+
 impl Agenda {
-    /// Returns the place for the next step. Returns `None` if no work is due, or if it is the turn of the waiting operation.
-    pub(super) fn next(&mut self, now: Time, has_operation: bool) -> Option<Place> {
+    /// Returns the owner of the next step. Returns `None` if no work is due, or if it is the turn of the waiting operation.
+    pub(super) fn next(&mut self, now: Time, has_operation: bool) -> Option<Owner> {
         let due = self.timers.due(now).next();
+        // Work that has delayed nothing else owes nothing.
         if due.is_none() || !has_operation {
             self.lead = 0;
         }
-        let unsettled = self.unsettled.first_key_value().map(|(stream, _)| (*stream, 0));
-        unsettled.or(due.filter(|_| self.lead < COMMIT_QUANTUM_BYTES))
+        if let Some((&stream, _)) = self.unsettled.first_key_value() {
+            return Some(Owner::Stream(stream));
+        }
+        if self.lead < COMMIT_QUANTUM_BYTES { due.map(Rank::owner) } else { None }
     }
 
     /// Notes that a stream may break its retention rules. `more_steps` are those that a large message needs to make its room.
-    pub(super) fn unsettle(&mut self, stream: u32, more_steps: u64) {
+    pub(super) fn unsettle(&mut self, stream: StreamId, more_steps: u64) {
         let steps = if self.behind.contains(&stream) { SETTLING_STEPS_MIN } else { SETTLING_STEPS_MAX };
         let left = self.unsettled.entry(stream).or_default();
         *left = steps.max(*left) + more_steps;
     }
 
     /// Counts a step after which a stream is still not settled.
-    pub(super) fn note_settling(&mut self, stream: u32) {
+    pub(super) fn note_settling(&mut self, stream: StreamId) {
         let Some(left) = self.unsettled.get_mut(&stream) else { return };
         *left -= 1;
         if *left == 0 {
@@ -51,7 +85,7 @@ impl Agenda {
     }
 
     /// Notes that a stream keeps its rules, or cannot make progress.
-    pub(super) fn note_settled(&mut self, stream: u32) {
+    pub(super) fn note_settled(&mut self, stream: StreamId) {
         self.unsettled.remove(&stream);
         self.behind.remove(&stream);
     }
@@ -60,24 +94,25 @@ impl Agenda {
         self.lead = if is_timed { self.lead + cost } else { self.lead.saturating_sub(cost) };
     }
 
-    /// Gives a place a step at `time` or earlier.
-    pub(super) fn wake(&mut self, place: Place, time: Time) {
-        self.timers.wake(place, time);
+    /// Gives an owner a step at `time` or earlier.
+    pub(super) fn wake(&mut self, owner: Owner, time: Time) {
+        self.timers.wake(Rank::of(owner), time);
     }
 
-    /// Makes all places compute their times again, after a jump of the clock.
+    /// Makes all owners compute their times again, after a jump of the clock.
     pub(super) fn wake_all(&mut self, now: Time) {
-        for place in self.timers.due(Time(u64::MAX)).collect::<Vec<_>>() {
-            self.wake(place, now);
+        let all: Vec<_> = self.timers.due(Time(u64::MAX)).collect();
+        for rank in all {
+            self.timers.wake(rank, now);
         }
     }
 
-    /// Replaces the time of a place.
-    pub(super) fn set(&mut self, place: Place, time: Option<Time>) {
-        self.timers.set(place, time);
+    /// Replaces the time of an owner.
+    pub(super) fn set(&mut self, owner: Owner, time: Option<Time>) {
+        self.timers.set(Rank::of(owner), time);
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        if self.unsettled.is_empty() { self.timers.first() } else { Some(Time::default()) }
+        if self.unsettled.is_empty() { self.timers.first() } else { Some(Time::IMMEDIATELY) }
     }
 }

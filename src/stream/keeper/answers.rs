@@ -9,10 +9,26 @@ use super::pull::{API_LEVEL, FORBIDDEN};
 use super::{Address, Answer, Keeper, Operation, Target};
 use crate::error::ApiError;
 
+/// Part of a list that a client asks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Page {
+    /// Number of items in the whole list.
+    pub(super) total: usize,
+    pub(super) offset: usize,
+    /// Maximum number of items on the page.
+    pub(super) limit: usize,
+}
+
 impl Answer {
     pub(super) fn new(target: Target, payload: impl Into<Bytes>) -> Self {
-        let (reply, headers) = Default::default();
-        Self { target, reply, headers, payload: payload.into(), is_delivery: false, awaits_interest: false }
+        Self {
+            target,
+            reply: String::new(),
+            headers: Bytes::new(),
+            payload: payload.into(),
+            is_delivery: false,
+            awaits_interest: false,
+        }
     }
 
     /// Returns a message without subject of its own.
@@ -52,18 +68,20 @@ impl Answer {
 impl Keeper {
     /// Returns the answer to a refused operation, if it gets one.
     pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
-        let to = operation.reply.clone().filter(|_| operation.can_be_refused())?;
+        if !operation.can_be_refused() {
+            return None;
+        }
+        let to = operation.reply.clone()?;
         let Some(request) = operation.subject.strip_prefix("$JS.API.") else {
-            let mut name = "";
-            if self.is_open() {
-                let stream = self.catalog.route(RawName::parse(operation.subject.as_bytes()).ok()?).0?;
-                name = &self.catalog.stream(stream).ok().filter(|stream| !stream.row.config.no_ack)?.row.config.name;
-            }
+            // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
+            let name = if self.is_open() { self.confirming_stream(&operation.subject)? } else { "" };
             return Some(Answer::plain(to, json!({ "error": error, "stream": name, "seq": 0 }).to_string()));
         };
         if !request.starts_with("DIRECT.GET.") {
             return Some(Answer::typed(to, request, json!({ "error": error })));
         }
+
+        // Clients would take the body of this answer for the stored message, so the error is a status.
         let status = match (error.code, error.err_code) {
             (400, 10003 | 10025) => "408 Bad Request",
             (403, _) => FORBIDDEN,
@@ -74,22 +92,32 @@ impl Keeper {
         Some(Answer::status(to, status).unordered())
     }
 
+    /// Returns the name of the stream that stores a subject, if that stream answers publishes.
+    fn confirming_stream(&self, subject: &str) -> Option<&str> {
+        let name = RawName::parse(subject.as_bytes()).ok()?;
+        let stream = self.catalog.look_up(name).stream?;
+        let config = &self.catalog.stream(stream).ok()?.row.config;
+        if config.no_ack { None } else { Some(&config.name) }
+    }
+
     /// Returns one page of a list. `items` begins at the offset. The page has fewer than `limit` items if they are large.
-    pub(super) fn page(
-        &self,
-        key: &str,
-        (total, offset, limit): (usize, usize, usize),
-        items: impl Iterator<Item = Value>,
-    ) -> Value {
+    pub(super) fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value {
+        let Page { total, offset, limit } = page;
+        let mut taken = Vec::new();
         let mut bytes = 0;
-        let fits = |item: &Value| {
-            let is_first = bytes == 0;
+        for item in items.take(limit) {
             bytes += item.to_string().len() + 1;
-            is_first || bytes <= self.page_bytes()
-        };
-        let items: Vec<_> = items.take(limit).take_while(fits).collect();
-        let limit = if offset.saturating_add(items.len()) < total { items.len() } else { limit };
-        json!({ "total": total, "offset": offset.min(total), "limit": limit, key: items })
+            // The first item is always taken, so that a client makes progress.
+            if bytes > self.page_bytes() && !taken.is_empty() {
+                break;
+            }
+            taken.push(item);
+        }
+
+        // A client that adds the limit to its offset must not skip items.
+        let has_more = offset.saturating_add(taken.len()) < total;
+        let limit = if has_more { taken.len() } else { limit };
+        json!({ "total": total, "offset": offset.min(total), "limit": limit, key: taken })
     }
 
     /// Returns the room for the items of one page.
@@ -114,14 +142,17 @@ pub(super) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) ->
     for (name, value) in facts {
         out.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
     }
+
     let facts_end = out.len();
     for line in block.split_inclusive(|byte| *byte == b'\n').skip(1) {
         let Some(name) = line.iter().position(|byte| *byte == b':').and_then(|end| line.get(..end)) else { continue };
         let is_replaced = facts.iter().any(|(fact, _)| name == fact.as_bytes());
-        if line.ends_with(b"\n") && !is_replaced && !dropped.iter().any(|start| name.starts_with(start.as_bytes())) {
+        let is_dropped = || dropped.iter().any(|start| name.starts_with(start.as_bytes()));
+        if line.ends_with(b"\n") && !is_replaced && !is_dropped() {
             out.extend_from_slice(line);
         }
     }
+
     if out.len() + 2 > HEADERS_BYTES_MAX {
         out.truncate(facts_end);
     }

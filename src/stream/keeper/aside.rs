@@ -14,69 +14,79 @@ use glocal_core::limits::{
 use glocal_core::time::Time;
 
 use super::count::Count;
-use super::search::Job;
-use super::{Keeper, Operation, Place, Stop};
+use super::job::Job;
+use super::{Keeper, MissingRows, Operation, Owner, Progress, StepError, StreamId};
 
-/// Place of the long requests. It is the last one, so other work that is due at the same time comes first.
-pub(super) const ASIDE: Place = (u32::MAX, u32::MAX);
+/// Position in the queue for a request that has had its step: behind the others that run, and before those that wait.
+const LAST_TURN: usize = LONG_REQUESTS_RUNNING_MAX - 1;
+
+#[derive(Debug)]
+struct LongRequest {
+    operation: Operation,
+    job: Box<Job>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Aside {
-    /// Requests with their progress. The first ones run in turns.
-    requests: VecDeque<(Operation, Box<Job>)>,
+    /// Queue of requests. The first ones run in turns.
+    requests: VecDeque<LongRequest>,
     /// Held publishes, for each stream with a publish among the requests.
-    held: BTreeMap<u32, VecDeque<Operation>>,
+    held: BTreeMap<StreamId, VecDeque<Operation>>,
     pub(super) held_bytes: u64,
 }
 
 impl Aside {
     /// Returns the counts that deletions must adjust.
     pub(super) fn counts(&mut self) -> impl Iterator<Item = &mut Count> {
-        self.requests.iter_mut().filter_map(|(_, job)| job.count.as_mut())
+        self.requests.iter_mut().filter_map(|request| request.job.count.as_mut())
     }
 
     /// Lets the next held publish of a stream begin, after the one before it is complete.
-    fn release(&mut self, stream: u32) {
+    fn release(&mut self, stream: StreamId) {
         let Some(operation) = self.held.get_mut(&stream).and_then(VecDeque::pop_front) else {
             self.held.remove(&stream);
             return;
         };
         self.held_bytes -= operation.bytes();
-        self.take_turn(operation, Box::new(Job::publishing_to(stream)), LONG_REQUESTS_RUNNING_MAX - 1);
+        self.take_turn(LongRequest { operation, job: Box::new(Job::publishing_to(stream)) }, LAST_TURN);
     }
 
-    fn take_turn(&mut self, operation: Operation, job: Box<Job>, turn: usize) {
-        self.requests.insert(turn.min(self.requests.len()), (operation, job));
+    fn take_turn(&mut self, request: LongRequest, turn: usize) {
+        self.requests.insert(turn.min(self.requests.len()), request);
     }
 }
 
 impl Keeper {
     /// Takes over an operation that has begun, if it is long and may step aside. Returns true if it has.
     pub(super) fn set_aside(&mut self, operation: &Operation, step_cost: u64) -> bool {
-        let has_room = self.aside.requests.len() < LONG_REQUESTS_MAX;
-        let job = self.job.take_if(|job| {
+        if let Some(job) = &mut self.job {
             job.cost += step_cost;
-            job.may_step_aside && job.cost > COMMIT_QUANTUM_BYTES && has_room
-        });
-        let Some(job) = job else { return false };
+        }
+        let has_room = self.aside.requests.len() < LONG_REQUESTS_MAX;
+        let Some(job) = self.job.take_if(|job| job.may_step_aside && job.cost > COMMIT_QUANTUM_BYTES && has_room)
+        else {
+            return false;
+        };
+
         if let Some(stream) = job.publishes_to {
+            // The entry alone makes later publishes to the stream wait.
             self.aside.held.insert(stream, VecDeque::new());
         }
-        self.aside.requests.push_back((operation.clone(), job));
-        self.agenda.wake(ASIDE, self.now);
+        self.aside.requests.push_back(LongRequest { operation: operation.clone(), job });
+        self.agenda.wake(Owner::LongRequests, self.now);
         true
     }
 
     /// Returns the stream of a publish that must wait behind an earlier one.
-    pub(super) fn held_stream(&mut self, operation: &Operation) -> Option<u32> {
+    pub(super) fn held_stream(&mut self, operation: &Operation) -> Option<StreamId> {
         if self.aside.held.is_empty() || !operation.is_publish() {
             return None;
         }
-        self.route(&operation.subject).filter(|stream| self.aside.held.contains_key(stream))
+        self.stream_for(&operation.subject).filter(|stream| self.aside.held.contains_key(stream))
     }
 
     /// Takes over such a publish. Returns false if too many are held.
-    pub(super) fn hold(&mut self, stream: u32, operation: &Operation) -> bool {
+    pub(super) fn hold(&mut self, stream: StreamId, operation: &Operation) -> bool {
         if self.aside.held_bytes >= HELD_PUBLISHES_BYTES_MAX.min(self.memory_bytes_max / 4) {
             return false;
         }
@@ -85,28 +95,36 @@ impl Keeper {
         true
     }
 
-    /// Makes one step of a long request and returns [`Stop::More`]. Returns no time if there is none.
-    pub(super) fn continue_aside(&mut self) -> Result<Option<Time>, Stop> {
-        let Some((operation, job)) = self.aside.requests.pop_front() else { return Ok(None) };
+    /// Makes one step of a long request. The work is done when there is none, and then needs no time for a next call.
+    pub(super) fn continue_aside(&mut self) -> Result<Progress<Option<Time>>, StepError> {
+        let Some(LongRequest { operation, job }) = self.aside.requests.pop_front() else {
+            return Ok(Progress::Done(None));
+        };
         let publishes_to = job.publishes_to;
+        // No other operation has begun, so the request can use the keeper's job for one step.
         self.job = Some(job);
         let result = self.decide(&operation);
+
         let Some(job) = self.job.take() else {
             self.output.completed.push(operation);
             if let Some(stream) = publishes_to {
                 self.aside.release(stream);
             }
-            return Err(Stop::More);
+            return Ok(Progress::More);
         };
-        // A step that has missed rows is repeated before another request can evict them.
-        let turn = if matches!(result, Err(Stop::Missing(_))) { 0 } else { LONG_REQUESTS_RUNNING_MAX - 1 };
-        self.aside.take_turn(operation, job, turn);
-        result.and(Err(Stop::More))
+        let request = LongRequest { operation, job };
+        if let Err(MissingRows(range)) = result {
+            // A step that has missed rows is repeated before another request can evict them.
+            self.aside.take_turn(request, 0);
+            return Err(StepError::Missing(range));
+        }
+        self.aside.take_turn(request, LAST_TURN);
+        Ok(Progress::More)
     }
 
     /// Gives up the progress of all long requests. Returns them, and then the held publishes.
     pub(crate) fn take_aside(&mut self) -> impl Iterator<Item = Operation> + use<> {
         let Aside { requests, held, .. } = std::mem::take(&mut self.aside);
-        requests.into_iter().map(|(operation, _)| operation).chain(held.into_values().flatten())
+        requests.into_iter().map(|request| request.operation).chain(held.into_values().flatten())
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-use super::{STEP_COST, Stop};
+use super::{STEP_COST, StepError, StreamId};
 use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, decode_block, encode_block};
@@ -28,6 +28,13 @@ enum Value {
     Damaged,
 }
 
+/// Large value that is not needed any more. Freeing all at once would stop the home for a moment.
+#[derive(Debug)]
+struct Garbage {
+    _memory: Box<dyn Debug + Send + Sync>,
+    items: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     rows: BTreeMap<Key, Value>,
@@ -39,8 +46,8 @@ pub(super) struct Cache {
     changed: BTreeSet<Key>,
     /// Ranges of the catalog that the next commit deletes.
     cleared: Vec<KeyRange>,
-    /// Large values that are freed one in each step, with the number of their items.
-    garbage: Vec<(Box<dyn Debug + Send + Sync>, usize)>,
+    /// Values that are freed one in each step.
+    garbage: Vec<Garbage>,
     commits_begun: u64,
     commits_stored: u64,
     /// Memory that was added since the last eviction, in bytes.
@@ -51,7 +58,7 @@ pub(super) struct Cache {
 
 impl Cache {
     /// Returns the value of a row. If it is missing, the rows up to `end` are read with it.
-    pub(super) fn value(&self, key: Key, end: Key) -> Result<Option<&Bytes>, Stop> {
+    pub(super) fn value(&self, key: Key, end: Key) -> Result<Option<&Bytes>, StepError> {
         match self.row(key, end)? {
             Some(Value::Encoded(bytes)) => Ok(Some(bytes)),
             Some(_) => Err(ApiError::damaged().into()),
@@ -59,8 +66,9 @@ impl Cache {
         }
     }
 
-    fn row(&self, key: Key, end: Key) -> Result<Option<&Value>, Stop> {
+    fn row(&self, key: Key, end: Key) -> Result<Option<&Value>, StepError> {
         let row = self.rows.get(&key);
+        // A row that is not cached certainly does not exist if it was deleted here, or if a read has covered its key.
         if row.is_some() || self.written.contains_key(&key) || self.known_until(key) > key {
             return Ok(row);
         }
@@ -68,19 +76,21 @@ impl Cache {
     }
 
     /// Returns the first key from `start` on that has the same kind and stream.
-    pub(super) fn first_key(&self, start: Key) -> Result<Option<Key>, Stop> {
+    pub(super) fn first_key(&self, start: Key) -> Result<Option<Key>, StepError> {
         self.first_before(start, Key { a: u64::MAX, b: u64::MAX, ..start })
     }
 
-    fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, Stop> {
+    fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, StepError> {
         let first = self.rows.range(start..end).next().map(|(key, _)| *key);
         let known = self.known_until(start);
+        // The store may have an earlier row in any gap that was not read.
         if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
     }
 
     /// Asks for a range, but only up to the next cached row. So a damaged row does not hide the rows before it.
-    fn missing(&self, start: Key, end: Key) -> Stop {
-        Stop::Missing(KeyRange::new(start, self.rows.range(start..end).next().map_or(end, |(key, _)| *key)))
+    fn missing(&self, start: Key, end: Key) -> StepError {
+        let next_cached = self.rows.range(start..end).next().map(|(key, _)| *key);
+        StepError::Missing(KeyRange::new(start, next_cached.unwrap_or(end)))
     }
 
     fn known_until(&self, key: Key) -> Key {
@@ -88,7 +98,7 @@ impl Cache {
     }
 
     /// Returns the entries in the block of a sequence.
-    pub(super) fn block(&self, stream: u32, seq: u64) -> Result<&[Entry], Stop> {
+    pub(super) fn block(&self, stream: StreamId, seq: u64) -> Result<&[Entry], StepError> {
         let key = block_key(stream, seq);
         match self.row(key, key.next())? {
             Some(Value::Block(entries)) => Ok(entries),
@@ -98,7 +108,7 @@ impl Cache {
     }
 
     /// Returns the first entry with a sequence of at least `from`, and the rest of its block. `last` is the end of the stream.
-    pub(super) fn entries(&self, stream: u32, mut from: u64, last: u64) -> Result<&[Entry], Stop> {
+    pub(super) fn entries(&self, stream: StreamId, mut from: u64, last: u64) -> Result<&[Entry], StepError> {
         while from <= last {
             let Some(key) = self.first_before(block_key(stream, from), block_key(stream, last).next())? else { break };
             let block = self.block(stream, key.a * INDEX_BLOCK)?;
@@ -112,15 +122,19 @@ impl Cache {
     }
 
     /// Writes the index entry of a sequence, or deletes it. The caller must have read its block, unless the block is new.
-    pub(super) fn put_entry(&mut self, stream: u32, seq: u64, entry: Option<Entry>) {
+    pub(super) fn put_entry(&mut self, stream: StreamId, seq: u64, entry: Option<Entry>) {
         let key = block_key(stream, seq);
         self.note_written(key, entry.as_ref().map_or(0, |entry| entry.subject.len()));
         let Value::Block(entries) = self.rows.entry(key).or_insert(Value::Block(Vec::new())) else { return };
-        let start = entries.partition_point(|entry| entry.seq < seq);
-        let is_there = entries.get(start).is_some_and(|entry| entry.seq == seq);
-        entries.splice(start..start + usize::from(is_there), entry);
+        let index = entries.partition_point(|entry| entry.seq < seq);
+        if entries.get(index).is_some_and(|old| old.seq == seq) {
+            entries.splice(index..=index, entry);
+        } else if let Some(entry) = entry {
+            entries.insert(index, entry);
+        }
         if entries.is_empty() {
             self.rows.remove(&key);
+            // A search must be able to pass the deleted block without a read.
             self.learn(key, block_key(stream, seq + INDEX_BLOCK));
         }
     }
@@ -134,7 +148,7 @@ impl Cache {
     /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and is freed later.
     pub(super) fn clear(&mut self, range: KeyRange, memory: impl Debug + Send + Sync + 'static, count: usize) {
         self.cleared.push(range);
-        self.garbage.push((Box::new(memory), count));
+        self.garbage.push(Garbage { _memory: Box::new(memory), items: count });
     }
 
     pub(super) const fn has_garbage(&self) -> bool {
@@ -143,8 +157,8 @@ impl Cache {
 
     /// Frees one value that [`Self::clear`] has left.
     pub(super) fn free_garbage(&mut self) {
-        if let Some((_, count)) = self.garbage.pop() {
-            self.visit(2 * count);
+        if let Some(garbage) = self.garbage.pop() {
+            self.visit(2 * garbage.items);
         }
     }
 
@@ -172,7 +186,9 @@ impl Cache {
     /// Adds a row to the next commit. Returns false if the commit has it already.
     pub(super) fn touch(&mut self, key: Key) -> bool {
         let is_new = self.changed.insert(key);
-        self.cost += u64::from(is_new) * STEP_COST;
+        if is_new {
+            self.cost += STEP_COST;
+        }
         is_new
     }
 
@@ -185,18 +201,27 @@ impl Cache {
     pub(super) fn give(&mut self, range: KeyRange, rows: Vec<Row>) -> Vec<Key> {
         let mut damaged = Vec::new();
         for Row { key, value } in rows {
-            let bytes = value.len();
-            let mut count = 1;
-            if self.row(key, key).is_err() {
-                let value = match key.kind {
-                    Kind::Index => decode_block(&value).inspect(|block| count = block.len()).map(Value::Block),
-                    _ => Some(Value::Encoded(value)),
-                };
-                damaged.extend(value.is_none().then_some(key));
-                self.rows.insert(key, value.unwrap_or(Value::Damaged));
-                self.added_bytes += (bytes + count * OVERHEAD_BYTES) as u64;
+            // The cache may have a newer version, or know of a deletion that the store does not have yet.
+            if self.knows(key) {
+                self.visit(1);
+                continue;
             }
-            self.visit(count);
+            let bytes = value.len();
+            let value = match key.kind {
+                Kind::Index => decode_block(&value).map_or(Value::Damaged, Value::Block),
+                _ => Value::Encoded(value),
+            };
+            let items = match &value {
+                Value::Block(entries) => entries.len(),
+                Value::Encoded(_) => 1,
+                Value::Damaged => {
+                    damaged.push(key);
+                    1
+                }
+            };
+            self.rows.insert(key, value);
+            self.added_bytes += (bytes + items * OVERHEAD_BYTES) as u64;
+            self.visit(items);
         }
         self.added_bytes += OVERHEAD_BYTES as u64;
         self.learn(range.start, range.end);
@@ -205,11 +230,22 @@ impl Cache {
 
     /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has changed.
     pub(super) fn give_damaged(&mut self, key: Key) -> bool {
-        self.row(key, key).is_err() && self.rows.insert(key, Value::Damaged).is_none()
+        if self.knows(key) {
+            return false;
+        }
+        self.rows.insert(key, Value::Damaged);
+        true
     }
 
+    /// Returns true if the cache has a row, or knows that it does not exist.
+    fn knows(&self, key: Key) -> bool {
+        self.row(key, key).is_ok()
+    }
+
+    /// Adds a range to the known ones, and joins it with those that it touches.
     fn learn(&mut self, mut start: Key, mut end: Key) {
-        while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back().filter(|(_, end)| **end >= start)
+        while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back()
+            && old_end >= start
         {
             self.known.remove(&old_start);
             start = start.min(old_start);
@@ -249,6 +285,7 @@ impl Cache {
     pub(super) fn evict(&mut self) {
         let mut rows = std::mem::take(&mut self.rows);
         let written = std::mem::take(&mut self.written);
+        // Changes whose commit has not succeeded yet exist only here.
         self.written = written.into_iter().filter(|(_, commit)| *commit > self.commits_stored).collect();
         self.rows = self.written.keys().filter_map(|key| rows.remove_entry(key)).collect();
         self.known = BTreeMap::new();
@@ -256,8 +293,8 @@ impl Cache {
     }
 }
 
-const fn block_key(stream: u32, seq: u64) -> Key {
-    Key::new(Kind::Index, stream, seq / INDEX_BLOCK, 0)
+const fn block_key(stream: StreamId, seq: u64) -> Key {
+    stream.key(Kind::Index, seq / INDEX_BLOCK, 0)
 }
 
 #[cfg(test)]

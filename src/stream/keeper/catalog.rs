@@ -7,16 +7,18 @@ use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 use siphasher::sip128::SipHasher13;
 
-use super::consumer::Consumer;
+use super::consumer::{Consumer, Counted};
+use super::{ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, Discard, limit};
 use crate::error::ApiError;
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
-/// Numbers of a stream and of one of its consumers. The second number is 0 for the stream itself.
-pub(super) type Place = (u32, u32);
-
 /// Keyed hash of a text, with 128 bits.
-pub(super) type Hash = (u64, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Hash {
+    pub(super) high: u64,
+    pub(super) low: u64,
+}
 
 #[derive(Debug)]
 pub(super) struct Stream {
@@ -55,37 +57,54 @@ impl Stream {
     /// must, even if an update has lowered a limit.
     pub(super) fn is_over(&self, more_messages: u64, more_bytes: u64) -> bool {
         let config = &self.row.config;
-        config.discard == Discard::Old
-            && (limit(config.max_msgs).is_some_and(|max| self.limited_messages() + more_messages > max)
-                || limit(config.max_bytes).is_some_and(|max| self.limited_bytes() + more_bytes > max))
+        if config.discard == Discard::New {
+            return false;
+        }
+        limit(config.max_msgs).is_some_and(|max| self.limited_messages() + more_messages > max)
+            || limit(config.max_bytes).is_some_and(|max| self.limited_bytes() + more_bytes > max)
     }
 }
 
 /// Filter of a stream.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(super) struct StreamFilter {
     pub(super) filter: RawFilter,
-    pub(super) stream: u32,
+    pub(super) stream: StreamId,
     /// Length of the tokens before the first wildcard, in bytes.
     prefix_bytes: usize,
 }
 
-impl Route {
+impl StreamFilter {
+    fn new(filter: RawFilter, stream: StreamId) -> Self {
+        let literals = filter.tokens().take_while(|token| !["*", ">"].contains(token));
+        // Each token but the last is followed by a dot.
+        let prefix_bytes = literals.map(|token| token.len() + 1).sum::<usize>().saturating_sub(1);
+        Self { filter, stream, prefix_bytes }
+    }
+
     fn prefix(&self) -> &str {
         self.filter.as_str().get(..self.prefix_bytes).unwrap_or_default()
     }
+}
+
+/// Result of [`Catalog::look_up`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lookup {
+    pub(super) stream: Option<StreamId>,
+    /// Number of filters that were compared.
+    pub(super) compared: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     pub(super) tenant: TenantRow,
     /// Streams by number, including deleted ones that still have rows.
-    pub(super) streams: BTreeMap<u32, Box<Stream>>,
-    pub(super) consumers: BTreeMap<Place, Box<Consumer>>,
-    stream_names: BTreeMap<Hash, u32>,
-    consumer_names: BTreeMap<(u32, Hash), u32>,
+    pub(super) streams: BTreeMap<StreamId, Box<Stream>>,
+    pub(super) consumers: BTreeMap<ConsumerId, Box<Consumer>>,
+    stream_names: BTreeMap<Hash, StreamId>,
+    consumer_names: BTreeMap<(StreamId, Hash), u32>,
     /// Filters of all streams, sorted by their prefix.
-    pub(super) routes: Vec<Route>,
+    pub(super) filters: Vec<StreamFilter>,
     /// Estimated memory of all configurations, in bytes.
     pub(super) config_bytes: u64,
     /// Number of open messages of all consumers, see [`Self::recount`].
@@ -101,9 +120,9 @@ pub(super) struct Catalog {
 impl Catalog {
     pub(super) fn new(secret: u128) -> Self {
         #[expect(clippy::cast_possible_truncation, reason = "halves of a number")]
-        let secret_high = (secret >> 64) as u64;
-        let secret_low = secret as u64;
-        Self { tenant: TenantRow { secret_high, secret_low, ..TenantRow::default() }, ..Self::default() }
+        let tenant =
+            TenantRow { secret_high: (secret >> 64) as u64, secret_low: secret as u64, ..TenantRow::default() };
+        Self { tenant, ..Self::default() }
     }
 
     pub(super) fn secret(&self) -> u128 {
@@ -112,13 +131,15 @@ impl Catalog {
 
     /// Returns the hash of a text. Clients do not know the key, so they cannot search for collisions.
     pub(super) fn hash(&self, text: impl AsRef<[u8]>) -> Hash {
-        SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low).hash(text.as_ref()).as_u64()
+        let hasher = SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low);
+        let (high, low) = hasher.hash(text.as_ref()).as_u64();
+        Hash { high, low }
     }
 
     /// Returns the lane of a subject at a consumer, see [`crate::rows::Open::lane`].
     #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
     pub(super) fn lane(&self, config: &ConsumerConfig, subject: &str) -> u32 {
-        config.per_subject().map_or(0, |_| self.hash(subject).0 as u32)
+        if config.per_subject().is_some() { self.hash(subject).high as u32 } else { 0 }
     }
 
     /// Returns a number that no stream or consumer has had.
@@ -127,38 +148,39 @@ impl Catalog {
         Ok(self.tenant.number)
     }
 
-    pub(super) fn number(&self, stream: &str) -> Result<u32, ApiError> {
+    pub(super) fn stream_id(&self, stream: &str) -> Result<StreamId, ApiError> {
         self.stream_names.get(&self.hash(stream)).copied().ok_or_else(ApiError::stream_not_found)
     }
 
-    pub(super) fn place(&self, stream: &str, consumer: &str) -> Result<Place, ApiError> {
-        let stream = self.number(stream)?;
-        let consumer = self.consumer_names.get(&(stream, self.hash(consumer)));
-        Ok((stream, *consumer.ok_or_else(ApiError::consumer_not_found)?))
+    pub(super) fn consumer_id(&self, stream: &str, consumer: &str) -> Result<ConsumerId, ApiError> {
+        let stream = self.stream_id(stream)?;
+        let number =
+            self.consumer_names.get(&(stream, self.hash(consumer))).ok_or_else(ApiError::consumer_not_found)?;
+        Ok(ConsumerId { stream, number: *number })
     }
 
-    pub(super) fn stream(&self, number: u32) -> Result<&Stream, ApiError> {
-        self.streams.get(&number).map(Box::as_ref).ok_or_else(ApiError::stream_not_found)
+    pub(super) fn stream(&self, id: StreamId) -> Result<&Stream, ApiError> {
+        self.streams.get(&id).map(Box::as_ref).ok_or_else(ApiError::stream_not_found)
     }
 
-    pub(super) fn stream_mut(&mut self, number: u32) -> Result<&mut Stream, ApiError> {
-        self.streams.get_mut(&number).map(Box::as_mut).ok_or_else(ApiError::stream_not_found)
+    pub(super) fn stream_mut(&mut self, id: StreamId) -> Result<&mut Stream, ApiError> {
+        self.streams.get_mut(&id).map(Box::as_mut).ok_or_else(ApiError::stream_not_found)
     }
 
-    pub(super) fn consumer(&self, place: Place) -> Result<&Consumer, ApiError> {
-        self.consumers.get(&place).map(Box::as_ref).ok_or_else(ApiError::consumer_not_found)
+    pub(super) fn consumer(&self, id: ConsumerId) -> Result<&Consumer, ApiError> {
+        self.consumers.get(&id).map(Box::as_ref).ok_or_else(ApiError::consumer_not_found)
     }
 
-    pub(super) fn consumer_mut(&mut self, place: Place) -> Result<&mut Consumer, ApiError> {
-        self.consumers.get_mut(&place).map(Box::as_mut).ok_or_else(ApiError::consumer_not_found)
+    pub(super) fn consumer_mut(&mut self, id: ConsumerId) -> Result<&mut Consumer, ApiError> {
+        self.consumers.get_mut(&id).map(Box::as_mut).ok_or_else(ApiError::consumer_not_found)
     }
 
-    pub(super) fn consumers_of(&self, stream: u32) -> impl Iterator<Item = &Consumer> {
-        self.consumers.range(places(stream)).map(|(_, consumer)| &**consumer)
+    pub(super) fn consumers_of(&self, stream: StreamId) -> impl Iterator<Item = &Consumer> {
+        self.consumers.range(consumer_ids(stream)).map(|(_, consumer)| &**consumer)
     }
 
-    pub(super) fn consumers_of_mut(&mut self, stream: u32) -> impl Iterator<Item = &mut Consumer> {
-        self.consumers.range_mut(places(stream)).map(|(_, consumer)| &mut **consumer)
+    pub(super) fn consumers_of_mut(&mut self, stream: StreamId) -> impl Iterator<Item = &mut Consumer> {
+        self.consumers.range_mut(consumer_ids(stream)).map(|(_, consumer)| &mut **consumer)
     }
 
     /// Returns the number of streams that are not deleted.
@@ -166,74 +188,81 @@ impl Catalog {
         self.stream_names.len()
     }
 
-    /// Returns the stream that stores a subject, and the number of filters that were compared.
-    pub(super) fn route(&self, name: RawName<'_>) -> (Option<u32>, usize) {
+    /// Finds the stream that stores a subject.
+    pub(super) fn look_up(&self, name: RawName<'_>) -> Lookup {
         let text = name.as_str();
-        let prefixes = text.match_indices('.').filter_map(|(end, _)| text.get(..end)).chain([text]);
-        let candidates = prefixes.flat_map(|prefix| {
-            let (_, rest) = self.routes.split_at(self.routes.partition_point(|route| route.prefix() < prefix));
-            rest.iter().take_while(move |route| route.prefix() == prefix)
-        });
         let mut compared = 0;
-        let found = candidates.inspect(|_| compared += 1).find(|route| route.filter.matches(name));
-        (found.map(|route| route.stream), compared)
+        // A filter can match only if its prefix consists of the first tokens of the subject. No filter begins with a wildcard.
+        let prefixes = text.match_indices('.').filter_map(|(end, _)| text.get(..end)).chain([text]);
+        for prefix in prefixes {
+            let (_, rest) = self.filters.split_at(self.filters.partition_point(|stored| stored.prefix() < prefix));
+            for candidate in rest.iter().take_while(|stored| stored.prefix() == prefix) {
+                compared += 1;
+                // Filters do not overlap, so the first match is the only one.
+                if candidate.filter.matches(name) {
+                    return Lookup { stream: Some(candidate.stream), compared };
+                }
+            }
+        }
+        Lookup { stream: None, compared }
     }
 
-    pub(super) fn insert_stream(&mut self, number: u32, stream: Stream) {
+    pub(super) fn insert_stream(&mut self, id: StreamId, stream: Stream) {
+        // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.
         if !stream.row.is_deleted {
-            self.stream_names.insert(self.hash(&stream.row.config.name), number);
+            self.stream_names.insert(self.hash(&stream.row.config.name), id);
             for filter in &stream.filters {
-                let literals = filter.tokens().take_while(|token| !["*", ">"].contains(token));
-                let prefix_bytes = literals.map(|token| token.len() + 1).sum::<usize>().saturating_sub(1);
-                let route = Route { filter: filter.clone(), stream: number, prefix_bytes };
-                self.routes.insert(self.routes.partition_point(|other| other.prefix() <= route.prefix()), route);
+                let stored = StreamFilter::new(filter.clone(), id);
+                let index = self.filters.partition_point(|other| other.prefix() <= stored.prefix());
+                self.filters.insert(index, stored);
             }
         }
         self.config_bytes += config_bytes(&stream.row.config);
-        self.streams.insert(number, Box::new(stream));
+        self.streams.insert(id, Box::new(stream));
     }
 
-    pub(super) fn remove_stream(&mut self, number: u32) -> Result<Stream, ApiError> {
-        let stream = self.streams.remove(&number).ok_or_else(ApiError::stream_not_found)?;
+    pub(super) fn remove_stream(&mut self, id: StreamId) -> Result<Stream, ApiError> {
+        let stream = self.streams.remove(&id).ok_or_else(ApiError::stream_not_found)?;
         if !stream.row.is_deleted {
             self.stream_names.remove(&self.hash(&stream.row.config.name));
-            self.routes.retain(|route| route.stream != number);
+            self.filters.retain(|stored| stored.stream != id);
         }
         self.config_bytes -= config_bytes(&stream.row.config);
         Ok(*stream)
     }
 
     pub(super) fn insert_consumer(&mut self, consumer: Consumer) {
-        let place = consumer.place;
+        let id = consumer.id;
         self.consumer_changes += 1;
-        self.consumer_names.insert((place.0, self.hash(&consumer.row.config.name)), place.1);
+        self.consumer_names.insert((id.stream, self.hash(&consumer.row.config.name)), id.number);
         self.config_bytes += config_bytes(&consumer.row.config);
-        self.consumers.insert(place, Box::new(consumer));
-        self.recount(place);
+        self.consumers.insert(id, Box::new(consumer));
+        self.recount(id);
     }
 
-    pub(super) fn remove_consumer(&mut self, place: Place) -> Result<Consumer, ApiError> {
-        let mut consumer = self.consumers.remove(&place).ok_or_else(ApiError::consumer_not_found)?;
-        self.consumer_names.remove(&(place.0, self.hash(&consumer.row.config.name)));
+    pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Result<Consumer, ApiError> {
+        let mut consumer = self.consumers.remove(&id).ok_or_else(ApiError::consumer_not_found)?;
+        self.consumer_names.remove(&(id.stream, self.hash(&consumer.row.config.name)));
         self.config_bytes -= config_bytes(&consumer.row.config);
-        let (open, pulls) = std::mem::take(&mut consumer.counted);
-        self.open = self.open - open;
-        self.pulls = self.pulls - pulls;
+        // The consumer may be inserted again after a change, and is then counted anew.
+        let counted = std::mem::take(&mut consumer.counted);
+        self.open -= counted.open;
+        self.pulls -= counted.pulls;
         Ok(*consumer)
     }
 
     /// Updates the tenant's numbers of open messages and pulls after a consumer has changed.
-    pub(super) fn recount(&mut self, place: Place) {
-        let Some(consumer) = self.consumers.get_mut(&place) else { return };
-        let new = (consumer.open().len(), consumer.pulls.queue.len());
+    pub(super) fn recount(&mut self, id: ConsumerId) {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        let new = Counted { open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
         let old = std::mem::replace(&mut consumer.counted, new);
-        self.open = self.open + new.0 - old.0;
-        self.pulls = self.pulls + new.1 - old.1;
+        self.open = self.open + new.open - old.open;
+        self.pulls = self.pulls + new.pulls - old.pulls;
     }
 }
 
-const fn places(stream: u32) -> RangeInclusive<Place> {
-    (stream, 0)..=(stream, u32::MAX)
+const fn consumer_ids(stream: StreamId) -> RangeInclusive<ConsumerId> {
+    ConsumerId { stream, number: 0 }..=ConsumerId { stream, number: u32::MAX }
 }
 
 /// Estimates the memory of a stream or consumer in bytes. Lists of short texts take many times the size of their JSON.
@@ -245,6 +274,8 @@ pub(super) fn config_bytes(config: &impl Serialize) -> u64 {
 
 /// Returns true if a subject matches one of the filters, or if there are none.
 pub(super) fn matches(filters: &[RawFilter], subject: &str) -> bool {
-    let name = || RawName::parse(subject.as_bytes());
-    filters.is_empty() || name().is_ok_and(|name| filters.iter().any(|filter| filter.matches(name)))
+    if filters.is_empty() {
+        return true;
+    }
+    RawName::parse(subject.as_bytes()).is_ok_and(|name| filters.iter().any(|filter| filter.matches(name)))
 }

@@ -8,7 +8,7 @@ use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use super::pull::Pulls;
-use super::{Cache, Place};
+use super::{Cache, ConsumerId};
 use crate::config::AckPolicy;
 use crate::key::{Key, Kind};
 use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, Phase, PositionRow};
@@ -16,7 +16,7 @@ use crate::store::KeyRange;
 
 #[derive(Debug)]
 pub(super) struct Consumer {
-    pub(super) place: Place,
+    pub(super) id: ConsumerId,
     pub(super) row: ConsumerRow,
     pub(super) filters: Arc<[RawFilter]>,
     pub(super) position: PositionRow,
@@ -30,8 +30,14 @@ pub(super) struct Consumer {
     pub(super) late_floor: u64,
     /// Time of the last acknowledgement that came after the end of its lease.
     pub(super) late_at: Option<Time>,
-    /// Numbers of open messages and pulls that are included in the tenant's totals.
-    pub(super) counted: (usize, usize),
+    pub(super) counted: Counted,
+}
+
+/// Numbers of a consumer's open messages and pulls that are included in the tenant's totals.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counted {
+    pub(super) open: usize,
+    pub(super) pulls: usize,
 }
 
 /// Sequences of the open messages by phase.
@@ -52,20 +58,19 @@ pub(super) struct Phases {
 }
 
 impl Consumer {
-    pub(super) fn new(place: Place, row: ConsumerRow, filters: Vec<RawFilter>, used_at: Time) -> Self {
-        let (position, open, phases, pulls, counted) = Default::default();
+    pub(super) fn new(id: ConsumerId, row: ConsumerRow, filters: Vec<RawFilter>, used_at: Time) -> Self {
         Self {
-            place,
+            id,
             row,
             filters: filters.into(),
-            position,
-            open,
-            phases,
-            pulls,
+            position: PositionRow::default(),
+            open: BTreeMap::new(),
+            phases: Phases::default(),
+            pulls: Pulls::default(),
             used_at,
             late_floor: 0,
             late_at: None,
-            counted,
+            counted: Counted::default(),
         }
     }
 
@@ -106,25 +111,38 @@ impl Consumer {
     /// Returns the time until which a last lease goes on. Late acknowledgements show that workers are behind, not dead.
     pub(super) fn grace_end(&self, open: Open) -> Option<Time> {
         let is_last_lease = matches!(open.phase, Phase::Leased(_)) && self.row.config.is_last(open.deliveries);
-        self.late_at.filter(|_| is_last_lease).map(|late_at| self.lease_end(open.deliveries, late_at))
+        if is_last_lease { Some(self.lease_end(open.deliveries, self.late_at?)) } else { None }
     }
 
     /// Makes the next commit store all delays again. Their rows have times of the tenant's clock.
     pub(super) fn store_delays(&self, cache: &mut Cache) {
         cache.visit(1 + self.open.len());
-        for (seq, _) in self.open.iter().filter(|(_, open)| matches!(open.phase, Phase::Delayed(_))) {
-            cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        for (seq, open) in &self.open {
+            if matches!(open.phase, Phase::Delayed(_)) {
+                cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+            }
         }
     }
 
     /// Returns true if a lane has as many active messages as one subject may have.
     pub(super) fn must_hold(&self, lane: u32) -> bool {
-        let active = || self.phases.lanes.get(&lane).copied().unwrap_or(0);
-        self.row.config.per_subject().is_some_and(|max| active() >= max.into())
+        let Some(max) = self.row.config.per_subject() else { return false };
+        self.phases.lanes.get(&lane).is_some_and(|active| *active >= max.into())
+    }
+
+    /// Returns the state of a message that is opened without a delivery.
+    pub(super) fn undelivered(&self, lane: u32) -> Open {
+        let phase = if self.must_hold(lane) { Phase::Held } else { Phase::Due };
+        Open { deliveries: 0, delivery: 0, lane, phase }
+    }
+
+    /// Returns the lowest sequence that the consumer has not finished.
+    pub(super) fn first_unfinished(&self) -> u64 {
+        self.open.keys().next().copied().unwrap_or(self.position.looked + 1)
     }
 
     pub(super) fn key(&self, kind: Kind, block: u64) -> Key {
-        Key::new(kind, self.place.0, self.place.1.into(), block)
+        self.id.key(kind, block)
     }
 
     /// Returns the position for a change that the next commit stores.
@@ -140,18 +158,26 @@ impl Consumer {
         if let Some(&(_, next)) = self.phases.held.range((lane, 0)..=(lane, u64::MAX)).next()
             && !self.must_hold(lane)
         {
-            self.set(next, self.open.get(&next).map(|held| Open { phase: Phase::Due, ..*held }), cache);
+            let due = self.open.get(&next).map(|held| Open { phase: Phase::Due, ..*held });
+            self.set(next, due, cache);
         }
-        if let Some(&oldest) = self.phases.dead.first().filter(|_| self.phases.dead.len() > DEAD_MESSAGES_MAX) {
+
+        // Dead messages take memory, and no client needs to finish them. So the oldest one is forgotten.
+        if self.phases.dead.len() > DEAD_MESSAGES_MAX
+            && let Some(&oldest) = self.phases.dead.first()
+        {
             self.set(oldest, None, cache);
         }
     }
 
     /// Changes an open message in memory only, and returns its old state.
     pub(super) fn replace(&mut self, seq: u64, open: Option<Open>) -> Option<Open> {
-        let old = self.open.remove(&seq).inspect(|old| self.phases.note(seq, old, false));
+        let old = self.open.remove(&seq);
+        if let Some(old) = &old {
+            self.phases.remove(seq, old);
+        }
         if let Some(open) = open {
-            self.phases.note(seq, &open, true);
+            self.phases.add(seq, &open);
             self.open.insert(seq, open);
         }
         old
@@ -162,36 +188,57 @@ impl Consumer {
         let count = self.open.len();
         if count > 0 {
             let rows = KeyRange::new(self.key(Kind::Open, 0), self.key(Kind::Open, u64::MAX));
-            cache.clear(rows, (std::mem::take(&mut self.open), std::mem::take(&mut self.phases)), count);
+            let open = std::mem::take(&mut self.open);
+            let phases = std::mem::take(&mut self.phases);
+            cache.clear(rows, (open, phases), count);
         }
         *self.position_mut(cache) = PositionRow { looked, pending, delivered: looked, ..self.position };
     }
 }
 
 impl Phases {
-    /// Adds a message, or removes it.
-    fn note(&mut self, seq: u64, open: &Open, adds: bool) {
-        fn change<T: Ord>(set: &mut BTreeSet<T>, item: T, adds: bool) {
-            let _ = if adds { set.insert(item) } else { set.remove(&item) };
-        }
-        let count = |number: &mut u64| *number = if adds { *number + 1 } else { *number - 1 };
+    fn add(&mut self, seq: u64, open: &Open) {
         match open.phase {
-            Phase::Held => change(&mut self.held, (open.lane, seq), adds),
-            Phase::Leased(time) | Phase::Delayed(time) => change(&mut self.waiting, (time, seq), adds),
-            Phase::Due => change(&mut self.due, seq, adds),
-            Phase::Dead => return change(&mut self.dead, seq, adds),
-        }
-        match open.deliveries {
-            0 => count(&mut self.undelivered),
-            1 => {}
-            _ => count(&mut self.redelivered),
+            Phase::Held => self.held.insert((open.lane, seq)),
+            Phase::Leased(time) | Phase::Delayed(time) => self.waiting.insert((time, seq)),
+            Phase::Due => self.due.insert(seq),
+            Phase::Dead => self.dead.insert(seq),
+        };
+        if let Some(counter) = self.counter_of(open) {
+            *counter += 1;
         }
         if open.phase.is_active() {
-            let active = self.lanes.entry(open.lane).or_default();
-            count(active);
+            *self.lanes.entry(open.lane).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, seq: u64, open: &Open) {
+        match open.phase {
+            Phase::Held => self.held.remove(&(open.lane, seq)),
+            Phase::Leased(time) | Phase::Delayed(time) => self.waiting.remove(&(time, seq)),
+            Phase::Due => self.due.remove(&seq),
+            Phase::Dead => self.dead.remove(&seq),
+        };
+        if let Some(counter) = self.counter_of(open) {
+            *counter -= 1;
+        }
+        if open.phase.is_active()
+            && let Some(active) = self.lanes.get_mut(&open.lane)
+        {
+            *active -= 1;
+            // Each subject has its own lane, so idle ones must not pile up.
             if *active == 0 {
                 self.lanes.remove(&open.lane);
             }
+        }
+    }
+
+    /// Returns the counter that includes a message, if there is one.
+    const fn counter_of(&mut self, open: &Open) -> Option<&mut u64> {
+        match (open.phase, open.deliveries) {
+            (Phase::Dead, _) | (_, 1) => None,
+            (_, 0) => Some(&mut self.undelivered),
+            _ => Some(&mut self.redelivered),
         }
     }
 }

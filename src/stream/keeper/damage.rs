@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::advisory::Event;
-use super::{Keeper, Place, Stop};
+use super::{ConsumerId, Keeper, StepError};
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, Open, Phase, Stored};
 use crate::store::{KeyRange, Row, Rows};
@@ -23,7 +23,11 @@ pub(super) struct Rebuild {
 
 impl Rebuild {
     fn new(key: Key) -> Option<Self> {
-        let first = key.a.checked_mul(INDEX_BLOCK).filter(|_| key.kind == Kind::Index && key.b == 0)?;
+        // The key itself may be damaged, so none of its parts is trusted.
+        if key.kind != Kind::Index || key.b != 0 {
+            return None;
+        }
+        let first = key.a.checked_mul(INDEX_BLOCK)?;
         let message = |seq| Key::new(Kind::Message, key.stream, seq, 0);
         let schedule = |ns| Key::new(Kind::Schedule, key.stream, ns, ns);
         let messages = KeyRange::new(message(first), message(first.checked_add(INDEX_BLOCK)?));
@@ -44,12 +48,12 @@ impl Rebuild {
         for Row { key, value } in rows {
             if key.kind == Kind::Message {
                 let message = Stored::decode(&value)?;
-                let bytes = message.size();
+
                 // A roll-up has long had its effect, and must not delete anything again.
                 self.entries.push(Entry {
                     seq: key.a,
                     ns: message.ns,
-                    bytes,
+                    bytes: message.size(),
                     subject: message.subject,
                     ..Entry::default()
                 });
@@ -65,13 +69,16 @@ impl Keeper {
     /// Reports a damaged row. One of the index is rebuilt before the next step.
     pub(super) fn note_damaged(&mut self, key: Key) {
         self.output.damaged.push(key);
-        self.rebuilds.extend(Rebuild::new(key));
+        if let Some(rebuild) = Rebuild::new(key) {
+            self.rebuilds.push_back(rebuild);
+        }
     }
 
     /// Passes rows to the first rebuild. Without rows, or without any message, its row stays damaged.
     pub(super) fn rebuild(&mut self, rows: Option<Rows>) {
         let Some(mut rebuild) = self.rebuilds.pop_front() else { return };
-        if rows.and_then(|rows| rebuild.take(rows)).is_none() {
+        let Some(rows) = rows else { return };
+        if rebuild.take(rows).is_none() {
             return;
         }
         if rebuild.missing().is_some() {
@@ -82,9 +89,9 @@ impl Keeper {
     }
 
     /// Makes a damaged message a dead message of a consumer. It stays in its stream until a client deletes it.
-    pub(super) fn pass_over_damaged(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
-        self.set_open(place, seq, Some(Open { phase: Phase::Dead, ..open }))?;
+    pub(super) fn pass_over_damaged(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
+        self.set_open(id, seq, Some(Open { phase: Phase::Dead, ..open }))?;
         self.catalog.tenant.dead += 1;
-        Ok(self.advise(Event::Damaged, place, seq, open)?)
+        Ok(self.advise(Event::Damaged, id, seq, open)?)
     }
 }

@@ -10,198 +10,273 @@ use glocal_core::time::Time;
 use super::answers::rewrite;
 use super::catalog::matches;
 use super::messages::READ_AHEAD;
-use super::pull::FORBIDDEN;
+use super::pull::{FORBIDDEN, Pulls};
 use super::search::check_subject;
-use super::{Answer, Keeper, Place, Stop, Target};
+use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
 use crate::error::ApiError;
 use crate::rows::{Open, Phase};
 
+/// Reason why a consumer delivers nothing now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standstill {
+    /// It has no pull, has no message that it may deliver, or is paused.
+    Idle,
+    /// It has a message, but each pull waits for credit or for a congested broker.
+    Blocked,
+}
+
+/// Message that a consumer delivers next.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    seq: u64,
+    /// State before the delivery.
+    open: Open,
+}
+
 impl Keeper {
-    /// Makes one step of a consumer's work and returns [`Stop::More`]. Without work, returns the time of the next work.
-    pub(super) fn maintain_consumer(&mut self, place: Place) -> Result<Option<Time>, Stop> {
-        let (Ok(consumer), now) = (self.catalog.consumer_mut(place), self.now) else { return Ok(None) };
+    /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
+    pub(super) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let now = self.now;
+        let Ok(consumer) = self.catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
+        // A pull counts as use until its end, so this comes before the expiry.
         if !consumer.pulls.queue.is_empty() {
             consumer.used_at = now;
         }
-        self.cache.visit(consumer.pulls.expire(now, &consumer.position, &mut self.output));
+        let visited = consumer.pulls.expire(now, &consumer.position, &mut self.output);
+        self.cache.visit(visited);
         let pause_ns = consumer.row.config.pause_ns();
         let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
-        self.end_wait(place)?;
-        self.catalog.recount(place);
-        let is_blocked = resumes_at.is_none() && !self.feed(place)?;
+
+        // Leases end first, so that their messages are delivered before new ones.
+        done!(self.end_wait(id)?);
+        self.catalog.recount(id);
+        let standstill = if resumes_at.is_some() { Standstill::Idle } else { done!(self.feed(id)?) };
+
         let has_memory = self.has_memory();
-        let consumer = self.catalog.consumer_mut(place)?;
-        if is_blocked {
-            self.agenda.blocked.insert(place);
-        } else {
-            self.cache.visit(consumer.pulls.end_no_wait(&mut self.output));
+        let consumer = self.catalog.consumer_mut(id)?;
+        match standstill {
+            // Pulls with `no_wait` stay, because "no messages" would be wrong.
+            Standstill::Blocked => {
+                self.agenda.blocked.insert(id);
+            }
+            Standstill::Idle => {
+                let visited = consumer.pulls.end_no_wait(&mut self.output);
+                self.cache.visit(visited);
+            }
         }
+
         let config = &consumer.row.config;
         let has_pulls = !consumer.pulls.queue.is_empty();
         let is_unused =
             config.is_ephemeral() && !has_pulls && resumes_at.is_none() && consumer.phases.waiting.is_empty();
         let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
         if ends_at.is_some_and(|time| time <= now) {
-            return self.delete_consumer(place).map(|()| None);
+            self.delete_consumer(id)?;
+            return Ok(Progress::Done(None));
         }
         if !has_pulls {
-            consumer.pulls = super::pull::Pulls::default();
+            // This frees the memory of the empty queue.
+            consumer.pulls = Pulls::default();
         }
+
+        // Nothing wakes the consumer when others free memory.
         let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
-        // A lease that is over waits for earlier operations.
-        let lease_end = consumer.phases.waiting.first().map(|(time, _)| *time);
-        let lease_end = lease_end.map(|time| if time <= now { now.plus_millis(LEASE_MS_MIN) } else { time });
-        let times = [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at];
-        self.catalog.recount(place);
-        Ok(times.into_iter().flatten().min())
-    }
-
-    /// Ends one lease or delay that is over, and returns [`Stop::More`].
-    fn end_wait(&mut self, place: Place) -> Result<(), Stop> {
-        let consumer = self.catalog.consumer(place)?;
-        let over =
-            consumer.phases.waiting.first().filter(|(time, _)| *time <= self.undecided_since.unwrap_or(self.now));
-        let Some((&seq, &open)) = over.and_then(|(_, seq)| consumer.open().get_key_value(seq)) else { return Ok(()) };
-        if let Some(end) = consumer.grace_end(open).filter(|end| *end > self.now) {
-            self.catalog.consumer_mut(place)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
-        } else {
-            self.retry(place, seq, Open { phase: Phase::Due, ..open })?;
-        }
-        Err(Stop::More)
-    }
-
-    /// Serves one pull and returns [`Stop::More`]. Returns false if there is a message, but no pull may get it now.
-    fn feed(&mut self, place: Place) -> Result<bool, Stop> {
-        if self.catalog.consumer(place)?.pulls.queue.is_empty() {
-            return Ok(true);
-        }
-        let result = match self.next_message(place) {
-            Ok(None) => return Ok(true),
-            Ok(Some((seq, open))) => {
-                let pulls = &mut self.catalog.consumer_mut(place)?.pulls.queue;
-                let first = pulls.iter().position(|pull| self.flow.admits(pull));
-                self.cache.visit(first.unwrap_or(pulls.len()));
-                let Some(first) = first else { return Ok(false) };
-                pulls.rotate_left(first);
-                self.deliver(place, seq, open)
-            }
-            Err(stop) => Err(stop),
+        let lease_end = match consumer.phases.waiting.first() {
+            // A lease that is over waits for earlier operations.
+            Some(&(end, _)) if end <= now => Some(now.plus_millis(LEASE_MS_MIN)),
+            Some(&(end, _)) => Some(end),
+            None => None,
         };
-        match result {
-            Err(Stop::Refused(error)) if error == ApiError::not_permitted() => self.end_pull(place, FORBIDDEN),
-            Err(Stop::Refused(error)) => self.end_pull(place, &format!("{} {}", error.code, error.description)),
+        let times = [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at];
+        self.catalog.recount(id);
+        Ok(Progress::Done(times.into_iter().flatten().min()))
+    }
+
+    /// Ends the leases and delays that are over, one in each step.
+    fn end_wait(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let Some(&(end, seq)) = consumer.phases.waiting.first() else { return Ok(Progress::Done(())) };
+        // An acknowledgement that has arrived in time may still be in the queue.
+        if end > self.undecided_since.unwrap_or(self.now) {
+            return Ok(Progress::Done(()));
+        }
+        let Some(&open) = consumer.open().get(&seq) else { return Ok(Progress::Done(())) };
+
+        match consumer.grace_end(open) {
+            // Rows do not have the ends of leases, so this change needs no commit.
+            Some(end) if end > self.now => {
+                self.catalog.consumer_mut(id)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
+            }
+            _ => self.retry(id, seq, Open { phase: Phase::Due, ..open })?,
+        }
+        Ok(Progress::More)
+    }
+
+    /// Serves the waiting pulls, with one message in each step.
+    fn feed(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
+        if self.catalog.consumer(id)?.pulls.queue.is_empty() {
+            return Ok(Progress::Done(Standstill::Idle));
+        }
+        match self.serve_next(id) {
+            // Only the first pull ends. The next one may have other rights.
+            Err(StepError::Refused(error)) => {
+                if error == ApiError::not_permitted() {
+                    self.end_pull(id, FORBIDDEN)?;
+                } else {
+                    self.end_pull(id, &format!("{} {}", error.code, error.description))?;
+                }
+                Ok(Progress::More)
+            }
             result => result,
-        }?;
-        Err(Stop::More)
+        }
+    }
+
+    /// Gives the next message to the first pull that may get one.
+    fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
+        let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(Standstill::Idle)) };
+        let pulls = &mut self.catalog.consumer_mut(id)?.pulls.queue;
+        let first = pulls.iter().position(|pull| self.flow.admits(pull));
+        self.cache.visit(first.unwrap_or(pulls.len()));
+        let Some(first) = first else { return Ok(Progress::Done(Standstill::Blocked)) };
+
+        // The blocked pulls go to the back, so that the next delivery need not pass them again.
+        pulls.rotate_left(first);
+        self.deliver(id, candidate)?;
+        Ok(Progress::More)
     }
 
     /// Finds the next message of a consumer: first those that are due again, then new ones.
-    fn next_message(&mut self, place: Place) -> Result<Option<(u64, Open)>, Stop> {
-        let consumer = self.catalog.consumer(place)?;
+    fn next_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
         let config = &consumer.row.config;
         let phases = &consumer.phases;
-        if let Some((&seq, &open)) = phases.due.first().and_then(|seq| consumer.open().get_key_value(seq)) {
+        let waiting = phases.waiting.len() as u64;
+        if let Some(&seq) = phases.due.first()
+            && let Some(&open) = consumer.open().get(&seq)
+        {
             // An update may have lowered `max_deliver`.
-            return if config.is_last(open.deliveries) {
-                self.retry(place, seq, open).and(Err(Stop::More))
-            } else if open.deliveries == 0 && phases.waiting.len() as u64 >= config.max_ack_pending.unsigned_abs() {
-                Ok(None)
-            } else {
-                Ok(Some((seq, open)))
-            };
+            if config.is_last(open.deliveries) {
+                self.retry(id, seq, open)?;
+                return Ok(Progress::More);
+            }
+            // A message that was delivered before counts as unacknowledged already.
+            if open.deliveries == 0 && waiting >= config.max_ack_pending.unsigned_abs() {
+                return Ok(Progress::Done(None));
+            }
+            return Ok(Progress::Done(Some(Candidate { seq, open })));
         }
+
+        // Without memory, each consumer still makes progress with one message at a time.
         let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
-        let is_full =
-            phases.waiting.len() as u64 >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
+        let is_full = waiting >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
         if consumer.position.pending == 0 || (is_full && consumer.acknowledges()) {
-            return Ok(None);
+            return Ok(Progress::Done(None));
         }
-        let entries = self.entries(place.0, consumer.position.looked + 1)?;
+
+        let entries = self.entries(id.stream, consumer.position.looked + 1)?;
         let Some(entry) = entries.iter().find(|entry| matches(&consumer.filters, &entry.subject)) else {
+            // Messages are pending, so a sound index cannot end here.
             let last = entries.last().ok_or_else(ApiError::damaged)?.seq;
             let compared = entries.len() * consumer.filters.len();
             self.cache.visit(compared);
-            self.catalog.consumer_mut(place)?.position_mut(&mut self.cache).looked = last;
-            return Err(Stop::More);
+            self.catalog.consumer_mut(id)?.position_mut(&mut self.cache).looked = last;
+            return Ok(Progress::More);
         };
         let lane = self.catalog.lane(config, &entry.subject);
         let seq = entry.seq;
         let open = Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held };
-        self.cache.visit((1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len());
+        let compared = (1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len();
+        self.cache.visit(compared);
         if consumer.must_hold(lane) {
-            return self.set_open(place, seq, Some(open)).and(Err(Stop::More));
+            // The consumer passes the message, so that a busy subject does not block the others.
+            self.set_open(id, seq, Some(open))?;
+            return Ok(Progress::More);
         }
-        Ok(Some((seq, open)))
+        Ok(Progress::Done(Some(Candidate { seq, open })))
     }
 
     /// Gives a message to the first pull.
-    fn deliver(&mut self, place: Place, seq: u64, open: Open) -> Result<(), Stop> {
-        let consumer = self.catalog.consumer(place)?;
-        let is_new = seq > consumer.position.looked;
+    fn deliver(&mut self, id: ConsumerId, Candidate { seq, open }: Candidate) -> Result<(), StepError> {
+        let consumer = self.catalog.consumer(id)?;
         let acknowledges = consumer.acknowledges();
-        let mut message = match self.message(place.0, seq, if is_new { READ_AHEAD } else { 1 }) {
-            Err(Stop::Refused(_)) => return self.pass_over_damaged(place, seq, open),
+        // New messages are read in sequence, and repeated ones lie anywhere.
+        let ahead = if seq > consumer.position.looked { READ_AHEAD } else { 1 };
+        let mut message = match self.message(id.stream, seq, ahead) {
+            Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
             result => result?,
         };
-        let is_deleted = !acknowledges && self.prepare_finish(place, seq)?;
-        let stream = self.catalog.stream(place.0)?;
-        let consumer = self.catalog.consumer(place)?;
+        // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first change.
+        let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
+
+        let stream = self.catalog.stream(id.stream)?;
+        let consumer = self.catalog.consumer(id)?;
         let Some(pull) = consumer.pulls.queue.front() else { return Ok(()) };
         check_subject(&*pull.rights, &message.subject)?;
         if consumer.row.config.headers_only {
             message.headers = rewrite(&message.headers, &[("Nats-Msg-Size", &message.payload.len().to_string())], &[]);
             message.payload = Bytes::new();
         }
+
         let deliveries = open.deliveries.saturating_add(1);
+        // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
         let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
+        let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
         let stream = &stream.row.config.name;
         let name = &consumer.row.config.name;
-        let ns = message.ns;
-        let pending = consumer.pending() - u64::from(open.deliveries == 0);
         let mut reply = String::with_capacity(stream.len() + name.len() + 72);
-        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{ns}.{pending}");
+        let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns);
         let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
         if pull.bytes.is_some_and(|left| bytes > left) {
-            return self.end_pull(place, "409 Message Size Exceeds MaxBytes");
+            return self.end_pull(id, "409 Message Size Exceeds MaxBytes");
         }
+
         self.flow.send(pull, bytes, self.now);
-        let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) };
-        let headers = message.headers;
-        let payload = message.payload;
-        self.output.answers.push(Answer { target, reply, headers, payload, is_delivery: true, awaits_interest: false });
-        let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
-        self.set_open(place, seq, acknowledges.then_some(Open { deliveries, delivery, phase, ..open }))?;
-        let tenant = &mut self.catalog.tenant;
-        tenant.delivery = tenant.delivery + u64::from(acknowledges);
-        tenant.delivered += 1;
-        let consumer = self.catalog.consumer_mut(place)?;
+        self.output.answers.push(Answer {
+            target: Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) },
+            reply,
+            headers: message.headers,
+            payload: message.payload,
+            is_delivery: true,
+            awaits_interest: false,
+        });
+
+        if acknowledges {
+            let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
+            self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
+            self.catalog.tenant.delivery = delivery;
+        } else {
+            self.set_open(id, seq, None)?;
+        }
+        self.catalog.tenant.delivered += 1;
+        let consumer = self.catalog.consumer_mut(id)?;
         consumer.pulls.serve(bytes, self.now);
         let position = consumer.position_mut(&mut self.cache);
         position.delivery = delivery;
         position.delivered = position.delivered.max(seq);
         if is_deleted {
-            self.remove(place.0, seq)?;
+            self.remove(id.stream, seq)?;
         }
         Ok(())
     }
 
     /// Changes a message at a consumer, or closes it with `None`. The message is open, or the consumer's next new one.
-    pub(super) fn set_open(&mut self, place: Place, seq: u64, open: Option<Open>) -> Result<(), Stop> {
-        let consumer = self.catalog.consumer_mut(place)?;
+    pub(super) fn set_open(&mut self, id: ConsumerId, seq: u64, open: Option<Open>) -> Result<(), StepError> {
+        let consumer = self.catalog.consumer_mut(id)?;
         if seq > consumer.position.looked {
             let position = consumer.position_mut(&mut self.cache);
             position.looked = seq;
             position.pending -= 1;
         }
         consumer.set(seq, open, &mut self.cache);
-        self.agenda.wake(place, self.now);
+        self.agenda.wake(Owner::Consumer(id), self.now);
         Ok(())
     }
 
     /// Ends the first waiting pull with a status.
-    fn end_pull(&mut self, place: Place, status: &str) -> Result<(), Stop> {
-        let pull = self.catalog.consumer_mut(place)?.pulls.queue.pop_front();
-        self.output.answers.extend(pull.map(|pull| pull.end(status)));
+    fn end_pull(&mut self, id: ConsumerId, status: &str) -> Result<(), StepError> {
+        if let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() {
+            self.output.answers.push(pull.end(status));
+        }
         Ok(())
     }
 }

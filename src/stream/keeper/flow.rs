@@ -10,7 +10,7 @@ use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::time::Time;
 
 use super::pull::{Pull, TIMEOUT};
-use super::{Address, Keeper, Operation};
+use super::{Address, Keeper, Operation, Owner};
 
 /// Session of a client, as in its [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +53,7 @@ impl Flow {
     /// Returns true if a pull may get a message now.
     pub(super) fn admits(&self, pull: &Pull) -> bool {
         let under_way = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
+        // The last message may exceed the window. Otherwise one that is larger than the window could never be sent.
         !self.congested.contains(&pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
     }
 
@@ -95,6 +96,7 @@ impl Keeper {
 
     fn credit(&mut self, session: Session, bytes: u64) {
         let Some(under_way) = self.flow.sessions.get_mut(&session) else { return };
+        // Credit can arrive for deliveries whose count was forgotten.
         under_way.bytes = under_way.bytes.saturating_sub(bytes);
         under_way.forgets_at = self.now.plus_millis(WINDOW_IDLE_MS);
         self.wake_blocked();
@@ -102,14 +104,15 @@ impl Keeper {
 
     /// Ends the pulls with one reply subject at the consumer `<stream>.<consumer>`.
     fn end_pulls_of(&mut self, from: &Address, names: &str) {
-        let place = names.split_once('.').and_then(|(stream, consumer)| self.catalog.place(stream, consumer).ok());
-        let Some(consumer) = place.and_then(|place| self.catalog.consumer_mut(place).ok()) else { return };
+        let Some((stream, consumer)) = names.split_once('.') else { return };
+        let Ok(id) = self.catalog.consumer_id(stream, consumer) else { return };
+        let Ok(consumer) = self.catalog.consumer_mut(id) else { return };
         let before = consumer.pulls.queue.len();
         self.cache.visit(before);
         consumer.pulls.queue.retain(|pull| pull.to != *from);
         if consumer.pulls.queue.len() < before {
             consumer.used_at = self.now;
-            self.agenda.wake(consumer.place, self.now);
+            self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         }
     }
 
@@ -138,8 +141,8 @@ impl Keeper {
 
     fn wake_blocked(&mut self) {
         self.cache.visit(self.agenda.blocked.len());
-        for place in std::mem::take(&mut self.agenda.blocked) {
-            self.agenda.wake(place, self.now);
+        for id in std::mem::take(&mut self.agenda.blocked) {
+            self.agenda.wake(Owner::Consumer(id), self.now);
         }
     }
 
@@ -167,6 +170,7 @@ impl Keeper {
         let stalled = std::mem::take(&mut self.flow.stalled);
         self.flow.sessions.retain(|session, _| !lost.contains(&session.origin));
         self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len());
+
         for consumer in self.catalog.consumers.values_mut() {
             let before = consumer.pulls.queue.len();
             consumer.pulls.queue.retain(|pull| {
@@ -178,7 +182,7 @@ impl Keeper {
             });
             if consumer.pulls.queue.len() < before {
                 consumer.used_at = self.now;
-                self.agenda.wake(consumer.place, self.now);
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
             }
         }
     }

@@ -9,7 +9,7 @@ use glocal_core::headers::Headers;
 use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
 
 use super::schedule::period_ns;
-use super::{Keeper, Stop};
+use super::{Keeper, Owner, Progress, StepError, StreamId};
 use crate::Now;
 use crate::clock::text_of;
 use crate::key::{Key, Kind};
@@ -19,7 +19,7 @@ use crate::rows::Entry;
 #[derive(Debug, Default)]
 pub(super) struct Rescheduling {
     /// Next row of a schedule, for each stream whose search is not over.
-    next: BTreeMap<u32, Key>,
+    next: BTreeMap<StreamId, Key>,
     /// Time of the clock before the jump.
     before_ns: u64,
 }
@@ -42,7 +42,9 @@ impl Keeper {
         if self.clock.go_back(now) {
             self.rewrite_times(expected_ns);
         }
+
         let jump_ns = self.clock.ns.abs_diff(expected_ns);
+        // The agenda has monotonic times, which were computed from the clock before the jump.
         if jump_ns >= 1_000_000_000 {
             self.agenda.wake_all(now.time);
         }
@@ -62,34 +64,40 @@ impl Keeper {
             consumer.store_delays(&mut self.cache);
         }
         self.rescheduling.before_ns = before_ns;
-        for (&number, _) in self.catalog.streams.iter().filter(|(_, stream)| stream.state.schedule_ns != 0) {
-            self.rescheduling.next.insert(number, Key::new(Kind::Schedule, number, self.clock.ns, 0));
-            self.agenda.wake((number, 0), self.now);
+        for (&id, stream) in &self.catalog.streams {
+            if stream.state.schedule_ns != 0 {
+                self.rescheduling.next.insert(id, id.key(Kind::Schedule, self.clock.ns, 0));
+                self.agenda.wake(Owner::Stream(id), self.now);
+            }
         }
     }
 
-    /// Looks at one schedule after a jump back, and returns [`Stop::More`]. A repeating one waits at most for its period.
-    pub(super) fn reschedule_next(&mut self, stream: u32) -> Result<(), Stop> {
-        let Some(&next) = self.rescheduling.next.get(&stream) else { return Ok(()) };
+    /// Looks at the schedules after a jump back, one in each step. A repeating one waits at most for its period.
+    pub(super) fn reschedule_next(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+        let Some(&next) = self.rescheduling.next.get(&stream) else { return Ok(Progress::Done(())) };
         let Some(key) = self.cache.first_key(next)? else {
             self.rescheduling.next.remove(&stream);
-            return Ok(());
+            return Ok(Progress::Done(()));
         };
         match self.reschedule(key) {
-            Err(missing @ Stop::Missing(_)) => return Err(missing),
+            Err(missing @ StepError::Missing(_)) => return Err(missing),
             // A damaged schedule is an error for its own run, and must not hold up the others.
-            _ => self.rescheduling.next.insert(stream, key.next()),
-        };
-        Err(Stop::More)
+            Ok(()) | Err(StepError::Refused(_)) => {}
+        }
+        self.rescheduling.next.insert(stream, key.next());
+        Ok(Progress::More)
     }
 
-    fn reschedule(&mut self, key: Key) -> Result<(), Stop> {
-        let Some(entry) = self.entry(key.stream, key.b)?.cloned() else { return Ok(()) };
-        let headers = Headers::decode(&self.message(key.stream, entry.seq, 1)?.headers);
-        let due_ns = period_ns(&headers).map(|period_ns| self.clock.ns.saturating_add(period_ns));
-        if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns < entry.due_ns) {
+    fn reschedule(&mut self, key: Key) -> Result<(), StepError> {
+        let stream = StreamId::of(key);
+        let Some(entry) = self.entry(stream, key.b)?.cloned() else { return Ok(()) };
+        let headers = Headers::decode(&self.message(stream, entry.seq, 1)?.headers);
+        // A schedule with a fixed time is right again after the jump.
+        let Some(period_ns) = period_ns(&headers) else { return Ok(()) };
+        let due_ns = self.clock.ns.saturating_add(period_ns);
+        if due_ns < entry.due_ns {
             self.cache.put(key, None);
-            self.index(key.stream, Entry { due_ns, ..entry })?;
+            self.index(stream, Entry { due_ns, ..entry })?;
         }
         Ok(())
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::{Spared, matches};
 use super::headers::without_status;
-use super::{Keeper, Stop};
+use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
 use crate::error::ApiError;
-use crate::key::{Key, Kind};
+use crate::key::Kind;
 use crate::rows::{Entry, INDEX_BLOCK, StateRow, Stored};
 
 /// Number of messages that a reader in sequence asks the store for.
@@ -17,32 +17,34 @@ pub(super) const READ_AHEAD: u64 = 256;
 const BYTES_PER_TRIM: u64 = 30;
 
 impl Keeper {
-    pub(super) fn state(&self, stream: u32) -> Result<StateRow, ApiError> {
+    pub(super) fn state(&self, stream: StreamId) -> Result<StateRow, ApiError> {
         Ok(self.catalog.stream(stream)?.state)
     }
 
     /// Returns the state of a stream for a change that the next commit stores.
-    pub(super) fn state_mut(&mut self, stream: u32) -> Result<&mut StateRow, ApiError> {
-        self.cache.touch(Key::new(Kind::State, stream, 0, 0));
+    pub(super) fn state_mut(&mut self, stream: StreamId) -> Result<&mut StateRow, ApiError> {
+        self.cache.touch(stream.key(Kind::State, 0, 0));
         Ok(&mut self.catalog.stream_mut(stream)?.state)
     }
 
     /// Returns the index entry of a message, or `None` if there is no such message.
-    pub(super) fn entry(&self, stream: u32, seq: u64) -> Result<Option<&Entry>, Stop> {
+    pub(super) fn entry(&self, stream: StreamId, seq: u64) -> Result<Option<&Entry>, StepError> {
         let state = self.state(stream)?;
+        // After a purge, the index still has entries before the first sequence.
         let block = if (state.first..=state.last).contains(&seq) { self.cache.block(stream, seq)? } else { &[] };
         Ok(block.binary_search_by_key(&seq, |entry| entry.seq).ok().and_then(|index| block.get(index)))
     }
 
     /// Returns the entries of the next messages from a sequence on, at most one block. The result is empty at the end.
-    pub(super) fn entries(&self, stream: u32, from: u64) -> Result<&[Entry], Stop> {
+    pub(super) fn entries(&self, stream: StreamId, from: u64) -> Result<&[Entry], StepError> {
         let state = self.state(stream)?;
         self.cache.entries(stream, from.max(state.first), state.last)
     }
 
     /// Returns a message that is in the index. If it is not in memory, `ahead` messages are read.
-    pub(super) fn message(&mut self, stream: u32, seq: u64, ahead: u64) -> Result<Stored, Stop> {
-        let [key, end] = [seq, seq + ahead].map(|seq| Key::new(Kind::Message, stream, seq, 0));
+    pub(super) fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Stored, StepError> {
+        let key = stream.key(Kind::Message, seq, 0);
+        let end = stream.key(Kind::Message, seq + ahead, 0);
         let Some(message) = self.cache.value(key, end)?.and_then(Stored::decode) else {
             self.note_damaged(key);
             return Err(ApiError::damaged().into());
@@ -53,10 +55,11 @@ impl Keeper {
     }
 
     /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
-    pub(super) fn append(&mut self, stream: u32, message: &Stored, marks: Entry) -> Result<u64, Stop> {
+    pub(super) fn append(&mut self, stream: StreamId, message: &Stored, marks: Entry) -> Result<u64, StepError> {
         let seq = self.state(stream)?.last + 1;
         let ns = message.ns;
         let bytes = message.size();
+        // The new entry joins the stored ones of its block, so they are read before the first change.
         if seq % INDEX_BLOCK != 0 {
             self.cache.block(stream, seq)?;
         }
@@ -67,21 +70,24 @@ impl Keeper {
         state.last = seq;
         state.last_ns = ns;
         state.messages += 1;
-        state.bytes = state.bytes + bytes;
+        state.bytes += bytes;
         let tenant = &mut self.catalog.tenant;
         tenant.messages += 1;
-        tenant.bytes = tenant.bytes + bytes;
-        self.cache.put(Key::new(Kind::Message, stream, seq, 0), Some(message.encode()));
+        tenant.bytes += bytes;
+
+        self.cache.put(stream.key(Kind::Message, seq, 0), Some(message.encode()));
         self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
         for consumer in self.catalog.consumers_of_mut(stream) {
             self.cache.visit(1 + consumer.filters.len());
             if seq > consumer.position.looked && matches(&consumer.filters, &message.subject) {
                 consumer.position_mut(&mut self.cache).pending += 1;
                 if !consumer.pulls.queue.is_empty() {
-                    self.agenda.wake(consumer.place, self.now);
+                    self.agenda.wake(Owner::Consumer(consumer.id), self.now);
                 }
             }
         }
+
+        // The next steps delete the message if no consumer wants it, and older ones if the stream is over a limit.
         if self.catalog.stream(stream)?.row.config.retention == Retention::Interest {
             self.check_from(stream, seq)?;
         }
@@ -90,15 +96,15 @@ impl Keeper {
     }
 
     /// Stores a copy of a message that no operation has paid for.
-    pub(super) fn append_copy(&mut self, stream: u32, message: &Stored) -> Result<(), Stop> {
+    pub(super) fn append_copy(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
         self.cache.cost += message.size();
         self.append(stream, message, Entry::default()).map(drop)
     }
 
     /// Writes an index entry, and the row of its schedule.
-    pub(super) fn index(&mut self, stream: u32, entry: Entry) -> Result<(), ApiError> {
+    pub(super) fn index(&mut self, stream: StreamId, entry: Entry) -> Result<(), ApiError> {
         if entry.due_ns != 0 {
-            self.cache.put(Key::new(Kind::Schedule, stream, entry.due_ns, entry.seq), Some(vec![0]));
+            self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), Some(vec![0]));
             lower(&mut self.state_mut(stream)?.schedule_ns, entry.due_ns);
         }
         self.cache.put_entry(stream, entry.seq, Some(entry));
@@ -106,8 +112,9 @@ impl Keeper {
     }
 
     /// Reads all rows that [`Self::remove`] needs. A step calls this first if it makes other changes before the removal.
-    pub(super) fn prepare_removal(&self, stream: u32, seq: u64) -> Result<Option<Entry>, Stop> {
-        let (state, Some(entry)) = (self.state(stream)?, self.entry(stream, seq)?) else { return Ok(None) };
+    pub(super) fn prepare_removal(&self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError> {
+        let state = self.state(stream)?;
+        let Some(entry) = self.entry(stream, seq)? else { return Ok(None) };
         if seq == state.first {
             self.entries(stream, seq + 1)?;
         }
@@ -118,18 +125,21 @@ impl Keeper {
     }
 
     /// Deletes a message, for all consumers too. Returns false if there is no such message.
-    pub(super) fn remove(&mut self, stream: u32, seq: u64) -> Result<bool, Stop> {
-        let (mut state, Some(entry)) = (self.state(stream)?, self.prepare_removal(stream, seq)?) else {
-            return Ok(false);
-        };
+    pub(super) fn remove(&mut self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
+        let mut state = self.state(stream)?;
+        let Some(entry) = self.prepare_removal(stream, seq)? else { return Ok(false) };
         if seq == state.first {
             let next = self.entries(stream, seq + 1)?.first();
-            (state.first, state.first_ns) = next.map_or((state.last + 1, 0), |next| (next.seq, next.ns));
+            state.first = next.map_or(state.last + 1, |next| next.seq);
+            state.first_ns = next.map_or(0, |next| next.ns);
         }
-        *self.state_mut(stream)? = StateRow { messages: state.messages - 1, bytes: state.bytes - entry.bytes, ..state };
+        state.messages -= 1;
+        state.bytes -= entry.bytes;
+        *self.state_mut(stream)? = state;
+
         let tenant = &mut self.catalog.tenant;
         tenant.messages -= 1;
-        tenant.bytes = tenant.bytes - entry.bytes;
+        tenant.bytes -= entry.bytes;
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
         if seq < spared.end {
             spared.messages -= 1;
@@ -139,6 +149,8 @@ impl Keeper {
             self.unrecord(stream, &entry)?;
         }
         self.erase(stream, &entry);
+
+        // Long requests have counted messages in earlier steps, and their counts must stay exact.
         for count in self.aside.counts() {
             self.cache.visit(1);
             count.note_removed(stream, &entry);
@@ -149,40 +161,42 @@ impl Keeper {
                 consumer.position_mut(&mut self.cache).pending -= 1;
             } else if consumer.open().contains_key(&seq) {
                 consumer.set(seq, None, &mut self.cache);
-                self.agenda.wake(consumer.place, self.now);
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
             }
         }
         Ok(true)
     }
 
     /// Deletes the rows of a message.
-    pub(super) fn erase(&mut self, stream: u32, entry: &Entry) {
+    pub(super) fn erase(&mut self, stream: StreamId, entry: &Entry) {
         self.cache.cost += entry.bytes / READ_BYTES_PER_COST;
         self.cache.put_entry(stream, entry.seq, None);
-        self.cache.put(Key::new(Kind::Message, stream, entry.seq, 0), None);
+        self.cache.put(stream.key(Kind::Message, entry.seq, 0), None);
         if entry.due_ns != 0 {
-            self.cache.put(Key::new(Kind::Schedule, stream, entry.due_ns, entry.seq), None);
+            self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), None);
         }
     }
 
     /// Deletes all messages at once. Later steps delete their rows. Rows of subjects do not change.
-    pub(super) fn remove_all(&mut self, stream: u32) -> Result<(), ApiError> {
+    pub(super) fn remove_all(&mut self, stream: StreamId) -> Result<(), ApiError> {
         let state = self.state_mut(stream)?;
         let old = *state;
         *state = StateRow { first: old.last + 1, first_ns: 0, messages: 0, bytes: 0, ..old };
         lower(&mut state.unswept, old.first);
         self.catalog.stream_mut(stream)?.spared = Spared::default();
         let tenant = &mut self.catalog.tenant;
-        tenant.messages = tenant.messages - old.messages;
-        tenant.bytes = tenant.bytes - old.bytes;
+        tenant.messages -= old.messages;
+        tenant.bytes -= old.bytes;
+
         for consumer in self.catalog.consumers_of_mut(stream) {
+            // A consumer with a start sequence can be ahead of its stream, and must stay there.
             consumer.restart(old.last.max(consumer.position.looked), 0, &mut self.cache);
-            self.agenda.wake(consumer.place, self.now);
+            self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         }
         for count in self.aside.counts() {
             count.note_cleared(stream);
         }
-        self.agenda.wake((stream, 0), self.now);
+        self.agenda.wake(Owner::Stream(stream), self.now);
         Ok(())
     }
 }

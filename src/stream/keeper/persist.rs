@@ -10,7 +10,7 @@ use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Stream;
 use super::consumer::Consumer;
 use super::pull::{MOVED, Pulls};
-use super::{Answer, Keeper, Place, STEP_COST, Target};
+use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, StreamId, Target};
 use crate::Now;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
@@ -24,7 +24,7 @@ const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
 pub(super) struct Opening {
     pub(super) rest: KeyRange,
     /// Pulls that have waited since before a failed commit.
-    pulls: BTreeMap<Place, Pulls>,
+    pulls: BTreeMap<ConsumerId, Pulls>,
 }
 
 impl Default for Opening {
@@ -52,12 +52,17 @@ impl Keeper {
             }
             result => result?,
         };
-        self.cache.cost += rows.iter().map(|row| STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST).sum::<u64>();
+        for row in &rows {
+            self.cache.cost += STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST;
+        }
+
+        // `step` asks for the rows of a rebuild before any others, so these are its rows.
         if !self.rebuilds.is_empty() {
             self.rebuild(Some(Rows { rows, rest }));
             return Ok(());
         }
         if self.is_open() {
+            // The cache must not take the unread rest of the range for empty.
             let read = KeyRange::new(asked.start, rest.first().map_or(asked.end, |rest| rest.start));
             for key in self.cache.give(read, rows) {
                 self.note_damaged(key);
@@ -75,11 +80,13 @@ impl Keeper {
     }
 
     fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
-        let place = || Some((key.stream, u32::try_from(key.a).ok()?));
+        // Rows come in the order of their keys, so a stream or consumer is loaded before the rows that belong to it.
+        let stream = StreamId::of(*key);
         match key.kind {
             Kind::Tenant => {
                 self.catalog.tenant = TenantRow::decode(value)?;
                 let ns = self.catalog.tenant.clock_ns;
+                // The wall clock may have gone back while the home was down. Stored times must not lie in the future.
                 if ns > self.clock.ns {
                     self.clock = Clock::restore(ns, Now { time: self.now, unix_ns: ns });
                 }
@@ -91,19 +98,24 @@ impl Keeper {
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
                 let filters = filters.collect::<Option<Vec<_>>>()?.as_slice().into();
                 let row = row.clone();
-                self.catalog.insert_stream(key.stream, Stream::new(row, filters, StateRow::default()));
-                self.agenda.unsettle(key.stream, 0);
+                self.catalog.insert_stream(stream, Stream::new(row, filters, StateRow::default()));
+                // The state may have unfinished work, and the stream has no entry in the agenda yet.
+                self.agenda.unsettle(stream, 0);
             }
             Kind::Consumer => {
                 let row: ConsumerRow = serde_json::from_slice(value).ok()?;
                 let filters = row.config.filters().ok()?;
-                self.catalog.insert_consumer(Consumer::new(place()?, row, filters, self.now));
-                self.agenda.wake(place()?, self.now);
+                let id = ConsumerId::of(*key)?;
+                self.catalog.insert_consumer(Consumer::new(id, row, filters, self.now));
+                self.agenda.wake(Owner::Consumer(id), self.now);
             }
-            Kind::State => self.catalog.streams.get_mut(&key.stream)?.state = StateRow::decode(value)?,
-            Kind::Position => self.catalog.consumers.get_mut(&place()?)?.position = PositionRow::decode(value)?,
+            Kind::State => self.catalog.streams.get_mut(&stream)?.state = StateRow::decode(value)?,
+            Kind::Position => {
+                let consumer = self.catalog.consumers.get_mut(&ConsumerId::of(*key)?)?;
+                consumer.position = PositionRow::decode(value)?;
+            }
             Kind::Open => {
-                let consumer = self.catalog.consumers.get_mut(&place()?)?;
+                let consumer = self.catalog.consumers.get_mut(&ConsumerId::of(*key)?)?;
                 for (seq, open) in decode_open(value, &self.clock, |count| consumer.lease_end(count, self.now))? {
                     consumer.replace(seq, Some(open));
                 }
@@ -121,9 +133,11 @@ impl Keeper {
             consumer.late_floor = self.catalog.tenant.delivery;
         }
         self.output.filters_changed = true;
-        for (place, pulls) in self.opening.take().unwrap_or_default().pulls {
-            match self.catalog.consumer_mut(place) {
+
+        for (id, pulls) in self.opening.take().unwrap_or_default().pulls {
+            match self.catalog.consumer_mut(id) {
                 Ok(consumer) => consumer.pulls = pulls,
+                // The consumer was created by the commit that has failed, or the rows were replaced.
                 Err(_) => self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(MOVED))),
             }
         }
@@ -137,19 +151,23 @@ impl Keeper {
     pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
         self.catalog.tenant.clock_ns = self.rescheduling.stored_ns(self.clock.ns);
         self.cache.touch(TENANT_KEY);
+
         let mut deleted = self.cache.take_cleared();
         let mut written = Vec::new();
         for key in self.cache.begin_commit() {
             if let Some(value) = self.value(key) {
                 // The step that stored a message has paid for it. The size of other rows is known only now.
-                self.cache.cost += if key.kind == Kind::Message { 0 } else { value.len() as u64 };
+                if key.kind != Kind::Message {
+                    self.cache.cost += value.len() as u64;
+                }
                 written.push(Row { key, value });
                 continue;
             }
+            // No key lies between two messages in sequence, so their deletions join into one range.
             let end = if key.kind == Kind::Message { Key { a: key.a + 1, ..key } } else { key.next() };
-            match deleted.last_mut().filter(|last| last.end == key) {
-                Some(last) => last.end = end,
-                None => deleted.push(KeyRange::new(key, end)),
+            match deleted.last_mut() {
+                Some(last) if last.end == key => last.end = end,
+                _ => deleted.push(KeyRange::new(key, end)),
             }
         }
         (deleted, written)
@@ -157,8 +175,8 @@ impl Keeper {
 
     /// Returns the present value of a row, or `None` if it is deleted.
     fn value(&self, key: Key) -> Option<Bytes> {
-        let stream = || self.catalog.streams.get(&key.stream);
-        let consumer = || self.catalog.consumers.get(&(key.stream, u32::try_from(key.a).ok()?));
+        let stream = || self.catalog.streams.get(&StreamId::of(key));
+        let consumer = || self.catalog.consumers.get(&ConsumerId::of(key)?);
         let value = match key.kind {
             Kind::Tenant => self.catalog.tenant.encode(),
             Kind::Stream => serde_json::to_vec(&stream()?.row).ok()?,
@@ -171,6 +189,7 @@ impl Keeper {
             Kind::Ids => self.ids.encode(key)?,
             _ => return self.cache.encoded(key),
         };
+        // A block without open messages has no row.
         (!value.is_empty()).then(|| value.into())
     }
 
@@ -191,17 +210,25 @@ impl Keeper {
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
         self.lost = old.lost;
+
+        // The answers for the next commit are lost, too.
         let mut ended = BTreeSet::new();
-        for answer in lost.into_iter().chain(old.output.answers).filter(|answer| answer.is_delivery) {
-            if let Target::Requester { to, .. } = answer.target {
+        for answer in lost.into_iter().chain(old.output.answers) {
+            if answer.is_delivery
+                && let Target::Requester { to, .. } = answer.target
+            {
                 ended.insert(to);
             }
         }
-        let of_consumers = old.catalog.consumers.into_iter().map(|(place, consumer)| (place, consumer.pulls));
-        let mut pulls = old.opening.map_or_else(|| of_consumers.collect(), |opening| opening.pulls);
+
+        let mut pulls = match old.opening {
+            // The keeper has not opened since the last reset, so no consumer has got its pulls back.
+            Some(opening) => opening.pulls,
+            None => old.catalog.consumers.into_iter().map(|(id, consumer)| (id, consumer.pulls)).collect(),
+        };
         for pulls in pulls.values_mut() {
             pulls.queue.retain(|pull| !ended.contains(&pull.to));
-            pulls.wakes_at = Some(Time::default());
+            pulls.wakes_at = Some(Time::IMMEDIATELY);
         }
         self.opening.get_or_insert_default().pulls = pulls;
         ended.into_iter().map(|to| Answer::status(to, MOVED)).collect()

@@ -10,7 +10,7 @@ use super::dead::DEAD_SUBJECT;
 use super::headers::{raw_value, without_status};
 use super::ids::Id;
 use super::room::Allowance;
-use super::{Answer, Keeper, Operation, Stop};
+use super::{Answer, Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::config::{Discard, literal};
 use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
@@ -37,104 +37,128 @@ struct Confirmation<'s> {
     duplicate: bool,
 }
 
+/// Earlier messages that a publish replaces, from the header `Nats-Rollup`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rollup {
+    Subject,
+    All,
+}
+
 impl Keeper {
     /// Stores a message, or refuses it. Messages that no stream stores get no answer: they may be requests for other subscribers.
-    pub(super) fn publish(&mut self, operation: &Operation) -> Result<(), Stop> {
-        let Some(stream) = self.route(&operation.subject) else { return Ok(()) };
-        let result = self.store(stream, operation);
-        if matches!(result, Err(Stop::More)) {
+    pub(super) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
+        let Some(stream) = self.stream_for(&operation.subject) else { return Ok(Progress::Done(())) };
+        let progress = self.store(stream, operation)?;
+        if progress == Progress::More {
             let job = self.job();
             job.publishes_to.get_or_insert(stream);
+            // A condition that rests on a search holds only while nothing else changes the stream.
             job.may_step_aside = !job.has_searched();
         }
-        result
+        Ok(progress)
     }
 
-    fn store(&mut self, stream: u32, operation: &Operation) -> Result<(), Stop> {
+    fn store(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress, StepError> {
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
             // A full subject changes the answer, so its row must be complete.
-            self.settle(stream)?;
+            done!(self.settle(stream)?);
         }
+
+        // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made false.
         let ns = self.clock.ns;
         let id = raw_value(&operation.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
         if let Some(hash) = id {
             let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-            if let Some(first) = self.ids.find(stream, hash).filter(|first| ns - self.clock.past(first.ns) < window_ns)
+            if let Some(first) = self.ids.find(stream, hash)
+                && ns - self.clock.past(first.ns) < window_ns
             {
-                return self.confirm(stream, first.seq, true, operation);
+                self.confirm(stream, first.seq, true, operation)?;
+                return Ok(Progress::Done(()));
             }
             self.check_memory(0)?;
         }
-        self.check_sequences(stream, &headers, &operation.subject)?;
+        done!(self.check_sequences(stream, &headers, &operation.subject)?);
         let due_ns = self.check_schedule(stream, &headers, operation)?;
-        let cancelled = self.check_cancellation(stream, &headers, operation)?;
+        let cancelled = done!(self.check_cancellation(stream, &headers, operation)?);
         self.check_last_id(stream, operation)?;
         let rollup = self.check_rollup(stream, &headers, operation)?;
-        let is_rollup = rollup == Some("sub") || due_ns != 0;
-        let subject = Arc::clone(&operation.subject);
-        let payload = operation.payload.clone();
-        let message = Stored { subject, ns, headers: without_status(&operation.headers), payload };
-        let allowance = Allowance { is_rollup: is_rollup || rollup.is_some(), ..Allowance::default() };
+
+        // A subject has at most one schedule, so a new one replaces the earlier messages.
+        let replaces_subject = rollup == Some(Rollup::Subject) || due_ns != 0;
+        let message = Stored {
+            subject: Arc::clone(&operation.subject),
+            ns,
+            headers: without_status(&operation.headers),
+            payload: operation.payload.clone(),
+        };
+        let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..Allowance::default() };
         match self.check_room(stream, &message, allowance) {
-            Err(Stop::Refused(error)) if error == ApiError::resource_limits() => {
+            Err(StepError::Refused(error)) if error == ApiError::resource_limits() => {
                 return Err(self.quota_refusal(&*operation.rights, stream).into());
             }
             result => result?,
         }
+
         if let Some(seq) = cancelled {
             // The step must not miss the block of the new message after the removal.
             self.cache.block(stream, self.state(stream)?.last)?;
             self.remove(stream, seq)?;
         }
-        let seq = self.append(stream, &message, Entry { is_rollup, due_ns, ..Entry::default() })?;
-        if is_rollup {
+        let seq = self.append(stream, &message, Entry { is_rollup: replaces_subject, due_ns, ..Entry::default() })?;
+        // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
+        if replaces_subject {
             let state = self.state_mut(stream)?;
             state.unrecorded = state.unrecorded.max(state.first);
-        } else if rollup == Some("all") {
+        } else if rollup == Some(Rollup::All) {
             self.state_mut(stream)?.rollup = seq;
         }
         if let Some(hash) = id {
-            self.cache.touch(self.ids.add(stream, Id { seq, ns, hash }));
+            let row = self.ids.add(stream, Id { seq, ns, hash });
+            self.cache.touch(row);
         }
         self.catalog.tenant.published += 1;
-        self.confirm(stream, seq, false, operation)
+        self.confirm(stream, seq, false, operation)?;
+        Ok(Progress::Done(()))
     }
 
     /// Returns the stream that stores a subject.
-    pub(super) fn route(&mut self, subject: &str) -> Option<u32> {
-        let (stream, compared) = self.catalog.route(RawName::parse(subject.as_bytes()).ok()?);
-        self.cache.visit(compared);
-        stream
+    pub(super) fn stream_for(&mut self, subject: &str) -> Option<StreamId> {
+        let lookup = self.catalog.look_up(RawName::parse(subject.as_bytes()).ok()?);
+        self.cache.visit(lookup.compared);
+        lookup.stream
     }
 
-    fn confirm(&mut self, stream: u32, seq: u64, duplicate: bool, operation: &Operation) -> Result<(), Stop> {
+    fn confirm(&mut self, stream: StreamId, seq: u64, duplicate: bool, operation: &Operation) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        if let Some(to) = operation.reply.clone().filter(|_| !config.no_ack) {
+        if !config.no_ack
+            && let Some(to) = operation.reply.clone()
+        {
             let answer = serde_json::to_vec(&Confirmation { stream: &config.name, seq, duplicate });
             self.output.answers.push(Answer::plain(to, answer.unwrap_or_default()));
         }
         Ok(())
     }
 
-    fn check_headers(&self, stream: u32, headers: &Headers, operation: &Operation) -> Result<(), ApiError> {
+    fn check_headers(&self, stream: StreamId, headers: &Headers, operation: &Operation) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
         if config.sealed {
             return Err(ApiError::sealed());
         }
         for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
-            return Err(match name {
-                "Nats-TTL" | "Nats-Schedule-TTL" => ApiError::no_ttl(),
-                "Nats-Expected-Stream" if value != config.name => ApiError::other_stream(),
+            match name {
+                "Nats-TTL" | "Nats-Schedule-TTL" => return Err(ApiError::no_ttl()),
+                "Nats-Expected-Stream" if value != config.name => return Err(ApiError::other_stream()),
                 _ if REQUESTS.iter().any(|start| name.starts_with(start)) && !SUPPORTED.contains(&name) => {
-                    ApiError::unsupported_header(name)
+                    return Err(ApiError::unsupported_header(name));
                 }
-                _ => continue,
-            });
+                _ => {}
+            }
         }
+
         // A redrive would publish a forged dead letter with the rights of another agent.
         match headers.value(DEAD_SUBJECT).and_then(literal) {
             Some(subject) if !operation.rights.may_write(subject) => Err(ApiError::not_permitted()),
@@ -143,28 +167,31 @@ impl Keeper {
     }
 
     /// Returns the value of `Nats-Rollup`, if the publish has one and may have it.
-    fn check_rollup<'h>(
+    fn check_rollup(
         &self,
-        stream: u32,
-        headers: &'h Headers,
+        stream: StreamId,
+        headers: &Headers,
         operation: &Operation,
-    ) -> Result<Option<&'h str>, ApiError> {
+    ) -> Result<Option<Rollup>, ApiError> {
         let is_allowed = self.catalog.stream(stream)?.row.config.allow_rollup_hdrs;
         match value(headers, "Nats-Rollup") {
-            Some(rollup) if !is_allowed || !["sub", "all"].contains(&rollup) => Err(ApiError::no_rollup()),
-            // A grant to write some subjects is no right to delete the other subjects.
-            Some("all") if !operation.rights.is_own() => Err(ApiError::not_permitted()),
-            rollup => Ok(rollup),
+            None => Ok(None),
+            Some("sub") if is_allowed => Ok(Some(Rollup::Subject)),
+            Some("all") if is_allowed => {
+                // A grant to write some subjects is no right to delete the other subjects.
+                if operation.rights.is_own() { Ok(Some(Rollup::All)) } else { Err(ApiError::not_permitted()) }
+            }
+            Some(_) => Err(ApiError::no_rollup()),
         }
     }
 
     /// Checks the publisher's expectations about the last sequences of a subject and of the stream.
-    fn check_sequences(&mut self, stream: u32, headers: &Headers, subject: &str) -> Result<(), Stop> {
+    fn check_sequences(&mut self, stream: StreamId, headers: &Headers, subject: &str) -> Result<Progress, StepError> {
         let number =
             |name| value(headers, name).map(str::parse::<u64>).transpose().map_err(|_| ApiError::bad_request());
         let other = value(headers, "Nats-Expected-Last-Subject-Sequence-Subject");
         if let Some(expected) = number("Nats-Expected-Last-Subject-Sequence")? {
-            let last = self.last_of(stream, other.unwrap_or(subject), true)?.unwrap_or(0);
+            let last = done!(self.last_of(stream, other.unwrap_or(subject), true)?).unwrap_or(0);
             if last != expected {
                 return Err(ApiError::wrong_last_sequence(last).into());
             }
@@ -175,19 +202,22 @@ impl Keeper {
         if number("Nats-Expected-Last-Sequence")?.is_some_and(|expected| expected != last) {
             return Err(ApiError::wrong_last_sequence(last).into());
         }
-        Ok(())
+        Ok(Progress::Done(()))
     }
 
     /// Checks the publisher's expectation about the id of the last message.
-    fn check_last_id(&mut self, stream: u32, operation: &Operation) -> Result<(), Stop> {
+    fn check_last_id(&mut self, stream: StreamId, operation: &Operation) -> Result<(), StepError> {
         let Some(expected) = raw_value(&operation.headers, "Nats-Expected-Last-Msg-Id") else { return Ok(()) };
         let last = self.state(stream)?.last;
         if self.ids.find(stream, self.catalog.hash(expected)).is_some_and(|id| id.seq == last) {
             return Ok(());
         }
-        let message = self.entry(stream, last)?.is_some().then(|| self.message(stream, last, 1)).transpose()?;
-        if message.is_some_and(|message| raw_value(&message.headers, "Nats-Msg-Id") == Some(expected)) {
-            return Ok(());
+        // The id may have left the duplicate window while its message is still stored.
+        if self.entry(stream, last)?.is_some() {
+            let message = self.message(stream, last, 1)?;
+            if raw_value(&message.headers, "Nats-Msg-Id") == Some(expected) {
+                return Ok(());
+            }
         }
         Err(ApiError::wrong_last_id(&String::from_utf8_lossy(expected)).into())
     }

@@ -9,10 +9,11 @@ use glocal_core::limits::{HEARTBEAT_MS_MIN, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
 
+use super::api::check_api_level;
 use super::headers::raw_value;
 use super::search::check_filters;
-use super::streams::check_api_level;
-use super::{Address, Answer, Keeper, Operation, Output, Place, Rights, Stop};
+use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
+use crate::clock::earliest;
 use crate::config::{ConsumerConfig, read_json};
 use crate::error::ApiError;
 use crate::rows::PositionRow;
@@ -63,16 +64,39 @@ pub(super) struct Pull {
     expires: Option<Time>,
     no_wait: bool,
     is_served: bool,
-    /// Time between heartbeats in microseconds, and the time of the next one.
-    heartbeat: Option<(u64, Time)>,
+    heartbeat: Option<Heartbeat>,
+}
+
+/// Status messages that tell an idle client that its pull still waits.
+#[derive(Clone, Copy, Debug)]
+struct Heartbeat {
+    period_micros: u64,
+    next: Time,
+}
+
+impl Heartbeat {
+    /// Returns heartbeats with the period of a request, but not more often than the home allows.
+    fn new(period_ns: u64, now: Time) -> Self {
+        let period_micros = (period_ns / 1000).max(HEARTBEAT_MS_MIN * 1000);
+        Self { period_micros, next: now.plus_micros(period_micros) }
+    }
+
+    const fn restart(&mut self, now: Time) {
+        self.next = now.plus_micros(self.period_micros);
+    }
 }
 
 impl Keeper {
     /// Handles a request `CONSUMER.MSG.NEXT`.
-    pub(super) fn pull_by_name(&mut self, stream: &str, consumer: &str, operation: &Operation) -> Result<(), Stop> {
+    pub(super) fn pull_by_name(
+        &mut self,
+        stream: &str,
+        consumer: &str,
+        operation: &Operation,
+    ) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
-        let refusal = match self.catalog.place(stream, consumer) {
-            Ok(place) if check_api_level(operation).is_ok() => return self.pull(place, operation, &operation.payload),
+        let refusal = match self.catalog.consumer_id(stream, consumer) {
+            Ok(id) if check_api_level(operation).is_ok() => return self.pull(id, operation, &operation.payload),
             Ok(_) => Answer::status(to, API_LEVEL),
             Err(_) => Answer::no_responders(to, &operation.subject),
         };
@@ -81,28 +105,36 @@ impl Keeper {
     }
 
     /// Adds a pull to those that wait at a consumer.
-    pub(super) fn pull(&mut self, place: Place, operation: &Operation, body: &[u8]) -> Result<(), Stop> {
+    pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
-        let may_read = self.check_reader(place, operation).map_err(|_| FORBIDDEN.to_owned());
+        if self.check_reader(id, operation).is_err() {
+            self.output.answers.push(Answer::status(to, FORBIDDEN));
+            return Ok(());
+        }
         let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
-        let consumer = self.catalog.consumer_mut(place)?;
+        let consumer = self.catalog.consumer_mut(id)?;
         let now = self.now;
-        let request = match may_read.and_then(|()| Request::read(body, &consumer.row.config)) {
+        let request = match Request::read(body, &consumer.row.config) {
             Ok(request) => request,
             Err(status) => {
                 self.output.answers.push(Answer::status(to, &status));
                 return Ok(());
             }
         };
+
         let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
-        let heartbeat = positive(request.idle_heartbeat).map(|ns| (ns / 1000).max(HEARTBEAT_MS_MIN * 1000));
+        let heartbeat = positive(request.idle_heartbeat).map(|ns| Heartbeat::new(ns, now));
         let pulls = &mut consumer.pulls;
         // Each consumer may have one pull. Otherwise open messages that fill the memory could never be finished.
         let max = if is_crowded { 1 } else { consumer.row.config.max_waiting.unsigned_abs() };
         if pulls.queue.len() as u64 >= max {
-            self.output.answers.extend(heartbeat.is_none().then(|| Answer::status(to, "409 Exceeded MaxWaiting")));
+            // A client with heartbeats notices their absence. After a status, it would pull again at once.
+            if heartbeat.is_none() {
+                self.output.answers.push(Answer::status(to, "409 Exceeded MaxWaiting"));
+            }
             return Ok(());
         }
+
         let pull = Pull {
             to,
             rights: Arc::clone(&operation.rights),
@@ -112,20 +144,20 @@ impl Keeper {
             expires: positive(request.expires).map(|ns| now.plus_micros(ns / 1000)),
             no_wait: request.no_wait,
             is_served: false,
-            heartbeat: heartbeat.map(|micros| (micros, now.plus_micros(micros))),
+            heartbeat,
         };
-        pulls.wakes_at = pulls.wakes_at.into_iter().chain(pull.wakes_at()).min();
+        pulls.wakes_at = earliest(pulls.wakes_at, pull.wakes_at());
         pulls.has_no_wait |= pull.no_wait;
         pulls.queue.push_back(pull);
-        self.catalog.recount(place);
-        self.agenda.wake(place, now);
+        self.catalog.recount(id);
+        self.agenda.wake(Owner::Consumer(id), now);
         Ok(())
     }
 
     /// Checks that the sender may read all messages of a consumer.
-    pub(super) fn check_reader(&mut self, place: Place, operation: &Operation) -> Result<(), ApiError> {
-        let stream = self.catalog.stream(place.0)?;
-        let consumer = self.catalog.consumer(place)?;
+    pub(super) fn check_reader(&mut self, id: ConsumerId, operation: &Operation) -> Result<(), ApiError> {
+        let stream = self.catalog.stream(id.stream)?;
+        let consumer = self.catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
         self.cache.visit(4 * filters.len());
         check_filters(&*operation.rights, filters)
@@ -142,23 +174,29 @@ impl Request {
     /// Reads a request: nothing, a number of messages, or an object. The error is the status for the client.
     fn read(body: &[u8], config: &ConsumerConfig) -> Result<Self, String> {
         let number = std::str::from_utf8(body.trim_ascii()).ok().and_then(|text| text.parse().ok());
-        let request = number.map_or_else(|| read_json(body), |batch| Ok(Self { batch, ..Self::default() }));
-        let request = request.map_err(|_| "400 Bad Request")?;
+        let request = match number {
+            Some(batch) => Self { batch, ..Self::default() },
+            None => read_json(body).map_err(|_| "400 Bad Request")?,
+        };
+        if request.idle_heartbeat > request.expires.max(0) / 2 {
+            return Err("400 Bad Request - heartbeat value too large".to_owned());
+        }
+        if request.min_pending != 0 || request.min_ack_pending != 0 || !request.id.is_empty() {
+            return Err("400 Bad Request - priority groups are not supported".to_owned());
+        }
+
         let exceeds = |value, max| max > 0 && value > max;
-        Err(if request.idle_heartbeat > request.expires.max(0) / 2 {
-            "400 Bad Request - heartbeat value too large".to_owned()
-        } else if request.min_pending != 0 || request.min_ack_pending != 0 || !request.id.is_empty() {
-            "400 Bad Request - priority groups are not supported".to_owned()
-        } else if exceeds(request.batch, config.max_batch) {
-            format!("409 Exceeded MaxRequestBatch of {}", config.max_batch)
-        } else if exceeds(request.expires, config.max_expires) {
+        if exceeds(request.batch, config.max_batch) {
+            return Err(format!("409 Exceeded MaxRequestBatch of {}", config.max_batch));
+        }
+        if exceeds(request.expires, config.max_expires) {
             let longest = std::time::Duration::from_nanos(config.max_expires.unsigned_abs());
-            format!("409 Exceeded MaxRequestExpires of {longest:?}")
-        } else if exceeds(request.max_bytes, config.max_bytes) {
-            format!("409 Exceeded MaxRequestMaxBytes of {}", config.max_bytes)
-        } else {
-            return Ok(request);
-        })
+            return Err(format!("409 Exceeded MaxRequestExpires of {longest:?}"));
+        }
+        if exceeds(request.max_bytes, config.max_bytes) {
+            return Err(format!("409 Exceeded MaxRequestMaxBytes of {}", config.max_bytes));
+        }
+        Ok(request)
     }
 }
 
@@ -174,8 +212,10 @@ impl Pulls {
                 output.answers.push(pull.end(TIMEOUT));
                 return false;
             }
-            if let Some((every, next)) = pull.heartbeat.as_mut().filter(|(_, next)| *next <= now) {
-                *next = now.plus_micros(*every);
+            if let Some(heartbeat) = &mut pull.heartbeat
+                && heartbeat.next <= now
+            {
+                heartbeat.restart(now);
                 let PositionRow { delivery, delivered, .. } = position;
                 let status =
                     format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
@@ -189,14 +229,18 @@ impl Pulls {
 
     /// Ends the pulls with `no_wait`, because there is no message. Returns the number of visited pulls.
     pub(super) fn end_no_wait(&mut self, output: &mut Output) -> usize {
-        if !std::mem::take(&mut self.has_no_wait) {
+        if !self.has_no_wait {
             return 0;
         }
+        // A pull that stays can end here only after it was served, and `serve` sets the flag again.
+        self.has_no_wait = false;
         let visited = self.queue.len();
         self.queue.retain(|pull| {
             // A pull with an expiry waits for its first message.
             let ends = pull.no_wait && (pull.is_served || pull.expires.is_none());
-            output.answers.extend(ends.then(|| pull.end(if pull.is_served { TIMEOUT } else { "404 No Messages" })));
+            if ends {
+                output.answers.push(pull.end(if pull.is_served { TIMEOUT } else { "404 No Messages" }));
+            }
             !ends
         });
         visited
@@ -208,7 +252,9 @@ impl Pulls {
         pull.messages -= 1;
         pull.bytes = pull.bytes.map(|left| left - bytes);
         pull.is_served = true;
-        pull.heartbeat = pull.heartbeat.map(|(every, _)| (every, now.plus_micros(every)));
+        if let Some(heartbeat) = &mut pull.heartbeat {
+            heartbeat.restart(now);
+        }
         if pull.messages > 0 && pull.bytes != Some(0) {
             self.has_no_wait |= pull.no_wait;
             self.queue.push_back(pull);
@@ -218,7 +264,7 @@ impl Pulls {
 
 impl Pull {
     fn wakes_at(&self) -> Option<Time> {
-        self.expires.into_iter().chain(self.heartbeat.map(|(_, next)| next)).min()
+        earliest(self.expires, self.heartbeat.map(|heartbeat| heartbeat.next))
     }
 
     /// Returns the status message that ends the pull. Some statuses name the part of the request that was not filled.

@@ -4,13 +4,14 @@ use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::catalog::{Spared, matches};
+use super::catalog::matches;
+use super::job::Scope;
 use super::messages::lower;
 use super::search::optional_filter;
-use super::{Keeper, Operation, Place, Stop};
+use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::config::{Retention, limit, read_json};
 use crate::error::ApiError;
-use crate::key::{Key, Kind};
+use crate::key::Kind;
 use crate::rows::Entry;
 
 #[derive(Debug, Default, Deserialize)]
@@ -24,111 +25,130 @@ struct Deletion {
 }
 
 impl Keeper {
-    /// Makes one step of a stream's work and returns [`Stop::More`]. Without work, returns the time of the next work.
-    pub(super) fn maintain_stream(&mut self, number: u32) -> Result<Option<Time>, Stop> {
-        match self.settle(number) {
-            Err(Stop::More) => {
-                self.agenda.note_settling(number);
-                return Err(Stop::More);
+    /// Makes one step of a stream's work. When all is done, returns the time of the next work.
+    pub(super) fn maintain_stream(&mut self, stream_id: StreamId) -> Result<Progress<Option<Time>>, StepError> {
+        match self.settle(stream_id) {
+            Ok(Progress::Done(())) => self.agenda.note_settled(stream_id),
+            Ok(Progress::More) => {
+                self.agenda.note_settling(stream_id);
+                return Ok(Progress::More);
             }
-            Err(missing @ Stop::Missing(_)) => return Err(missing),
-            result => {
-                self.agenda.note_settled(number);
-                result?;
+            Err(refused @ StepError::Refused(_)) => {
+                // An unsettled stream comes before all other work, so one that cannot settle would stop its tenant.
+                self.agenda.note_settled(stream_id);
+                return Err(refused);
             }
+            Err(missing @ StepError::Missing(_)) => return Err(missing),
         }
-        self.reschedule_next(number)?;
-        let stream = self.catalog.stream(number)?;
+        done!(self.reschedule_next(stream_id)?);
+
+        let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
         let config = &stream.row.config;
         let is_deleted = stream.row.is_deleted;
-        let age_ns = self.expires_ns(number)?;
+        let age_ns = self.expires_ns(stream_id)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
-        let ids = self.ids.oldest(number).map(|(block, ns)| (block, self.clock.past(ns).saturating_add(window_ns)));
-        let schedule_ns = Some(state.schedule_ns).filter(|ns| *ns != 0 && !is_deleted && !config.sealed);
-        if age_ns.is_some_and(|ns| ns <= self.clock.ns) {
-            self.trim(number)?;
-        } else if let Some((block, _)) = ids.filter(|(_, ns)| *ns <= self.clock.ns) {
-            self.ids.remove(number, block, &mut self.cache);
+        let oldest_ids = self.ids.oldest(stream_id);
+        let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
+        let runs_schedules = state.schedule_ns != 0 && !is_deleted && !config.sealed;
+        let schedule_ns = runs_schedules.then_some(state.schedule_ns);
+
+        let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
+        if is_due(age_ns) {
+            self.trim(stream_id)?;
+        } else if let Some(block) = oldest_ids
+            && is_due(ids_ns)
+        {
+            self.ids.remove(stream_id, block.number, &mut self.cache);
         } else if state.unswept != 0 {
-            self.sweep(number)?;
-        } else if schedule_ns.is_some_and(|ns| ns <= self.clock.ns) {
-            self.run_schedule(number)?;
+            // This comes before the schedules, because purged ones have rows until they are swept.
+            self.sweep(stream_id)?;
+        } else if is_due(schedule_ns) {
+            self.run_schedule(stream_id)?;
         } else if is_deleted {
-            return self.sweep_deleted(number).map(|()| None);
+            done!(self.sweep_deleted(stream_id)?);
+            return Ok(Progress::Done(None));
         } else {
-            let next_ns = [age_ns, ids.map(|(_, ns)| ns), schedule_ns].into_iter().flatten().min();
-            return Ok(next_ns.map(|ns| self.clock.time_at(ns)));
+            let next_ns = [age_ns, ids_ns, schedule_ns].into_iter().flatten().min();
+            return Ok(Progress::Done(next_ns.map(|ns| self.clock.time_at(ns))));
         }
-        Err(Stop::More)
+        Ok(Progress::More)
     }
 
     /// Returns the time at which the next message of a stream reaches the maximum age.
-    fn expires_ns(&self, number: u32) -> Result<Option<u64>, Stop> {
-        let stream = self.catalog.stream(number)?;
+    fn expires_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
+        let stream = self.catalog.stream(stream_id)?;
         let max_age = stream.row.config.max_age;
         if max_age == 0 || stream.limited_messages() == 0 {
             return Ok(None);
         }
         let oldest_ns =
-            if stream.spared.messages == 0 { stream.state.first_ns } else { self.oldest_limited(number)?.ns };
+            if stream.spared.messages == 0 { stream.state.first_ns } else { self.oldest_limited(stream_id)?.ns };
         Ok(Some(self.clock.past(oldest_ns).saturating_add(max_age)))
     }
 
-    /// Returns [`Stop::More`] until a stream keeps all its rules, except the maximum age.
-    pub(super) fn settle(&mut self, number: u32) -> Result<(), Stop> {
-        let stream = self.catalog.stream(number)?;
+    /// Makes a stream keep all its rules, except the maximum age. Each step deletes at most one message.
+    pub(super) fn settle(&mut self, stream_id: StreamId) -> Result<Progress, StepError> {
+        let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
-        let config = &stream.row.config;
         let is_over = stream.is_over(0, 0);
-        if state.unrecorded != 0 || config.max_msgs_per_subject > 0 {
-            self.record_next(number)?;
+        // The limits of subjects come first. Their deletions may bring the stream under its own limits.
+        if state.unrecorded != 0 || stream.row.config.max_msgs_per_subject > 0 {
+            done!(self.record_next(stream_id)?);
         }
+
         if state.unchecked != 0 {
-            self.check_next(number, state.unchecked)?;
+            self.check_next(stream_id, state.unchecked)?;
         } else if state.first < state.rollup {
-            self.remove(number, state.first)?.then_some(()).ok_or_else(ApiError::damaged)?;
+            // Without this error, an index that lacks the first message would repeat the step for ever.
+            if !self.remove(stream_id, state.first)? {
+                return Err(ApiError::damaged().into());
+            }
         } else if is_over {
-            self.trim(number)?;
+            self.trim(stream_id)?;
         } else {
-            return Ok(());
+            return Ok(Progress::Done(()));
         }
-        Err(Stop::More)
+        Ok(Progress::More)
     }
 
     /// Returns the oldest message that counts for the limits of its stream.
-    fn oldest_limited(&self, stream: u32) -> Result<&Entry, Stop> {
+    fn oldest_limited(&self, stream: StreamId) -> Result<&Entry, StepError> {
         let from = self.catalog.stream(stream)?.spared.end;
         Ok(self.entries(stream, from)?.first().ok_or_else(ApiError::damaged)?)
     }
 
     /// Deletes the oldest message for a limit of its stream. A schedule is spared instead.
-    fn trim(&mut self, stream: u32) -> Result<(), Stop> {
+    fn trim(&mut self, stream: StreamId) -> Result<(), StepError> {
         let Entry { seq, bytes, due_ns, .. } = *self.oldest_limited(stream)?;
         if due_ns == 0 {
             return self.remove(stream, seq).map(drop);
         }
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
-        *spared = Spared { end: seq + 1, messages: spared.messages + 1, bytes: spared.bytes + bytes };
+        spared.end = seq + 1;
+        spared.messages += 1;
+        spared.bytes += bytes;
         Ok(())
     }
 
     /// Makes later steps check if the messages from a sequence on may stay.
-    pub(super) fn check_from(&mut self, stream: u32, seq: u64) -> Result<(), ApiError> {
+    pub(super) fn check_from(&mut self, stream: StreamId, seq: u64) -> Result<(), ApiError> {
         lower(&mut self.state_mut(stream)?.unchecked, seq);
         self.agenda.unsettle(stream, 0);
         Ok(())
     }
 
     /// Deletes the next unchecked message if no consumer needs it, or if its subject has too many.
-    fn check_next(&mut self, stream: u32, from: u64) -> Result<(), Stop> {
+    fn check_next(&mut self, stream: StreamId, from: u64) -> Result<(), StepError> {
         let entry = self.entries(stream, from)?.first().cloned();
         if let Some(entry) = &entry {
             let config = &self.catalog.stream(stream)?.row.config;
             let retention = config.retention;
-            let max = limit(config.max_msgs_per_subject);
-            let is_surplus = max.is_some() && Some(self.subject(stream, &entry.subject)?.messages) > max;
-            if is_surplus || (retention == Retention::Interest && !self.is_needed((stream, 0), entry)) {
+            let is_surplus = match limit(config.max_msgs_per_subject) {
+                Some(max) => self.subject(stream, &entry.subject)?.messages > max,
+                None => false,
+            };
+            if is_surplus || (retention == Retention::Interest && !self.is_needed(stream, None, entry)) {
                 self.remove(stream, entry.seq)?;
             }
         }
@@ -136,59 +156,70 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if a message has a schedule, or if a consumer other than `place` has not finished it.
-    fn is_needed(&mut self, place: Place, entry: &Entry) -> bool {
-        let mut others = self.catalog.consumers_of(place.0).filter(|other| other.place != place);
-        entry.due_ns != 0
-            || others.any(|other| {
-                self.cache.visit(1 + other.filters.len());
-                other.open().contains_key(&entry.seq)
-                    || (entry.seq > other.position.looked && matches(&other.filters, &entry.subject))
-            })
+    /// Returns true if a message has a schedule, or if a consumer other than `except` has not finished it.
+    fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> bool {
+        if entry.due_ns != 0 {
+            return true;
+        }
+        for other in self.catalog.consumers_of(stream).filter(|other| Some(other.id) != except) {
+            self.cache.visit(1 + other.filters.len());
+            let is_pending = || entry.seq > other.position.looked && matches(&other.filters, &entry.subject);
+            if other.open().contains_key(&entry.seq) || is_pending() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.
-    pub(super) fn prepare_finish(&mut self, place: Place, seq: u64) -> Result<bool, Stop> {
-        let retention = self.catalog.stream(place.0)?.row.config.retention;
+    pub(super) fn prepare_finish(&mut self, id: ConsumerId, seq: u64) -> Result<bool, StepError> {
+        let retention = self.catalog.stream(id.stream)?.row.config.retention;
         if retention == Retention::Limits {
             return Ok(false);
         }
-        let entry = self.prepare_removal(place.0, seq)?;
-        Ok(entry.is_some_and(|entry| retention == Retention::WorkQueue || !self.is_needed(place, &entry)))
+        let Some(entry) = self.prepare_removal(id.stream, seq)? else { return Ok(false) };
+        Ok(retention == Retention::WorkQueue || !self.is_needed(id.stream, Some(id), &entry))
     }
 
     /// Closes a message at a consumer, and deletes it if the stream's retention says so.
-    pub(super) fn finish(&mut self, place: Place, seq: u64) -> Result<(), Stop> {
-        if self.prepare_finish(place, seq)? {
-            return self.remove(place.0, seq).map(drop);
+    pub(super) fn finish(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
+        if self.prepare_finish(id, seq)? {
+            return self.remove(id.stream, seq).map(drop);
         }
-        self.set_open(place, seq, None)
+        self.set_open(id, seq, None)
     }
 
     /// Deletes the rows of one purged message.
-    fn sweep(&mut self, stream: u32) -> Result<(), Stop> {
+    fn sweep(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
-        let entry = self.cache.entries(stream, state.unswept, state.first - 1)?.first();
-        let entry = entry.filter(|entry| entry.seq < state.first).cloned().inspect(|entry| self.erase(stream, entry));
-        self.state_mut(stream)?.unswept = entry.map_or(0, |entry| entry.seq + 1);
+        let unswept = match self.cache.entries(stream, state.unswept, state.first - 1)?.first() {
+            // The last block can also have messages that were stored after the purge.
+            Some(entry) if entry.seq < state.first => {
+                let entry = entry.clone();
+                self.erase(stream, &entry);
+                entry.seq + 1
+            }
+            _ => 0,
+        };
+        self.state_mut(stream)?.unswept = unswept;
         Ok(())
     }
 
     /// Deletes the rows of subjects of a deleted stream, one in each step, and then its last rows.
-    fn sweep_deleted(&mut self, stream: u32) -> Result<(), Stop> {
-        if let Some(key) = self.cache.first_key(Key::new(Kind::Subject, stream, 0, 0))? {
+    fn sweep_deleted(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+        if let Some(key) = self.cache.first_key(stream.key(Kind::Subject, 0, 0))? {
             self.cache.put(key, None);
-            return Err(Stop::More);
+            return Ok(Progress::More);
         }
         self.catalog.remove_stream(stream)?;
-        self.cache.touch(Key::new(Kind::Stream, stream, 0, 0));
-        self.cache.touch(Key::new(Kind::State, stream, 0, 0));
-        Ok(())
+        self.cache.touch(stream.key(Kind::Stream, 0, 0));
+        self.cache.touch(stream.key(Kind::State, 0, 0));
+        Ok(Progress::Done(()))
     }
 
-    pub(super) fn delete_message(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
+    pub(super) fn delete_message(&mut self, name: &str, operation: &Operation) -> Result<Value, StepError> {
         let Deletion { seq, .. } = read_json(&operation.payload)?;
-        let stream = self.catalog.number(name)?;
+        let stream = self.catalog.stream_id(name)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_delete {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_delete() }.into());
@@ -201,45 +232,52 @@ impl Keeper {
     }
 
     /// Deletes one message in each step. Messages that are stored after the first step stay.
-    pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Value, Stop> {
+    pub(super) fn purge(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let request: Deletion = read_json(&operation.payload)?;
-        let (stream, mut last) = self.scope(name)?;
+        let Scope { stream, mut last } = self.scope(name)?;
         let filters = optional_filter(&request.filter)?;
         let state = self.state(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_purge {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_purge() }.into());
         }
+
         self.job().may_step_aside = true;
         match (request.seq, request.keep) {
+            // One step is enough if no row of a subject must change, and if no message has arrived since the request began.
             (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
-                return Ok(json!({ "success": true, "purged": self.job().done as u64 + state.messages }));
+                let purged = self.job().done as u64 + state.messages;
+                return Ok(Progress::Done(json!({ "success": true, "purged": purged })));
             }
             (0, 0) => {}
             (seq, 0) => last = last.min(seq - 1),
             // The deletions have begun, so the scope ends before the kept messages.
             (0, _) if self.job().cursor > 0 => {}
             (0, keep) => {
-                last = self.last_not_kept(stream, &filters, last, keep)?;
+                last = done!(self.last_not_kept(stream, &filters, last, keep)?);
                 let job = self.job();
-                job.scope = Some((stream, last));
+                job.scope = Some(Scope { stream, last });
                 job.count = None;
                 job.cursor = 1;
             }
             _ => return Err(ApiError::bad_request().into()),
         }
+
         let cursor = self.job().cursor;
-        let done = self.job().done;
         let entries = self.entries(stream, cursor)?;
         let found = entries.iter().find(|entry| matches(&filters, &entry.subject));
         let is_match = found.is_some();
-        let Some(seq) = found.or(entries.last()).map(|entry| entry.seq).filter(|seq| *seq <= last) else {
-            return Ok(json!({ "success": true, "purged": done }));
+        // Without a match, the step passes the whole block.
+        let seq = match found.or(entries.last()) {
+            Some(entry) if entry.seq <= last => entry.seq,
+            _ => return Ok(Progress::Done(json!({ "success": true, "purged": self.job().done }))),
         };
         self.cache.visit(entries.partition_point(|entry| entry.seq < seq));
-        self.job().done += usize::from(is_match && self.remove(stream, seq)?);
+        if is_match && self.remove(stream, seq)? {
+            self.job().done += 1;
+        }
         self.job().cursor = seq + 1;
-        Err(Stop::More)
+        Ok(Progress::More)
     }
 }

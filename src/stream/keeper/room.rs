@@ -2,7 +2,7 @@
 
 use glocal_core::name::RawName;
 
-use super::{Keeper, Rights, Stop};
+use super::{Keeper, Rights, StepError, StreamId};
 use crate::config::{Discard, limit};
 use crate::error::ApiError;
 use crate::rows::Stored;
@@ -30,8 +30,13 @@ fn exceeds(value: u64, max: i64) -> bool {
 
 impl Keeper {
     /// Checks all limits that refuse a new message.
-    pub(super) fn check_room(&self, number: u32, message: &Stored, allowance: Allowance) -> Result<(), Stop> {
-        let config = &self.catalog.stream(number)?.row.config;
+    pub(super) fn check_room(
+        &self,
+        stream_id: StreamId,
+        message: &Stored,
+        allowance: Allowance,
+    ) -> Result<(), StepError> {
+        let config = &self.catalog.stream(stream_id)?.row.config;
         let content = (message.headers.len() + message.payload.len()) as u64;
         if config.sealed {
             return Err(ApiError::sealed().into());
@@ -40,16 +45,18 @@ impl Keeper {
             return Err(ApiError::message_too_large().into());
         }
         if config.discard == Discard::New {
-            self.check_not_full(number, message, allowance)?;
+            self.check_not_full(stream_id, message, allowance)?;
         }
+        // No deletion can make room for a message that is larger than the whole stream.
         if exceeds(message.size(), config.max_bytes) {
             return Err(ApiError::bytes_full().into());
         }
+
         let used_bytes = self.catalog.tenant.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
         // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
         if used_bytes + message.size() > quota_bytes
-            && (used_bytes > quota_bytes || !self.displaces(number, message)?)
+            && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
         {
             return Err(ApiError::resource_limits().into());
         }
@@ -57,10 +64,10 @@ impl Keeper {
     }
 
     /// Checks the limits of a stream with `discard: new`. A full subject still gives up its oldest message.
-    fn check_not_full(&self, number: u32, message: &Stored, allowance: Allowance) -> Result<(), Stop> {
-        let stream = self.catalog.stream(number)?;
+    fn check_not_full(&self, stream_id: StreamId, message: &Stored, allowance: Allowance) -> Result<(), StepError> {
+        let stream = self.catalog.stream(stream_id)?;
         let config = &stream.row.config;
-        let is_subject_full = self.is_subject_full(number, &message.subject)?;
+        let is_subject_full = self.is_subject_full(stream_id, &message.subject)?;
         if is_subject_full && config.discard_new_per_subject && !allowance.is_rollup {
             return Err(ApiError::subject_full().into());
         }
@@ -71,7 +78,8 @@ impl Keeper {
             return Err(ApiError::messages_full().into());
         }
         if exceeds(stream.limited_bytes() + message.size(), config.max_bytes) {
-            let oldest = if is_subject_full { self.oldest_of(number, &message.subject)? } else { None };
+            // The stream does not grow if the subject gives up a message that is at least as large.
+            let oldest = if is_subject_full { self.oldest_of(stream_id, &message.subject)? } else { None };
             if oldest.is_none_or(|oldest| oldest.bytes < message.size()) {
                 return Err(ApiError::bytes_full().into());
             }
@@ -79,30 +87,34 @@ impl Keeper {
         Ok(())
     }
 
-    fn is_subject_full(&self, number: u32, subject: &str) -> Result<bool, Stop> {
-        let max = self.catalog.stream(number)?.row.config.max_msgs_per_subject;
-        Ok(max > 0 && exceeds(self.subject(number, subject)?.messages + 1, max))
+    fn is_subject_full(&self, stream_id: StreamId, subject: &str) -> Result<bool, StepError> {
+        let max = self.catalog.stream(stream_id)?.row.config.max_msgs_per_subject;
+        Ok(max > 0 && exceeds(self.subject(stream_id, subject)?.messages + 1, max))
     }
 
     /// Returns true if a limit of the stream deletes an older message for this one.
-    fn displaces(&self, number: u32, message: &Stored) -> Result<bool, Stop> {
-        let stream = self.catalog.stream(number)?;
-        Ok(stream.is_over(1, message.size()) || self.is_subject_full(number, &message.subject)?)
+    fn displaces(&self, stream_id: StreamId, message: &Stored) -> Result<bool, StepError> {
+        let stream = self.catalog.stream(stream_id)?;
+        Ok(stream.is_over(1, message.size()) || self.is_subject_full(stream_id, &message.subject)?)
     }
 
     /// Returns the refusal of a publish above the quota. For the tenant's own agents it names the largest stream, which
     /// is often a forgotten one of dead letters.
-    pub(super) fn quota_refusal(&mut self, rights: &dyn Rights, refused: u32) -> ApiError {
+    pub(super) fn quota_refusal(&mut self, rights: &dyn Rights, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;
         let largest = catalog.streams.iter().max_by_key(|(_, stream)| stream.state.bytes);
         self.cache.visit(catalog.streams.len());
-        let Some((&number, largest)) = largest.filter(|(_, stream)| stream.state.bytes > 0 && rights.is_own()) else {
+        let Some((&stream_id, largest)) = largest.filter(|(_, stream)| stream.state.bytes > 0 && rights.is_own())
+        else {
             return error;
         };
-        let consumers = catalog.consumers_of(refused).inspect(|_| self.cache.visit(4));
-        let mut subjects = consumers.filter_map(|one| RawName::parse(one.row.config.dead_letter()?.as_bytes()).ok());
-        let has_letters = subjects.any(|subject| catalog.route(subject).0 == Some(number));
+
+        let has_letters = catalog.consumers_of(refused).any(|consumer| {
+            self.cache.visit(4);
+            let Some(subject) = consumer.row.config.dead_letter() else { return false };
+            RawName::parse(subject.as_bytes()).is_ok_and(|subject| catalog.look_up(subject).stream == Some(stream_id))
+        });
         error.description = format!(
             "{}: the {} '{}' uses {} of {} bytes",
             error.description,

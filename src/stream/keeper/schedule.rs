@@ -11,11 +11,11 @@ use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use super::answers::rewrite;
 use super::publish::value;
 use super::room::Allowance;
-use super::{Keeper, Operation, Stop};
+use super::{Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
 use crate::error::ApiError;
-use crate::key::{Key, Kind};
+use crate::key::Kind;
 use crate::rows::{Entry, Stored};
 
 /// Beginnings of the headers that the copy does not get.
@@ -32,10 +32,10 @@ impl Keeper {
     /// Checks the schedule of a publish. Returns its first time, or 0 if the publish has no schedule.
     pub(super) fn check_schedule(
         &mut self,
-        stream: u32,
+        stream: StreamId,
         headers: &Headers,
         operation: &Operation,
-    ) -> Result<u64, Stop> {
+    ) -> Result<u64, StepError> {
         let pattern = value(headers, "Nats-Schedule");
         let target = value(headers, "Nats-Schedule-Target");
         if pattern.is_none() && target.is_none() {
@@ -45,7 +45,8 @@ impl Keeper {
             return Err(ApiError::no_schedules().into());
         }
         let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
-        let target = target.filter(|target| **target != *operation.subject && self.route(target) == Some(stream));
+        // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
+        let target = target.filter(|target| **target != *operation.subject && self.stream_for(target) == Some(stream));
         let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;
         if value(headers, "Nats-Rollup") == Some("all") {
             return Err(ApiError::schedule_rollup().into());
@@ -54,15 +55,25 @@ impl Keeper {
         if !operation.rights.is_own() || !operation.rights.may_write(target) {
             return Err(ApiError::not_permitted().into());
         }
-        let (due_ns, next_ns) = match pattern {
-            Pattern::At(ns) => (ns.max(1), None),
-            Pattern::Every(ns) => (self.clock.ns.saturating_add(ns), Some(u64::MAX)),
+
+        // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.
+        let next_ns = match pattern {
+            Pattern::At(_) => None,
+            Pattern::Every(_) => Some(u64::MAX),
         };
-        let subject = Arc::clone(&operation.subject);
-        let payload = operation.payload.clone();
-        let message = Stored { subject, ns: self.clock.ns, headers: operation.headers.clone(), payload };
+        let message = Stored {
+            subject: Arc::clone(&operation.subject),
+            ns: self.clock.ns,
+            headers: operation.headers.clone(),
+            payload: operation.payload.clone(),
+        };
         self.check_room(stream, &copy_of(message, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
-        Ok(due_ns)
+
+        Ok(match pattern {
+            // 0 would mean that there is no schedule.
+            Pattern::At(ns) => ns.max(1),
+            Pattern::Every(period_ns) => self.clock.ns.saturating_add(period_ns),
+        })
     }
 
     /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
@@ -70,12 +81,12 @@ impl Keeper {
     /// Any other use of these headers is refused: readers take them as proof that a schedule has published the message.
     pub(super) fn check_cancellation(
         &mut self,
-        stream: u32,
+        stream: StreamId,
         headers: &Headers,
         operation: &Operation,
-    ) -> Result<Option<u64>, Stop> {
+    ) -> Result<Progress<Option<u64>>, StepError> {
         let subject = match (value(headers, "Nats-Schedule-Next"), value(headers, "Nats-Scheduler")) {
-            (None, None) => return Ok(None),
+            (None, None) => return Ok(Progress::Done(None)),
             (Some("purge"), Some(subject)) if *subject != *operation.subject => literal(subject),
             _ => None,
         };
@@ -86,29 +97,31 @@ impl Keeper {
         if !operation.rights.is_own() || !operation.rights.may_write(subject) {
             return Err(ApiError::not_permitted().into());
         }
-        let Some(seq) = self.last_of(stream, subject.as_str(), true)? else { return Ok(None) };
+        let Some(seq) = done!(self.last_of(stream, subject.as_str(), true)?) else { return Ok(Progress::Done(None)) };
         let is_schedule = self.entry(stream, seq)?.is_some_and(|entry| entry.due_ns != 0);
-        if is_schedule { Ok(Some(seq)) } else { Err(ApiError::scheduler().into()) }
+        if is_schedule { Ok(Progress::Done(Some(seq))) } else { Err(ApiError::scheduler().into()) }
     }
 
     /// Publishes the first scheduled message if it is due. Otherwise notes its time.
-    pub(super) fn run_schedule(&mut self, stream: u32) -> Result<(), Stop> {
+    pub(super) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
         let ns = self.clock.ns;
-        let first = self.cache.first_key(Key::new(Kind::Schedule, stream, state.schedule_ns, 0))?;
+        let first = self.cache.first_key(stream.key(Kind::Schedule, state.schedule_ns, 0))?;
         let Some(key) = first.filter(|key| key.a <= ns) else {
             self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);
             return Ok(());
         };
+
         let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
         let message = match self.message(stream, key.b, 1) {
-            Err(Stop::Refused(_)) => {
+            Err(StepError::Refused(_)) => {
                 // A damaged schedule must not hold up the later ones. It stays as an ordinary message.
                 self.cache.put(key, None);
                 return Ok(self.index(stream, Entry { due_ns: 0, ..entry })?);
             }
             result => Stored { ns, ..result? },
         };
+
         let headers = Headers::decode(&message.headers);
         // Periods in which the home was down are skipped.
         let next_ns = period_ns(&headers).map(|period_ns| ns.saturating_add(period_ns - (ns - key.a) % period_ns));
@@ -120,14 +133,21 @@ impl Keeper {
         };
         let due_ns = match (self.check_room(stream, &copy, allowance), next_ns) {
             (Ok(()), None) => {
+                // The step must not miss the block of the copy after the removal.
                 self.cache.block(stream, state.last)?;
                 self.remove(stream, entry.seq)?;
                 return self.append_copy(stream, &copy);
             }
-            (Ok(()), Some(next_ns)) => self.append_copy(stream, &copy).map(|()| next_ns)?,
-            (Err(Stop::Refused(_)), _) => next_ns.unwrap_or(ns + STREAM_RETRY_MS * 1_000_000),
-            (Err(stop), _) => return Err(stop),
+            (Ok(()), Some(next_ns)) => {
+                self.append_copy(stream, &copy)?;
+                next_ns
+            }
+            // Without room, a repeating schedule skips this period, and a single one tries again.
+            (Err(StepError::Refused(_)), _) => next_ns.unwrap_or(ns + STREAM_RETRY_MS * 1_000_000),
+            (Err(missing), _) => return Err(missing),
         };
+
+        // The time is a part of the schedule's key, so the row moves.
         self.cache.put(key, None);
         Ok(self.index(stream, Entry { due_ns, ..entry })?)
     }

@@ -5,7 +5,7 @@
 
 use glocal_core::name::RawFilter;
 
-use super::{Keeper, Stop};
+use super::{Keeper, Progress, StepError, StreamId, done};
 use crate::config::{limit, literal};
 use crate::error::ApiError;
 use crate::key::{Key, Kind};
@@ -16,39 +16,39 @@ const NEWEST: usize = 64;
 
 impl Keeper {
     /// Returns the row of a subject. It does not count messages from [`crate::rows::StateRow::unrecorded`] on.
-    pub(super) fn subject(&self, stream: u32, subject: &str) -> Result<SubjectRow, Stop> {
+    pub(super) fn subject(&self, stream: StreamId, subject: &str) -> Result<SubjectRow, StepError> {
         let key = self.subject_key(stream, subject);
-        let value = self.cache.value(key, key.next())?;
-        Ok(value
-            .map_or(Some(SubjectRow::default()), |value| SubjectRow::decode(value))
-            .ok_or_else(ApiError::damaged)?)
+        let Some(value) = self.cache.value(key, key.next())? else { return Ok(SubjectRow::default()) };
+        Ok(SubjectRow::decode(value).ok_or_else(ApiError::damaged)?)
     }
 
-    fn subject_key(&self, stream: u32, subject: &str) -> Key {
-        let (a, b) = self.catalog.hash(subject);
-        Key::new(Kind::Subject, stream, a, b)
+    fn subject_key(&self, stream: StreamId, subject: &str) -> Key {
+        let hash = self.catalog.hash(subject);
+        stream.key(Kind::Subject, hash.high, hash.low)
     }
 
-    fn put_subject(&mut self, stream: u32, subject: &str, row: &SubjectRow) {
+    fn put_subject(&mut self, stream: StreamId, subject: &str, row: &SubjectRow) {
         self.cache.put(self.subject_key(stream, subject), (row.messages > 0).then(|| row.encode()));
     }
 
-    /// Gives a stream rows of subjects. Returns [`Stop::More`] until they count all messages.
-    pub(super) fn record_next(&mut self, stream: u32) -> Result<(), Stop> {
+    /// Gives a stream rows of subjects, and adds one message to them in each step.
+    pub(super) fn record_next(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let state = self.state(stream)?;
         if state.unrecorded > state.last {
-            return Ok(());
+            return Ok(Progress::Done(()));
         }
         let Some(entry) = self.entries(stream, state.unrecorded)?.first().cloned() else {
             self.state_mut(stream)?.unrecorded = state.last + 1;
-            return Ok(());
+            return Ok(Progress::Done(()));
         };
+
         let mut row = self.subject(stream, &entry.subject)?;
         let max =
             if entry.is_rollup { Some(1) } else { limit(self.catalog.stream(stream)?.row.config.max_msgs_per_subject) };
+        // The message is added only when it fits. So the next step finds it again, and deletes more if necessary.
         if max.is_some_and(|max| row.messages >= max) {
             self.remove_oldest(stream, &entry.subject, row)?;
-            return Err(Stop::More);
+            return Ok(Progress::More);
         }
         let state = self.state_mut(stream)?;
         state.unrecorded = entry.seq + 1;
@@ -60,32 +60,39 @@ impl Keeper {
         row.newest.push(entry.seq);
         row.newest.drain(..row.newest.len().saturating_sub(NEWEST));
         self.put_subject(stream, &entry.subject, &row);
-        Err(Stop::More)
+        Ok(Progress::More)
     }
 
     /// Deletes the oldest message of a subject, or searches one block of the index for it.
-    fn remove_oldest(&mut self, stream: u32, subject: &str, mut row: SubjectRow) -> Result<(), Stop> {
-        let oldest = row.newest.first().filter(|_| row.newest.len() as u64 == row.messages);
-        let entries = self.entries(stream, oldest.copied().unwrap_or(row.from))?;
+    fn remove_oldest(&mut self, stream: StreamId, subject: &str, mut row: SubjectRow) -> Result<(), StepError> {
+        let oldest = row.oldest();
+        let entries = self.entries(stream, oldest.unwrap_or(row.from))?;
         if let Some(entry) = entries.iter().find(|entry| *entry.subject == *subject) {
             return self.remove(stream, entry.seq).map(drop);
         }
-        row.from = entries.last().filter(|_| oldest.is_none()).ok_or_else(ApiError::damaged)?.seq + 1;
+        match entries.last() {
+            Some(last) if oldest.is_none() => row.from = last.seq + 1,
+            // The row names or counts a message that the index does not have.
+            _ => return Err(ApiError::damaged().into()),
+        }
         self.put_subject(stream, subject, &row);
         Ok(())
     }
 
     /// Returns the oldest message of a subject, if one block of the index is enough to find it.
-    pub(super) fn oldest_of(&self, stream: u32, subject: &str) -> Result<Option<&Entry>, Stop> {
+    pub(super) fn oldest_of(&self, stream: StreamId, subject: &str) -> Result<Option<&Entry>, StepError> {
         let row = self.subject(stream, subject)?;
-        let oldest = row.newest.first().filter(|_| row.newest.len() as u64 == row.messages);
-        Ok(self.entries(stream, oldest.copied().unwrap_or(row.from))?.iter().find(|entry| *entry.subject == *subject))
+        let entries = self.entries(stream, row.oldest().unwrap_or(row.from))?;
+        Ok(entries.iter().find(|entry| *entry.subject == *subject))
     }
 
     /// Removes a deleted message from the row of its subject.
-    pub(super) fn unrecord(&mut self, stream: u32, entry: &Entry) -> Result<(), Stop> {
+    pub(super) fn unrecord(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
         let mut row = self.subject(stream, &entry.subject)?;
-        self.state_mut(stream)?.subjects -= u64::from(row.messages == 1);
+        let state = self.state_mut(stream)?;
+        if row.messages == 1 {
+            state.subjects -= 1;
+        }
         row.messages = row.messages.saturating_sub(1);
         row.newest.retain(|seq| *seq != entry.seq);
         self.put_subject(stream, &entry.subject, &row);
@@ -93,14 +100,23 @@ impl Keeper {
     }
 
     /// Returns the last message that matches a filter. With `is_frequent`, a stream without rows of subjects gets them.
-    pub(super) fn last_of(&mut self, stream: u32, filter: &str, is_frequent: bool) -> Result<Option<u64>, Stop> {
-        if literal(filter).is_some() && ((is_frequent && !self.is_full) || self.state(stream)?.unrecorded != 0) {
-            self.record_next(stream)?;
+    pub(super) fn last_of(
+        &mut self,
+        stream: StreamId,
+        filter: &str,
+        is_frequent: bool,
+    ) -> Result<Progress<Option<u64>>, StepError> {
+        // The rest of a full disk is for acknowledgements and deletions, not for new rows.
+        let wants_rows = is_frequent && !self.is_full;
+        if literal(filter).is_some() && (wants_rows || self.state(stream)?.unrecorded != 0) {
+            done!(self.record_next(stream)?);
             let row = self.subject(stream, filter)?;
+            // If all the newest messages were deleted, only the index has the older ones.
             if row.messages == 0 || !row.newest.is_empty() {
-                return Ok(row.newest.last().copied());
+                return Ok(Progress::Done(row.newest.last().copied()));
             }
         }
-        self.find_last(stream, &[RawFilter::parse(filter.as_bytes()).map_err(|_| ApiError::bad_request())?])
+        let filter = RawFilter::parse(filter.as_bytes()).map_err(|_| ApiError::bad_request())?;
+        self.find_last(stream, &[filter])
     }
 }

@@ -1,7 +1,10 @@
 //! Tests of the keeper with a plain map as its store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::answers::{Page, merged};
 use super::catalog::config_bytes;
-use super::{Keeper, Place, Stop};
+use super::{ConsumerId, Keeper, Owner, Progress, Quota, StepError, StreamId, done};
 use crate::error::ApiError;
 
 /// Estimated memory of one open message, in bytes.
@@ -138,61 +139,87 @@ impl Keeper {
                 "max_consumers": quota.consumers, "max_ack_pending": -1, "memory_max_stream_bytes": -1,
                 "storage_max_stream_bytes": -1, "max_bytes_required": false,
             },
-            "api": { "total": self.requests.0, "errors": self.requests.1 },
+            "api": { "total": self.requests.total, "errors": self.requests.refused },
         })
     }
 
     pub(super) fn usage(&self) -> Value {
-        let super::Quota { bytes, streams, consumers, .. } = self.quota;
+        let Quota { bytes, streams, consumers, .. } = self.quota;
         let limits = json!({ "bytes": bytes, "streams": streams, "consumers": consumers });
-        super::answers::merged(json!(self.add_to(Totals::default())), json!({ "limits": limits }))
+        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits }))
     }
 
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
-    pub(super) fn metrics(&mut self, offset: usize) -> Result<Value, Stop> {
+    pub(super) fn metrics(&mut self, offset: usize) -> Result<Progress<Value>, StepError> {
         self.job().may_step_aside = true;
-        let done = self.job().items.len();
-        let catalog = &self.catalog;
-        let total = catalog.stream_count() + catalog.consumers.len();
-        let streams = catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).map(|(number, _)| *number);
-        let places =
-            |stream| [(stream, 0)].into_iter().chain(catalog.consumers_of(stream).map(|consumer| consumer.place));
-        let index = offset.min(total) + done;
-        let next = streams.flat_map(places).nth(index).filter(|_| done < METRICS_PAGE);
+        let listed = self.job().items.len();
+        let total = self.catalog.stream_count() + self.catalog.consumers.len();
+        let index = offset.min(total) + listed;
+        let next = if listed < METRICS_PAGE { self.listed_owners().nth(index) } else { None };
         self.cache.visit(index / 2);
-        let Some(place) = next else {
-            let items = std::mem::take(&mut self.job().items);
-            return Ok(self.page("metrics", (total, offset, METRICS_PAGE), items.into_iter()));
+
+        let item = match next {
+            Some(Owner::Stream(id)) => self.stream_figures(id)?,
+            Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
+            Some(Owner::Tenant | Owner::LongRequests) | None => {
+                let items = std::mem::take(&mut self.job().items);
+                let page = Page { total, offset, limit: METRICS_PAGE };
+                return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));
+            }
         };
-        self.job().turn_to(place);
-        let item = self.figures(place)?;
         self.job().push(item);
-        Err(Stop::More)
+        Ok(Progress::More)
     }
 
-    fn figures(&mut self, place: Place) -> Result<Value, Stop> {
-        let stream = self.catalog.stream(place.0)?;
-        let clock = self.clock;
-        let name = stream.row.config.name.clone();
-        let state = stream.state;
-        let age = |ns: u64| if ns == 0 { 0 } else { clock.ns - clock.past(ns) };
-        let Ok(consumer) = self.catalog.consumer(place) else {
-            return Ok(
-                json!({ "stream": name, "messages": state.messages, "bytes": state.bytes, "oldest_age": age(state.first_ns) }),
-            );
-        };
-        let oldest = match consumer.floor() {
-            None if consumer.position.pending > 0 => {
-                self.find_first((place.0, consumer.position.looked + 1), &Arc::clone(&consumer.filters), 0)?
-            }
-            floor => floor.map(|(seq, _)| *seq),
-        };
-        let oldest_ns = self.entry(place.0, oldest.unwrap_or(0))?.map_or(0, |entry| entry.ns);
-        let consumer = self.catalog.consumer(place)?;
+    /// Returns each stream that is not deleted, followed by its consumers.
+    fn listed_owners(&self) -> impl Iterator<Item = Owner> {
+        let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        streams.flat_map(|(&id, _)| {
+            let consumers = self.catalog.consumers_of(id).map(|consumer| Owner::Consumer(consumer.id));
+            std::iter::once(Owner::Stream(id)).chain(consumers)
+        })
+    }
+
+    fn stream_figures(&self, id: StreamId) -> Result<Value, ApiError> {
+        let stream = self.catalog.stream(id)?;
+        let state = &stream.state;
         Ok(json!({
-            "stream": name, "consumer": consumer.row.config.name,
-            "pending": consumer.pending(), "oldest_age": age(oldest_ns), "open": consumer.unacknowledged(),
-            "held": consumer.phases.held.len(), "redelivered": consumer.phases.redelivered, "dead": consumer.phases.dead.len(),
+            "stream": stream.row.config.name,
+            "messages": state.messages,
+            "bytes": state.bytes,
+            "oldest_age": self.age_ns(state.first_ns),
         }))
+    }
+
+    fn consumer_figures(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
+        // Consumers can come and go between the steps, so a begun search may belong to another one.
+        self.job().turn_to(Owner::Consumer(id));
+        let consumer = self.catalog.consumer(id)?;
+        let oldest = match consumer.floor() {
+            Some((seq, _)) => Some(*seq),
+            None if consumer.position.pending > 0 => {
+                let filters = Arc::clone(&consumer.filters);
+                done!(self.find_first(id.stream, consumer.position.looked + 1, &filters, 0)?)
+            }
+            None => None,
+        };
+        let oldest_ns = self.entry(id.stream, oldest.unwrap_or(0))?.map_or(0, |entry| entry.ns);
+
+        let consumer = self.catalog.consumer(id)?;
+        Ok(Progress::Done(json!({
+            "stream": self.catalog.stream(id.stream)?.row.config.name,
+            "consumer": consumer.row.config.name,
+            "pending": consumer.pending(),
+            "oldest_age": self.age_ns(oldest_ns),
+            "open": consumer.unacknowledged(),
+            "held": consumer.phases.held.len(),
+            "redelivered": consumer.phases.redelivered,
+            "dead": consumer.phases.dead.len(),
+        })))
+    }
+
+    /// Returns the age of a message with this time. The time 0 stands for no message, and gives 0.
+    const fn age_ns(&self, ns: u64) -> u64 {
+        if ns == 0 { 0 } else { self.clock.ns - self.clock.past(ns) }
     }
 }

@@ -139,7 +139,7 @@ fn a_lower_limit_deletes_beside_other_operations_and_is_answered_at_the_end() {
     let mut home = filled();
     assert_eq!(begin(&mut home, UPDATE, r#"{"name":"S","subjects":["s.*"],"max_msgs":10}"#), Step::SetAside);
     assert_eq!(begin(&mut home, "s.0", "later"), Step::Decided);
-    assert!(home.keeper.state(1).unwrap().messages > 500, "the publish has waited for the deletions");
+    assert!(home.keeper.state(StreamId(1)).unwrap().messages > 500, "the publish has waited for the deletions");
     assert_eq!(answer_to(&home.run(None), UPDATE)["state"]["messages"], 10);
     model::check_rows(&home);
 }

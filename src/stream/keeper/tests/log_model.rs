@@ -62,8 +62,9 @@ fn run(changes: Vec<Change>, is_cold: bool) {
                 }
             }
             Change::Limit { all, per_subject } => {
-                (limits, config["max_msgs"], config["max_msgs_per_subject"]) =
-                    ((all, per_subject), all.into(), per_subject.into());
+                limits = (all, per_subject);
+                config["max_msgs"] = all.into();
+                config["max_msgs_per_subject"] = per_subject.into();
                 trim(&mut list, limits);
                 assert_eq!(home.ask("STREAM.UPDATE.S", &config)["state"]["messages"], list.len());
             }

@@ -119,8 +119,8 @@ pub(super) fn check_rows(home: &Home) {
             assert_eq!(recorded, live.iter().filter(|entry| entry.seq < state.unrecorded).count() as u64);
             assert_eq!(state.subjects, of(Kind::Subject).count() as u64);
         }
-        messages = messages + state.messages;
-        bytes = bytes + state.bytes;
+        messages += state.messages;
+        bytes += state.bytes;
         for ((key, position), (_, row)) in of(Kind::Position).zip(of(Kind::Consumer)) {
             let position = PositionRow::decode(position).unwrap();
             let filters = serde_json::from_slice::<ConsumerRow>(row).unwrap().config.filters().unwrap();

@@ -1,0 +1,93 @@
+//! Requests of the JetStream API: their subjects, and the checks that all of them share.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::headers::raw_value;
+use super::{Answer, Keeper, Operation, Progress, StepError, done};
+use crate::config::read_json;
+use crate::error::ApiError;
+
+/// Level of the API of nats-server 2.15. Each feature up to it works or is refused by name. Later ones are unknown.
+const KNOWN_API_LEVEL: i64 = 5;
+
+/// Options of the requests that only read.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Query {
+    pub(super) offset: usize,
+    pub(super) subject: String,
+    pub(super) subjects_filter: String,
+    pub(super) deleted_details: bool,
+}
+
+impl Keeper {
+    /// Answers a request. `request` is the subject after `$JS.API.`.
+    pub(super) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
+        if !operation.rights.is_own() {
+            return Err(ApiError::not_permitted().into());
+        }
+        // The fifth token keeps its dots, because it can be the filter of a new consumer.
+        let tokens: Vec<&str> = request.splitn(5, '.').collect();
+        // Pulls and direct reads are answered with messages and statuses, not with JSON.
+        if let ["CONSUMER", "MSG", "NEXT", stream, name] = *tokens {
+            self.pull_by_name(stream, name, operation)?;
+            return Ok(Progress::Done(()));
+        }
+        check_api_level(operation)?;
+        if let Some(request) = request.strip_prefix("DIRECT.GET.") {
+            return self.get_directly(request, operation);
+        }
+
+        let content = done!(self.carry_out(&tokens, operation)?);
+        let Some(to) = operation.reply.clone() else {
+            // The answer was made all the same, so the tenant pays for it.
+            self.cache.cost += content.to_string().len() as u64;
+            return Ok(Progress::Done(()));
+        };
+        let answer = Answer::typed(to, request, content);
+        self.cache.cost += answer.payload.len() as u64;
+        if answer.payload.len() > self.quota.payload_bytes as usize {
+            return Err(ApiError::message_too_large().into());
+        }
+        // A client may publish as soon as it has the answer, on any broker.
+        let awaits_interest = matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _]);
+        self.output.answers.push(Answer { awaits_interest, ..answer });
+        Ok(Progress::Done(()))
+    }
+
+    /// Returns the content of the answer to a request.
+    fn carry_out(&mut self, tokens: &[&str], operation: &Operation) -> Result<Progress<Value>, StepError> {
+        let query = || read_json::<Query>(&operation.payload);
+        match *tokens {
+            ["INFO"] => Ok(Progress::Done(self.account_info())),
+            ["USAGE"] => Ok(Progress::Done(self.usage())),
+            ["METRICS"] => self.metrics(query()?.offset),
+            ["STREAM", "CREATE", name] => self.create_stream(name, operation),
+            ["STREAM", "UPDATE", name] => self.update_stream(name, operation),
+            ["STREAM", "INFO", name] => self.describe_stream(name, &query()?, operation),
+            ["STREAM", kind @ ("NAMES" | "LIST")] => self.list_streams(kind == "NAMES", &query()?).map(Progress::Done),
+            ["STREAM", "DELETE", name] => self.delete_stream(name).map(Progress::Done),
+            ["STREAM", "PURGE", name] => self.purge(name, operation),
+            ["STREAM", "REDRIVE", name] => self.redrive_letters(name, operation),
+            ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
+            ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),
+            ["CONSUMER", "CREATE", stream, ref rest @ ..]
+            | ["CONSUMER", "DURABLE", "CREATE", stream, ref rest @ ..] => self.create_consumer(stream, rest, operation),
+            ["CONSUMER", kind @ ("NAMES" | "LIST"), stream] => {
+                self.list_consumers(stream, kind == "NAMES", query()?.offset).map(Progress::Done)
+            }
+            ["CONSUMER", action, stream, name] => {
+                self.consumer_request(action, self.catalog.consumer_id(stream, name)?, operation)
+            }
+            _ => Err(ApiError::bad_request().into()),
+        }
+    }
+}
+
+/// Refuses a request that needs features of a later nats-server.
+pub(super) fn check_api_level(operation: &Operation) -> Result<(), ApiError> {
+    let Some(text) = raw_value(&operation.headers, "Nats-Required-Api-Level") else { return Ok(()) };
+    let level = std::str::from_utf8(text).ok().and_then(|text| text.trim().parse::<i64>().ok());
+    if level.is_some_and(|level| level <= KNOWN_API_LEVEL) { Ok(()) } else { Err(ApiError::api_level()) }
+}

@@ -1,0 +1,117 @@
+//! Messages that a keeper gets, and those that it sends.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, PULL_PREFIX};
+use glocal_core::name::{RawFilter, RawName};
+
+/// Rights of the agent that sent a message.
+pub trait Rights: Send + Sync {
+    /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
+    fn is_own(&self) -> bool;
+
+    /// Returns true if the agent may read all names that a filter matches.
+    fn may_read(&self, filter: &RawFilter) -> bool;
+
+    /// Returns true if the agent may write a name.
+    fn may_write(&self, name: RawName<'_>) -> bool;
+}
+
+/// Requester of an answer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    /// Reply subject.
+    pub inbox: Arc<str>,
+    /// Broker at which the request entered. Only the caller knows its meaning.
+    pub origin: u32,
+    /// Token by which this broker recognises the requester.
+    pub token: u64,
+}
+
+/// Message for the home of a tenant: a publish, a request of the JetStream API, or an acknowledgement.
+#[derive(Clone)]
+pub struct Operation {
+    /// Subject of the message.
+    pub subject: Arc<str>,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+    /// Requester, if the message has a reply subject.
+    pub reply: Option<Address>,
+    /// Rights of the sender.
+    pub rights: Arc<dyn Rights>,
+}
+
+impl Operation {
+    /// Returns the size of the operation for the order of tenants.
+    pub fn bytes(&self) -> u64 {
+        const OVERHEAD: usize = 64;
+        (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
+    }
+
+    /// Returns true if the operation stores a message.
+    pub fn is_publish(&self) -> bool {
+        !self.subject.starts_with("$JS.")
+    }
+
+    /// Returns true if the operation asks for deliveries.
+    pub fn is_pull(&self) -> bool {
+        self.subject.starts_with(PULL_PREFIX)
+            || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))
+    }
+
+    /// Returns true if a session's broker has sent the operation about the session's pulls.
+    pub(crate) fn is_flow(&self) -> bool {
+        self.subject.starts_with(FLOW_PREFIX)
+    }
+
+    /// Returns true for a request of the API. Pulls do not count.
+    pub(super) fn is_request(&self) -> bool {
+        !self.is_publish() && self.can_be_refused()
+    }
+
+    /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
+    pub(crate) fn can_be_refused(&self) -> bool {
+        self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
+    }
+}
+
+impl fmt::Debug for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} bytes", self.subject, self.payload.len())
+    }
+}
+
+/// Target of an answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// One requester, who sees the subject `shown` if there is one.
+    Requester {
+        /// Requester.
+        to: Address,
+        /// Subject that the client sees instead of its inbox.
+        shown: Option<Arc<str>>,
+    },
+    /// All subscribers of a subject.
+    Subject(String),
+}
+
+/// Message that the home sends after the commit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// Target.
+    pub target: Target,
+    /// Subject for the receiver's own answer, or empty.
+    pub reply: String,
+    /// Header block, or empty.
+    pub headers: Bytes,
+    /// Payload.
+    pub payload: Bytes,
+    /// True for messages and statuses of a consumer, which must stay in order.
+    pub is_delivery: bool,
+    /// True if other brokers must know the new subjects of the home first.
+    pub awaits_interest: bool,
+}
