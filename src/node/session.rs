@@ -92,7 +92,7 @@ where
         last_input: context.clock.now(),
         pings: 0,
         looks_at: began,
-        leaving: None,
+        shutdown_at: None,
         waits: None,
         tends_at: None,
         spent: 0,
@@ -156,10 +156,10 @@ where
 }
 
 /// Queues a frame for the client ahead of its messages.
-fn reply<S: Transport>(port: Option<&Arc<SessionHandle>>, pump: &mut Pump<S>, frame: Bytes) {
-    match port {
+fn reply<S: Transport>(handle: Option<&Arc<SessionHandle>>, pump: &mut Pump<S>, frame: Bytes) {
+    match handle {
         // The session's loop notices an overflow.
-        Some(port) => drop(port.inbox().push_batch(|lanes| lanes.push_control(frame))),
+        Some(handle) => drop(handle.inbox().push_batch(|lanes| lanes.push_control(frame))),
         None => pump.write(frame),
     }
 }
@@ -177,7 +177,7 @@ struct Session<S, M> {
     /// Time of the next check without an event.
     looks_at: Time,
     /// Time at which the session must end, after the shutdown has begun.
-    leaving: Option<Time>,
+    shutdown_at: Option<Time>,
     chain: PeerChain,
     /// Time of the next attempt, while the session waits for room or for its rate. Until then, no input is read.
     waits: Option<Time>,
@@ -209,8 +209,9 @@ where
         let mut timer = pin!(tokio::time::sleep_until(self.context.clock.instant(armed)));
         let mut changed = pin!(next_change(changes));
         loop {
-            let port = self.machine.handle().map(Arc::clone);
-            let due = [self.leaving, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
+            let handle = self.machine.handle().map(Arc::clone);
+            let due =
+                [self.shutdown_at, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
             if due != armed {
                 armed = due;
                 timer.as_mut().reset(self.context.clock.instant(due));
@@ -228,7 +229,7 @@ where
                     changed.set(next_change(changes));
                     Ok(Event::Changed)
                 }
-                event = self.pump.next(port.as_deref(), &mut self.buffer, doing, self.context.clock) => event,
+                event = self.pump.next(handle.as_deref(), &mut self.buffer, doing, self.context.clock) => event,
             };
             let now = self.context.clock.now();
             let ended = match event {
@@ -243,7 +244,7 @@ where
 
             self.tend(now);
             self.advise(now);
-            if port.is_some_and(|port| self.is_given_up(&port, now)) {
+            if handle.is_some_and(|handle| self.is_given_up(&handle, now)) {
                 return End::NotReading;
             }
         }
@@ -278,22 +279,22 @@ where
 
     /// Does the work for the session's pulls.
     fn tend(&mut self, now: Time) {
-        if self.machine.handle().is_some_and(|port| port.pulls().is_some()) {
+        if self.machine.handle().is_some_and(|handle| handle.pulls().is_some()) {
             self.tends_at = self.machine.tend(now, &mut self.effects);
             self.effects.flush(&self.context.shared, now);
         }
     }
 
     /// Counts the messages that the session's lanes have dropped. Returns true if the client has not read for too long.
-    fn is_given_up(&mut self, port: &SessionHandle, now: Time) -> bool {
+    fn is_given_up(&mut self, handle: &SessionHandle, now: Time) -> bool {
         let is_blocked = self.pump.is_blocked();
-        let gives_up = port.inbox().with(|lanes| {
+        let gives_up = handle.inbox().with(|lanes| {
             if is_blocked {
                 lanes.shed(now, self.pump.drops());
             }
             lanes.has_overflowed() || lanes.is_stuck(now)
         });
-        count_drops(&self.context, port, self.pump.drops());
+        count_drops(&self.context, handle, self.pump.drops());
         if let Some(writing) = &mut self.writing {
             writing.set_held(if is_blocked { self.pump.unwritten_held() } else { 0 });
         }
@@ -308,7 +309,7 @@ where
         if self.context.stop.is_cancelled() {
             return Err(End::Ours(Deny::ShuttingDown));
         }
-        if self.context.lame_duck.is_cancelled() && self.leaving.is_none() {
+        if self.context.lame_duck.is_cancelled() && self.shutdown_at.is_none() {
             self.leave(now);
         }
         self.retain()?;
@@ -400,14 +401,14 @@ where
     async fn carry_out(&mut self, now: Time) {
         let Self { pump, machine, effects, context, remote, .. } = self;
         let source = Source { principal: machine.principal(), session: machine.id(), remote: *remote };
-        let port = machine.handle();
-        effects::carry_out(context, &source, effects, now, |replies| reply(port, pump, replies)).await;
+        let handle = machine.handle();
+        effects::carry_out(context, &source, effects, now, |replies| reply(handle, pump, replies)).await;
     }
 
     /// Sends advisories to the tenant: that the session is open, and the number of messages lost by slow reading.
     fn advise(&mut self, now: Time) {
-        let Some(port) = self.machine.handle() else { return };
-        let lost = port.lost.value();
+        let Some(handle) = self.machine.handle() else { return };
+        let lost = handle.lost.value();
         let event = match self.reported_losses {
             None => Advisory::Connect,
             Some(reported_losses) if lost > reported_losses => Advisory::SlowConsumer { dropped: lost },
@@ -420,7 +421,7 @@ where
 
     fn leave(&mut self, now: Time) {
         let grace_ms = spread(self.context.config().lame_duck_ms, self.machine.id());
-        self.leaving = Some(now.plus_millis(grace_ms));
+        self.shutdown_at = Some(now.plus_millis(grace_ms));
         let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
         let mut frame = BytesMut::new();
         self.machine.write_shutdown(grace, &mut frame);
@@ -429,12 +430,12 @@ where
 
     /// Does the work that depends on time only: deadline of the hello, probes, expiry of the certificate, and shutdown.
     fn look(&mut self, began: Time, now: Time) -> Result<(), End<M::End>> {
-        if self.leaving.is_some_and(|at| now >= at) {
+        if self.shutdown_at.is_some_and(|at| now >= at) {
             return Err(End::Ours(Deny::ShuttingDown));
         }
         if self.machine.handle().is_none() {
-            let patience = self.machine.handshake_timeout_ms();
-            return if now >= began.plus_millis(patience) { Err(End::NoHello(patience)) } else { Ok(()) };
+            let timeout_ms = self.machine.handshake_timeout_ms();
+            return if now >= began.plus_millis(timeout_ms) { Err(End::NoHello(timeout_ms)) } else { Ok(()) };
         }
         self.retain()?;
         if now >= probe_due(self.last_input, self.pings) {
@@ -499,18 +500,18 @@ where
             }
             End::Closed | End::Io(_) | End::NotReading => {}
         }
-        let port = self.machine.handle().map(Arc::clone);
-        if let Some(port) = &port {
-            let close = Command::CloseSession { session: port.id() };
+        let handle = self.machine.handle().map(Arc::clone);
+        if let Some(handle) = &handle {
+            let close = Command::CloseSession { session: handle.id() };
             self.context.control_for(self.machine.principal(), vec![close]).await;
-            port.inbox().close();
+            handle.inbox().close();
             self.end_pulls().await;
         }
-        self.pump.finish(port.as_deref(), last.freeze(), self.context.clock).await;
-        if let Some(port) = &port {
+        self.pump.finish(handle.as_deref(), last.freeze(), self.context.clock).await;
+        if let Some(handle) = &handle {
             // Messages that were still queued for the client are lost.
-            port.inbox().with(|lanes| lanes.clear_classes(self.pump.drops()));
-            count_drops(&self.context, port, self.pump.drops());
+            handle.inbox().with(|lanes| lanes.clear_classes(self.pump.drops()));
+            count_drops(&self.context, handle, self.pump.drops());
             let event = Advisory::Disconnect { reason: end.to_string() };
             let now = self.context.clock.now();
             let commands = self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
@@ -543,16 +544,16 @@ const fn spread(lame_duck_ms: u64, session: u64) -> u64 {
 }
 
 /// Counts dropped messages of a session's lanes under the tenants that own them.
-fn count_drops(context: &Context, port: &SessionHandle, drops: &mut Drops) {
+fn count_drops(context: &Context, handle: &SessionHandle, drops: &mut Drops) {
     if drops.is_empty() {
         return;
     }
-    let own = context.shared.tenant(port.principal().tenant().as_str());
+    let own = context.shared.tenant(handle.principal().tenant().as_str());
     let tenants = context.shared.tenants();
     for record in drops.drain() {
         if record.reason == DropReason::Memory {
             // Report these losses to the tenant, like messages that a full lane refuses.
-            port.lost.add(record.frames);
+            handle.lost.add(record.frames);
         }
         let tenant = record.tenant.map_or(own.as_ref(), |key| tenants.by_key(key));
         if let Some(tenant) = tenant {

@@ -172,13 +172,13 @@ impl<S: Transport> Pump<S> {
     /// Writes pending output until the next event. Cancel-safe: no data is lost between calls.
     pub(super) async fn next(
         &mut self,
-        port: Option<&SessionHandle>,
+        handle: Option<&SessionHandle>,
         buffer: &mut ReadBuffer,
         doing: Doing,
         clock: Clock,
     ) -> io::Result<Event> {
         poll_fn(|cx| {
-            match self.poll_write(cx, port, buffer, clock) {
+            match self.poll_write(cx, handle, buffer, clock) {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) | Poll::Pending => {}
             }
@@ -187,14 +187,14 @@ impl<S: Transport> Pump<S> {
             if self.blocked && !was_blocked {
                 return Poll::Ready(Ok(Event::Blocked));
             }
-            if port.is_some_and(|port| port.take_retry() || port.credit().is_some()) {
+            if handle.is_some_and(|handle| handle.take_retry() || handle.credit().is_some()) {
                 return Poll::Ready(Ok(Event::Retry));
             }
 
-            let owes_answers = |port: &SessionHandle| port.inbox().with(|lanes| lanes.owes_answers(clock.now()));
+            let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
             let read = match doing {
                 // The task wakes when the client has read some of these answers.
-                Doing::Reading | Doing::Working if self.blocked && port.is_some_and(owes_answers) => Poll::Pending,
+                Doing::Reading | Doing::Working if self.blocked && handle.is_some_and(owes_answers) => Poll::Pending,
                 Doing::Reading => self.poll_read(cx, buffer),
                 Doing::Waiting => Poll::Pending,
                 Doing::Working => return Poll::Ready(Ok(Event::More)),
@@ -232,7 +232,7 @@ impl<S: Transport> Pump<S> {
     fn poll_write(
         &mut self,
         cx: &mut TaskContext<'_>,
-        port: Option<&SessionHandle>,
+        handle: Option<&SessionHandle>,
         buffer: &mut ReadBuffer,
         clock: Clock,
     ) -> Poll<io::Result<()>> {
@@ -245,11 +245,11 @@ impl<S: Transport> Pump<S> {
                     return self.poll_flush(cx);
                 }
                 writes += 1;
-                let Some(port) = port else { return self.poll_flush(cx) };
+                let Some(handle) = handle else { return self.poll_flush(cx) };
                 let most = self.write_bytes();
                 let parts = &mut self.parts;
                 let drops = &mut self.drops;
-                let filled = port.inbox().poll_drain(cx, |lanes| {
+                let filled = handle.inbox().poll_drain(cx, |lanes| {
                     // Data that cannot be written yet occupies memory, so take only as much as there is room.
                     let bytes = lanes.fill_parts(most.min(lanes.room()), WRITE_PARTS, clock.now(), parts, drops);
                     (bytes > 0).then_some(bytes)
@@ -313,11 +313,11 @@ impl<S: Transport> Pump<S> {
     }
 
     /// Writes the queued frames and one last frame within a time limit, and closes the stream.
-    pub(super) async fn finish(&mut self, port: Option<&SessionHandle>, last: Bytes, clock: Clock) {
+    pub(super) async fn finish(&mut self, handle: Option<&SessionHandle>, last: Bytes, clock: Clock) {
         let last_bytes = last.len();
         let write = async {
-            if let Some(port) = port {
-                port.inbox().with(|lanes| {
+            if let Some(handle) = handle {
+                handle.inbox().with(|lanes| {
                     lanes.fill_parts(LARGE_WRITE_BYTES, WRITE_PARTS, clock.now(), &mut self.parts, &mut self.drops);
                     // The last frame must not begin in the middle of another frame.
                     lanes.fill(lanes.unfinished_bytes(), clock.now(), &mut self.parts, &mut self.drops);

@@ -137,8 +137,8 @@ impl ControlTask {
     fn finish(&mut self, queue: &ControlQueue) {
         let began = self.clock.now();
         self.driver.commit(began);
-        for (port, line) in self.driver.take_denials() {
-            tracing::warn!(session = port.id(), remote = port.remote().map(tracing::field::display), "{line}");
+        for (session, line) in self.driver.take_denials() {
+            tracing::warn!(session = session.id(), remote = session.remote().map(tracing::field::display), "{line}");
         }
         // The answers follow the commit, so that a caller finds its change in the tables.
         for job in self.answers.extract_if(.., |job| is_ready(&self.driver, &job.outcomes)) {

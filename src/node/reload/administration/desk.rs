@@ -123,7 +123,7 @@ impl Desk {
 
     /// Waits for the next request. Returns `None` if the session has ended.
     async fn next(&mut self) -> Option<Request> {
-        let port = Arc::clone(self.machine.handle()?);
+        let handle = Arc::clone(self.machine.handle()?);
         loop {
             match next_frame(&self.input, &FrameLimits::open(self.context.shared.max_payload_bytes)).ok()? {
                 Next::Control { frame_bytes, .. } => self.input.advance(frame_bytes),
@@ -140,7 +140,7 @@ impl Desk {
                     let mut take = |lanes: &mut SessionLanes| {
                         (lanes.fill(TENANT_REQUEST_BYTES_MAX, now, &mut parts, &mut Drops::new()) > 0).then_some(())
                     };
-                    poll_fn(|cx| port.inbox().poll_drain(cx, &mut take)).await?;
+                    poll_fn(|cx| handle.inbox().poll_drain(cx, &mut take)).await?;
                     for part in &parts {
                         self.input.extend_from_slice(part);
                     }
