@@ -328,7 +328,9 @@ impl Driver {
         if now >= self.shed_at {
             self.shed_at = now.plus_millis(SHED_MS);
             let tenants = self.shared.tenants();
-            self.shared.links().iter().for_each(|link| link.inbox().with(|lanes| lanes.shed(&tenants)));
+            for link in self.shared.links().iter() {
+                link.inbox().with(|lanes| lanes.shed(&tenants));
+            }
         }
     }
 
@@ -358,6 +360,7 @@ impl Driver {
             reliable::incarnations(&self.shared, broker, incarnation);
             loss_report::incarnations(&self.shared, broker, incarnation);
         }
+
         let outgoing = self.control.commit();
         let rerouted = self.control.take_rerouted();
         if !rerouted.is_empty() {
@@ -365,12 +368,13 @@ impl Driver {
             self.shared.reliable.pullers.wake(&rerouted);
             self.shared.reliable.home.note_rerouted();
         }
+
+        // Only now that the tables are published may a client read that it is subscribed.
         for (session, answer) in self.answers.drain(..) {
             encoder::answer(&session, &answer);
         }
-        for record in outgoing {
-            self.pending.entry((record.edge, record.tenant)).or_default().push_back(record);
-        }
+
+        self.queue_records(outgoing);
         for routed in self.control.routed() {
             let tenants = self.shared.tenants();
             let Some(tenant) = tenants.by_key(routed.tenant) else { continue };
@@ -381,6 +385,13 @@ impl Driver {
         self.pump_link_state();
     }
 
+    /// Appends records to those that wait, which must not be overtaken.
+    fn queue_records(&mut self, records: Vec<Outgoing>) {
+        for record in records {
+            self.pending.entry((record.edge, record.tenant)).or_default().push_back(record);
+        }
+    }
+
     /// Passes link-state messages for neighbours to the control streams.
     fn pump_link_state(&mut self) {
         let topology = self.control.topology_mut();
@@ -389,7 +400,9 @@ impl Driver {
                 continue;
             }
             let _ = link.outbox().push_batch(|outbox| {
-                topology.take(link.edge().key(), outbox.room()).into_iter().for_each(|message| outbox.push(message));
+                for message in topology.take(link.edge().key(), outbox.room()) {
+                    outbox.push(message);
+                }
             });
         }
     }
@@ -397,7 +410,6 @@ impl Driver {
     /// Sends records that waited for room. Returns true if some are left. Then the driver must be called again soon.
     pub fn pump(&mut self, now: Time) -> bool {
         let shared = &self.shared;
-        let control = &mut self.control;
         let mut overflowed = Vec::new();
         self.pending.retain(|(edge, tenant), queue| {
             let Some(link) = shared.link(*edge).filter(|l| l.edge().may_send(*tenant)) else { return false };
@@ -405,9 +417,8 @@ impl Driver {
                 while let Some(record) = queue.front() {
                     let (frame, handles) = interest::frame(record);
                     let frame = QueuedFrame::new(frame.freeze()).pinned();
-                    if lanes.push(*tenant, Class::Ctrl, frame, &handles, &shared.brokers(), now)
-                        == Pushed::DroppedNewest
-                    {
+                    let pushed = lanes.push(*tenant, Class::Ctrl, frame, &handles, &shared.brokers(), now);
+                    if pushed == Pushed::DroppedNewest {
                         break;
                     }
                     queue.pop_front();
@@ -418,13 +429,13 @@ impl Driver {
             }
             sent.is_some() && !queue.is_empty()
         });
+
         for (edge, tenant) in overflowed {
             // Nothing after the gap was sent, so a new full list repairs it.
             self.pending.remove(&(edge, tenant));
-            control.resend(edge, tenant);
-            for record in control.commit() {
-                self.pending.entry((record.edge, record.tenant)).or_default().push_back(record);
-            }
+            self.control.resend(edge, tenant);
+            let records = self.control.commit();
+            self.queue_records(records);
         }
         !self.pending.is_empty()
     }

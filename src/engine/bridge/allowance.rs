@@ -28,10 +28,17 @@ pub struct Allowance {
     /// Latest set of this end that the peer has confirmed.
     confirmed: HashSet<Mac>,
     peer: PeerSet,
-    /// Next set of the peer, of which some frames are missing, with its generation.
-    arriving: Option<(u64, PeerSet)>,
+    /// Next set of the peer, of which some frames are missing.
+    arriving: Option<Arriving>,
     updates: u32,
     minute: Time,
+}
+
+/// Incomplete set of the peer.
+#[derive(Debug)]
+struct Arriving {
+    generation: u64,
+    set: PeerSet,
 }
 
 /// Complete update of the peer's set.
@@ -106,12 +113,14 @@ impl Allowance {
     /// [`HandshakeError::TooManyTenants`], and [`HandshakeError::TooManyUpdates`] if the set changes too often.
     pub fn on_update(&mut self, frame: AllowedUpdate, now: Time) -> Result<Option<Arrived>, HandshakeError> {
         let AllowedUpdate { generation, epoch, version, macs, last } = frame;
-        let arriving = self.arriving.take().filter(|(arriving, _)| *arriving == generation);
-        let (_, set) = self.arriving.insert(arriving.unwrap_or_else(|| (generation, PeerSet::default())));
-        set.add(AllowedSet { macs, last })?;
+        // Frames of another generation replace an incomplete set.
+        self.arriving.take_if(|arriving| arriving.generation != generation);
+        let arriving = self.arriving.get_or_insert_with(|| Arriving { generation, set: PeerSet::default() });
+        arriving.set.add(AllowedSet { macs, last })?;
         if !last {
             return Ok(None);
         }
+
         if now >= self.minute.plus_millis(MINUTE_MS) {
             self.minute = now;
             self.updates = 0;
@@ -120,7 +129,7 @@ impl Allowance {
         if self.updates > ALLOWED_UPDATES_PER_MINUTE_MAX {
             return Err(HandshakeError::TooManyUpdates);
         }
-        self.peer = self.arriving.take().map(|(_, set)| set).unwrap_or_default();
+        self.peer = self.arriving.take().map(|arriving| arriving.set).unwrap_or_default();
         Ok(Some(Arrived { generation, bundle: (epoch, version) }))
     }
 

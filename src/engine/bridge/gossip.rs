@@ -107,17 +107,21 @@ impl Gossip {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
-            let epoch = signed.head.epoch;
-            let version = signed.head.version;
-            self.out.push_back(BundleNotice { epoch, version, digest: signed.digest }.into());
+            let notice = BundleNotice { epoch: signed.head.epoch, version: signed.head.version, digest: signed.digest };
+            self.out.push_back(notice.into());
         }
         self.wanted.retain(|digest| holding.wants(digest));
         self.declined.retain(|digest| holding.wants(digest));
         if self.is_level(holding) {
-            let fresh: Vec<_> =
-                holding.offers(&self.edge, configured).into_iter().filter(|d| self.offered.insert(*d)).collect();
-            let offers = fresh.chunks(BUNDLE_DIGESTS_MAX).map(|part| SectionOffer { digests: part.to_vec() }.into());
-            self.out.extend(offers);
+            let mut fresh = Vec::new();
+            for digest in holding.offers(&self.edge, configured) {
+                if self.offered.insert(digest) {
+                    fresh.push(digest);
+                }
+            }
+            for digests in fresh.chunks(BUNDLE_DIGESTS_MAX) {
+                self.out.push_back(SectionOffer { digests: digests.to_vec() }.into());
+            }
         }
         self.tick(holding, now);
     }
@@ -271,6 +275,8 @@ impl Gossip {
             let envelope = Envelope::new(certificate, head, signed.signature.to_vec(), Vec::new());
             return envelope.encode().ok().map(Bytes::from);
         }
+
+        // Checked again, because the peer may request any digest of the head, offered or not.
         let piece = holding.piece(digest)?;
         if !configured(&piece.section.tenant) || !holding.may_cross(&piece.section, &self.edge) {
             self.refused += 1;

@@ -7,29 +7,22 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
-use bytes::{Buf, Bytes};
-use glocal_core::access::identity::Principal;
-use glocal_core::count::Drop as DropReason;
+use bytes::Bytes;
 use glocal_core::delivery::loss_report::Counts;
 use glocal_core::delivery::reliable::incoming::Deliverer;
-use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX, BRIDGE_REFUSALS_MAX, BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX,
-    LANE_HANDLES_MAX, PATH_ANSWERS_MAX, SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
-};
-use glocal_core::mesh::edge::Edge;
+use glocal_core::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_REFUSALS_MAX, PATH_ANSWERS_MAX};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Class, Label, NodeId};
+use glocal_core::name::Class;
 use glocal_core::queue::claims::Claims;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::FrameError;
-use glocal_wire::control::{self as wire, Control};
-use glocal_wire::frame::{FrameLimits, Next, next_frame};
+use glocal_wire::control as wire;
+use glocal_wire::frame::FrameLimits;
 use glocal_wire::slice::{LaneBuffer, SliceEvent, SliceReader};
 use hashbrown::HashMap;
 
@@ -42,12 +35,15 @@ use crate::shared::Shared;
 
 mod behind;
 mod forgotten;
+mod frames;
+mod incoming;
 mod prepared;
 mod relay;
 mod routed;
 
 use behind::Behind;
 pub use forgotten::Forgotten;
+pub use incoming::{Carries, Incoming};
 use prepared::Ways;
 use relay::Owed;
 
@@ -88,104 +84,6 @@ impl BridgeFault {
     }
 }
 
-/// Tenants that may have lanes on a connection, if the edge allows them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carries {
-    /// All tenants: the bridge of a shared edge.
-    All,
-    /// One tenant: its own connection beside the bridge of a dedicated edge.
-    One(TenantKey),
-    /// No tenant: the bridge of a dedicated edge.
-    None,
-}
-
-impl Carries {
-    fn has(self, tenant: TenantKey) -> bool {
-        match self {
-            Self::All => true,
-            Self::One(one) => one == tenant.own(),
-            Self::None => false,
-        }
-    }
-}
-
-/// State shared by all data streams of one connection: a bridge, or the connection of one tenant.
-#[derive(Debug)]
-pub struct Incoming {
-    /// State of this broker.
-    pub shared: Arc<Shared>,
-    /// Edge that the bridge belongs to.
-    pub edge: Arc<Edge>,
-    /// Broker at the other end.
-    pub peer: Arc<Principal>,
-    carries: Carries,
-    lanes: AtomicUsize,
-    /// Bytes of partial frames and announced handles.
-    held_bytes: AtomicUsize,
-    refusals: AtomicU64,
-    /// Time of the last arrival.
-    now: AtomicU64,
-}
-
-impl Incoming {
-    /// Creates the state of a new connection.
-    #[must_use]
-    pub const fn new(shared: Arc<Shared>, edge: Arc<Edge>, peer: Arc<Principal>, carries: Carries) -> Self {
-        Self {
-            shared,
-            edge,
-            peer,
-            carries,
-            lanes: AtomicUsize::new(0),
-            held_bytes: AtomicUsize::new(0),
-            refusals: AtomicU64::new(0),
-            now: AtomicU64::new(0),
-        }
-    }
-
-    /// Returns true if this connection may carry lanes of the tenant.
-    fn may_receive(&self, tenant: TenantKey) -> bool {
-        self.carries.has(tenant) && self.edge.may_receive(tenant)
-    }
-
-    /// Returns true if the peer may open a lane besides the `open` ones.
-    fn may_open(&self, open: usize) -> bool {
-        open < BRIDGE_LANES_MAX || (self.carries == Carries::All && open < self.edge.lanes_needed())
-    }
-
-    /// Returns true if more than half of the bridge's memory limit is used.
-    fn is_scarce(&self) -> bool {
-        self.held_bytes.load(Ordering::Relaxed) > BRIDGE_HELD_BYTES_MAX / 2
-    }
-
-    /// Counts a refused lane, or a slice of one. A lane on the connection of another tenant always counts as a
-    /// violation, because a configuration change at one end cannot explain it.
-    fn refuse_lane(&self, is_misplaced: bool) -> Result<(), BridgeFault> {
-        if is_misplaced { self.count_violation() } else { self.refuse() }
-    }
-
-    /// Counts a frame or lane that the peer should not have sent. It is not a violation while the two ends may have
-    /// different bundles.
-    ///
-    /// # Errors
-    /// [`BridgeFault::Refusals`] after too many violations.
-    pub fn refuse(&self) -> Result<(), BridgeFault> {
-        if self.edge.is_excused(Time(self.now.load(Ordering::Relaxed))) {
-            self.edge.refused.add(1);
-            return Ok(());
-        }
-        self.count_violation()
-    }
-
-    fn count_violation(&self) -> Result<(), BridgeFault> {
-        self.edge.refused.add(1);
-        if self.refusals.fetch_add(1, Ordering::Relaxed) >= BRIDGE_REFUSALS_MAX {
-            return Err(BridgeFault::Refusals);
-        }
-        Ok(())
-    }
-}
-
 /// Results of reading one chunk.
 #[derive(Debug, Default)]
 pub struct Arrivals {
@@ -208,23 +106,40 @@ impl Arrivals {
     }
 
     /// Passes on a record of a broker with the given incarnation.
-    fn record(&mut self, on: &Incoming, tenant: &Tenant, (origin, incarnation): (BrokerIndex, u64), record: Record) {
-        let edge = on.edge.key();
-        let tenant = tenant.key();
-        self.commands.push(Command::Record { edge, tenant, origin, incarnation, record });
+    fn record(&mut self, on: &Incoming, tenant: &Tenant, origin: BrokerIndex, incarnation: u64, record: Record) {
+        self.commands.push(Command::Record { edge: on.edge.key(), tenant: tenant.key(), origin, incarnation, record });
     }
 
     /// Passes on a record about the peer itself, which needs no incarnation.
     fn record_of_peer(&mut self, on: &Incoming, tenant: &Tenant, record: Record) {
         if let Some(peer) = on.shared.brokers().index(on.edge.peer()) {
-            self.record(on, tenant, (peer, 0), record);
+            self.record(on, tenant, peer, 0, record);
         }
     }
 }
 
+/// Broker that the peer has announced in a lane.
+#[derive(Clone, Copy, Debug)]
+struct RemoteBroker {
+    index: BrokerIndex,
+    /// Its newest incarnation. Zero if it was announced only as a target.
+    incarnation: u64,
+}
+
+/// State of a sender that has sent a message.
+#[derive(Debug)]
+struct ActiveSender {
+    sender: Arc<Sender>,
+    delivered: Arc<Delivered>,
+    /// Counts of the messages that were received from its broker.
+    received: Counts,
+}
+
+/// Sender that the peer has announced in a lane.
 #[derive(Debug)]
 struct RemoteSender {
-    sender: Option<(Arc<Sender>, Arc<Delivered>, Counts)>,
+    /// Made for its first message, which names its broker.
+    active: Option<ActiveSender>,
     info: wire::AnnounceSender,
     /// Highest sequence number so far. It may repeat: a message with too many targets for one frame is sent in several.
     last_seq: u64,
@@ -240,7 +155,7 @@ struct Lane {
     allowed_at: Option<u64>,
     class: Class,
     buffer: LaneBuffer,
-    brokers: HashMap<u32, (BrokerIndex, u64)>,
+    brokers: HashMap<u32, RemoteBroker>,
     senders: HashMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,
@@ -280,12 +195,17 @@ impl LaneReader {
     /// Creates the reader of a new stream.
     #[must_use]
     pub fn new(incoming: Arc<Incoming>) -> Self {
-        let slices = SliceReader::new();
-        let lanes = HashMap::new();
-        let deliverer = incoming.shared.reliable.new_deliverer();
-        let behind = VecDeque::new();
-        let lists = Arc::default();
-        Self { incoming, slices, lanes, newest_lane: 0, held: 0, turn: 0, deliverer, behind, lists }
+        Self {
+            deliverer: incoming.shared.reliable.new_deliverer(),
+            incoming,
+            slices: SliceReader::new(),
+            lanes: HashMap::new(),
+            newest_lane: 0,
+            held: 0,
+            turn: 0,
+            behind: VecDeque::new(),
+            lists: Arc::default(),
+        }
     }
 
     /// Processes a chunk. All chunks with the same `now` form one round, in which each lane has one turn of work. While
@@ -299,17 +219,19 @@ impl LaneReader {
             match event {
                 SliceEvent::Open { lane, class, tenant, is_granted } => {
                     let tenant = tenant.to_owned();
-                    self.open(lane, class, (&tenant, is_granted), arrivals)?;
+                    self.open(lane, class, &tenant, is_granted, arrivals)?;
                 }
                 SliceEvent::Reset { lane } => self.close(lane, &mut arrivals.forgotten)?,
                 SliceEvent::Probe { id } if arrivals.probes.len() < PATH_ANSWERS_MAX => arrivals.probes.push(id),
                 SliceEvent::Probe { .. } => {}
                 SliceEvent::Data { lane, bytes } => {
                     self.give_turn(lane, bytes, now, arrivals)?;
-                    let refused = self.lanes.get(&lane).filter(|state| state.tenant.is_none());
-                    if let Some(refused) = refused.filter(|_| self.slices.is_between_slices()) {
-                        // Counted by slice, so that the result does not depend on the chunks.
-                        self.incoming.refuse_lane(refused.is_misplaced)?;
+                    // Counted by slice, so that the result does not depend on the chunks.
+                    if let Some(state) = self.lanes.get(&lane)
+                        && state.tenant.is_none()
+                        && self.slices.is_between_slices()
+                    {
+                        self.incoming.refuse_lane(state.is_misplaced)?;
                     }
                 }
             }
@@ -341,20 +263,26 @@ impl LaneReader {
         let before = lane.held_bytes();
         arrivals.batch.work = lane.behind.turn(now);
         lane.drops = false;
-        let taken = lane.tenant.clone().map_or(Ok(()), |tenant| {
-            let incoming = &*self.incoming;
-            let tenant = &tenant;
-            let number = &mut self.turn;
-            let deliverer = self.deliverer;
-            lane.on_bytes(bytes, &mut Turn { incoming, tenant, now, number, deliverer, arrivals })
-        });
-        if lane.owed.is_none() {
-            lane.cache.abandon();
-        }
-        let work = &mut arrivals.batch.work;
-        lane.drops = lane.ways.forget_unpaid(work) | (lane.owed.is_none() && lane.cache.settle(work));
+        // An error is returned last, because the memory of the lane must be accounted in any case.
+        let taken = match lane.tenant.clone() {
+            Some(tenant) => {
+                let mut turn = Turn {
+                    incoming: &self.incoming,
+                    tenant: &tenant,
+                    now,
+                    number: &mut self.turn,
+                    deliverer: self.deliverer,
+                    arrivals,
+                };
+                lane.on_bytes(bytes, &mut turn)
+            }
+            None => Ok(()),
+        };
+
+        lane.settle_caches(&mut arrivals.batch.work);
         lane.behind.worked(now, arrivals.batch.work);
-        if lane.is_behind() && !std::mem::replace(&mut lane.behind.is_listed, true) {
+        if lane.is_behind() && !lane.behind.is_listed {
+            lane.behind.is_listed = true;
             self.behind.push_back(id);
         }
         let after = lane.held_bytes();
@@ -368,7 +296,8 @@ impl LaneReader {
         &mut self,
         id: u32,
         class: Class,
-        (tenant, is_granted): (&str, bool),
+        tenant: &str,
+        is_granted: bool,
         arrivals: &mut Arrivals,
     ) -> Result<(), BridgeFault> {
         if id <= self.newest_lane {
@@ -379,7 +308,8 @@ impl LaneReader {
             self.incoming.lanes.fetch_sub(1, Ordering::Relaxed);
             return Err(BridgeFault::TooMany("lanes"));
         }
-        let shared = &self.incoming.shared;
+
+let shared = &self.incoming.shared;
         let known = shared.tenant(tenant);
         let is_misplaced = known.as_ref().is_some_and(|t| !self.incoming.carries.has(t.key()));
         let allowed = known.filter(|t| self.incoming.may_receive(t.key()));
@@ -387,6 +317,7 @@ impl LaneReader {
         let refused = allowed.is_none();
         let limits = FrameLimits::open(shared.max_payload_bytes);
         let account = allowed.as_ref().map(|tenant| Arc::clone(tenant.memory()));
+        // A refused lane is opened, too, so that its slices can be skipped.
         self.lanes.insert(
             id,
             Lane {
@@ -397,7 +328,7 @@ impl LaneReader {
                 buffer: LaneBuffer::new(limits),
                 brokers: HashMap::new(),
                 senders: HashMap::new(),
-                cache: MatchCache::new(account.clone(), (Arc::clone(&self.lists), None)),
+                cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
                 ways: Ways::new(account),
                 behind: Behind::default(),
                 drops: false,
@@ -414,7 +345,9 @@ impl LaneReader {
     /// Ends all lanes and returns their senders, which the caller frees.
     pub fn end(&mut self) -> Forgotten {
         let mut forgotten = Forgotten::default();
-        self.lanes.values_mut().for_each(|lane| forgotten.take(&mut lane.senders));
+        for lane in self.lanes.values_mut() {
+            forgotten.take(&mut lane.senders);
+        }
         forgotten
     }
 
@@ -437,12 +370,6 @@ impl LaneReader {
     }
 }
 
-fn is_named_well(info: &wire::AnnounceSender) -> bool {
-    // Tenant ids have the grammar of labels. The announcing broker has checked that this tenant exists.
-    let is_label = |text: &str| Label::parse(text).is_ok();
-    is_label(&info.tenant) && [&info.region, &info.agent].into_iter().flatten().all(|text| is_label(text))
-}
-
 /// Turn of a lane whose tenant is allowed.
 struct Turn<'t> {
     incoming: &'t Incoming,
@@ -452,147 +379,6 @@ struct Turn<'t> {
     number: &'t mut u64,
     deliverer: Deliverer,
     arrivals: &'t mut Arrivals,
-}
-
-impl Lane {
-    fn on_bytes(&mut self, mut bytes: Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let incoming = turn.incoming;
-        let tenant = turn.tenant;
-        let version = incoming.edge.version();
-        if self.allowed_at != Some(version) {
-            if !incoming.may_receive(tenant.key()) {
-                // The edge stopped allowing the tenant while the lane was open.
-                self.discard();
-                self.tenant = None;
-                return Ok(());
-            }
-            self.allowed_at = Some(version);
-        }
-        if !turn.arrivals.batch.work.is_spent()
-            && let Some(owed) = self.owed.take()
-        {
-            match owed {
-                Owed::Frame(frame) => self.on_frame(&frame, turn)?,
-                Owed::Delivery(delivery) => self.go_on(*delivery, turn)?,
-            }
-        }
-        while !turn.arrivals.batch.work.is_spent()
-            && self.owed.is_none()
-            && let Some(frame) = self.behind.next()
-        {
-            self.on_frame(&frame, turn)?;
-        }
-        while !turn.arrivals.batch.work.is_spent() && !self.is_behind() {
-            if self.buffer.buffered_bytes() == 0
-                && let Some(taken) = self.take_prepared(&bytes, turn)
-            {
-                let work = &mut turn.arrivals.batch.work;
-                work.add(WORK_OPERATION);
-                work.add_bytes(taken);
-                bytes.advance(taken);
-                continue;
-            }
-            let Some(frame) = self.buffer.next_frame(&mut bytes)? else { return Ok(()) };
-            self.on_frame(&frame, turn)?;
-        }
-        let mut dropped = 0;
-        while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
-            dropped += self.behind.keep(frame, self.class, incoming.is_scarce());
-        }
-        if dropped > 0 {
-            tenant.counters().class(self.class).relayed_in.add(dropped);
-            tenant.counters().class(self.class).dropped(DropReason::Behind, dropped);
-        }
-        Ok(())
-    }
-
-    fn on_frame(&mut self, frame: &Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        turn.arrivals.batch.work.add(WORK_OPERATION);
-        turn.arrivals.batch.work.add_bytes(frame.len());
-        // A prepared frame may have arrived in several pieces.
-        if self.take_prepared(frame, turn).is_some() {
-            return Ok(());
-        }
-        match next_frame(frame, &FrameLimits::open(turn.incoming.shared.max_payload_bytes))? {
-            Next::Need(_) => Err(FrameError::Truncated.into()),
-            Next::Control { kind, body, .. } => {
-                turn.arrivals.batch.work.add_many(body.len(), WORK_CONTROL_BYTE);
-                match Control::decode(kind, body, CONTROL_BYTES_MAX)? {
-                    Some(control) => self.on_control(control, turn),
-                    None => Ok(()),
-                }
-            }
-            Next::Data { frame: data, .. } => {
-                *turn.number = turn.number.wrapping_add(1);
-                self.on_relay((frame, &data), turn)
-            }
-        }
-    }
-
-    fn on_control(&mut self, control: Control, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, ref mut arrivals, .. } = *turn;
-        match control {
-            Control::AnnounceBroker(body) => {
-                let node = NodeId::parse(&body.node).ok();
-                let index = node.and_then(|node| incoming.shared.brokers().index(&node));
-                let Some(index) = index else { return incoming.refuse() };
-                Self::room(self.brokers.len())?;
-                if self.brokers.insert(body.handle, (index, body.incarnation)).is_some() {
-                    self.ways.clear();
-                }
-            }
-            // Subscribers would refuse frames with names outside the grammar.
-            Control::AnnounceSender(info) if !is_named_well(&info) => return incoming.refuse(),
-            Control::AnnounceSender(info) => {
-                Self::room(self.senders.len())?;
-                if self.senders.insert(info.handle, RemoteSender { sender: None, info, last_seq: 0 }).is_some() {
-                    self.ways.clear();
-                }
-            }
-            Control::ForgetHandles(_) => {
-                self.brokers.clear();
-                arrivals.forgotten.take(&mut self.senders);
-                self.ways.clear();
-            }
-            // A broker's records belong to the tenant itself.
-            Control::Presence(_) | Control::EdgeExclusion(_) | Control::PresenceSum(_) | Control::PresenceEnd(_)
-                if tenant.key().is_granted() =>
-            {
-                return Err(BridgeFault::Unexpected(control.name()));
-            }
-            Control::Presence(body) => {
-                let Some((origin, _)) = self.brokers.get(&body.origin).copied() else { return incoming.refuse() };
-                let record = Record::Presence { seq: body.seq, present: body.present };
-                arrivals.record(incoming, tenant, (origin, body.incarnation), record);
-            }
-            Control::EdgeExclusion(body) => {
-                let origin = self.brokers.get(&body.origin).copied();
-                let Some(((origin, _), name)) = origin.zip(Label::parse(&body.edge).ok()) else {
-                    return incoming.refuse();
-                };
-                let record = Record::Exclusion { edge: name, seq: body.seq, excluded: body.excluded };
-                arrivals.record(incoming, tenant, (origin, body.incarnation), record);
-            }
-            Control::PresenceSum(body) => {
-                arrivals.record_of_peer(incoming, tenant, Record::Sum { digest: body.digest });
-            }
-            Control::PresenceEnd(body) => arrivals.record_of_peer(incoming, tenant, Record::End { sent: body.sent }),
-            Control::Routed(routed) => self.on_routed(routed, turn)?,
-            other => return Err(BridgeFault::Unexpected(other.name())),
-        }
-        Ok(())
-    }
-
-    /// Returns the memory in bytes of incomplete frames, waiting frames and announced handles.
-    fn held_bytes(&self) -> usize {
-        let handles = self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES;
-        let owed = self.owed.as_ref().map_or(0, Owed::bytes);
-        self.buffer.buffered_bytes() + self.behind.bytes() + owed + handles
-    }
-
-    const fn room(held: usize) -> Result<(), BridgeFault> {
-        if held >= LANE_HANDLES_MAX { Err(BridgeFault::TooMany("handles")) } else { Ok(()) }
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
 use glocal_core::name::Class;
+use glocal_core::queue::sched::Slice;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
 use glocal_wire::slice::{OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
@@ -105,18 +106,12 @@ impl LaneWriter {
             let Some(slice) = lanes.next_slice(now, &mut self.parts) else { break };
             let may_send = |key| checked == Some(key) || link.edge().may_send(key);
             let Some(tenant) = tenants.by_key(slice.tenant).filter(|t| may_send(t.key())) else {
-                let id = tenants.by_key(slice.tenant).map(|t| {
-                    let reason = link.edge().reason(DropReason::Gone);
-                    t.counters().class(slice.class).dropped(reason, 1);
-                    lanes.note_lost(slice.tenant, slice.class, reason, 1);
-                    t.id().to_string()
-                });
-                lanes.purge(slice.tenant, &tenants);
                 self.finish_part(writes.last_mut());
-                writes.extend(id.and_then(|id| self.reset_tenant(slice.tenant, &id)));
+                self.refuse_slice(link, lanes, &tenants, &slice, &mut writes);
                 continue;
             };
             checked = Some(slice.tenant);
+
             let stream = stream_of(tenant.id().as_str());
             let key = slice.tenant.own();
             let is_next = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
@@ -132,6 +127,28 @@ impl LaneWriter {
         self.finish_part(writes.last_mut());
         lanes.count_drops(&tenants);
         writes
+    }
+
+    /// Drops a slice of a tenant that the edge no longer carries, and all other queued data of that tenant.
+    #[cold]
+    fn refuse_slice(
+        &mut self,
+        link: &Link,
+        lanes: &mut EdgeLanes,
+        tenants: &Tenants,
+        slice: &Slice,
+        writes: &mut Vec<StreamWrite>,
+    ) {
+        if let Some(tenant) = tenants.by_key(slice.tenant) {
+            let reason = link.edge().reason(DropReason::Gone);
+            tenant.counters().class(slice.class).dropped(reason, 1);
+            lanes.note_lost(slice.tenant, slice.class, reason, 1);
+            // The peer may hold the beginning of a frame whose rest will never come.
+            if let Some(reset) = self.reset_tenant(slice.tenant, tenant.id().as_str()) {
+                writes.push(reset);
+            }
+        }
+        lanes.purge(slice.tenant, tenants);
     }
 
     /// Appends the parts of one slice after its header: small parts joined, large parts as they are.
@@ -152,7 +169,9 @@ impl LaneWriter {
     }
 
     fn finish_part(&mut self, write: Option<&mut StreamWrite>) {
-        if let Some(write) = write.filter(|_| !self.joined.is_empty()) {
+        if let Some(write) = write
+            && !self.joined.is_empty()
+        {
             write.parts.push(self.joined.split().freeze());
         }
     }
@@ -201,7 +220,9 @@ impl LaneWriter {
     /// Forgets the lanes of a tenant that has moved to another connection, where they are opened again. Lane numbers
     /// continue, since they must increase on each stream.
     pub fn forget(&mut self, tenant: TenantKey) {
-        tenant.lanes().for_each(|key| _ = self.lanes.remove(&key));
+        for key in tenant.lanes() {
+            self.lanes.remove(&key);
+        }
     }
 
     /// Resets the lanes that have been empty and unused for [`LANE_IDLE_MS`], so that both sides can free their state.

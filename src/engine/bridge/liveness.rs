@@ -48,9 +48,18 @@ pub struct PathProbes {
     newest: u64,
     written: u64,
     /// Total bytes written and transmitted when the newest answered probe was written.
-    base: (u64, u64),
+    base: Totals,
     /// Least time that a probe may be unanswered.
     timeout_micros: u64,
+}
+
+/// Byte counts of a bridge at one moment. Both only grow, so a later moment compares greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Totals {
+    /// Bytes written to the data streams.
+    written: u64,
+    /// Bytes that have left the machine.
+    transmitted: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,7 +73,7 @@ struct PathProbe {
 struct Asked {
     id: u64,
     /// Total bytes written and transmitted before the probe was written.
-    before: (u64, u64),
+    before: Totals,
     /// Number of transmitted bytes at which the probe has left.
     left_at: u64,
     /// Time at which the probe had left.
@@ -81,7 +90,7 @@ impl PathProbes {
             streams: [PathProbe::default(); BRIDGE_STREAMS],
             newest: 0,
             written: 0,
-            base: (0, transmitted),
+            base: Totals { written: 0, transmitted },
             timeout_micros,
         }
     }
@@ -97,9 +106,9 @@ impl PathProbes {
     /// Returns the streams that need a probe now, with the probes' numbers. Each used stream has at most one open
     /// probe.
     pub fn ask(&mut self, transmitted: u64, now: Time) -> Vec<(usize, u64)> {
-        let before = (self.written, transmitted);
-        let sent = transmitted.saturating_sub(self.base.1);
-        let waiting = self.written.saturating_sub(self.base.0).saturating_sub(sent);
+        let before = Totals { written: self.written, transmitted };
+        let sent = transmitted.saturating_sub(self.base.transmitted);
+        let waiting = self.written.saturating_sub(self.base.written).saturating_sub(sent);
         // Adds a quarter for headers and retransmissions.
         let left_at = transmitted.saturating_add(waiting).saturating_add(waiting / 4);
         let mut asked = Vec::new();
@@ -126,12 +135,15 @@ impl PathProbes {
     /// Returns true if the answer to a probe is overdue.
     pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
         let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(4));
-        self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()).any(|asked| {
+        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
             }
-            asked.left.is_some_and(|left| now >= left.plus_micros(timeout))
-        })
+            if asked.left.is_some_and(|left| now >= left.plus_micros(timeout)) {
+                return true;
+            }
+        }
+        false
     }
 }
 

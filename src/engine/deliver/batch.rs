@@ -105,6 +105,7 @@ impl Batch {
         subs: impl Iterator<Item = &'s Arc<Subscription>>,
         message: &Message<'_>,
     ) -> bool {
+        // Frames of earlier messages for fan-out groups must stay ahead of this one.
         if !self.beside {
             self.scatter();
         }
@@ -121,6 +122,7 @@ impl Batch {
         if taking.is_empty() {
             return false;
         }
+
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
@@ -165,6 +167,7 @@ impl Batch {
         let bytes = parts + 2 * message.destination.raw().as_str().len() + AROUND_BYTES + QUEUED_FRAME_OVERHEAD_BYTES;
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let (reserved, free) = target.reliable(class);
+        // The known room is used up first, so that a lane is not locked for every message.
         if *free < bytes {
             *free = session.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
         }
@@ -177,24 +180,33 @@ impl Batch {
         let Some(target) = self.links.of(link, &mut self.expected) else { return };
         let fits = message.payload.len() <= link.edge().max_payload_bytes();
         let encoded =
-            fits.then(|| encoder::encode_relay(targets, message, &mut target.chunk, &mut self.scratch)).flatten();
-        if let Some((bytes, tail)) = encoded {
-            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            let handles = Handles::of(message, targets.iter().map(|target| target.broker));
-            let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted: false, seq: message.seq };
-            let of = (message.tenant, message.destination.class());
-            append(&mut target.items, frame, of, |last| last.are_same(&handles), || handles.clone());
-        } else {
-            let class = message.destination.class();
-            message.tenant.counters().class(class).dropped(DropReason::TooLarge, 1);
-            if class.is_reliable() {
-                let tenant = Arc::clone(message.tenant);
-                let never = targets.iter().map(|target| target.broker).collect();
-                let origin = message.sender.origin();
-                let incarnation = message.incarnation;
-                let seq = message.seq;
-                self.refused.push(Refused { tenant, class, origin, incarnation, seq, never });
-            }
+            if fits { encoder::encode_relay(targets, message, &mut target.chunk, &mut self.scratch) } else { None };
+        let Some((bytes, tail)) = encoded else {
+            self.refuse_too_large(targets, message);
+            return;
+        };
+
+        self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+        let handles = Handles::of(message, targets.iter().map(|target| target.broker));
+        let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted: false, seq: message.seq };
+        let class = message.destination.class();
+        append(&mut target.items, frame, message.tenant, class, |last| last.are_same(&handles), || handles.clone());
+    }
+
+    /// Counts a message that an edge cannot carry. In a reliable class its origin must learn of that, or it would retransmit it.
+    #[cold]
+    fn refuse_too_large(&mut self, targets: &[TargetGroups<'_>], message: &Message<'_>) {
+        message.counters().dropped(DropReason::TooLarge, 1);
+        let class = message.destination.class();
+        if class.is_reliable() {
+            self.refused.push(Refused {
+                tenant: Arc::clone(message.tenant),
+                class,
+                origin: message.sender.origin(),
+                incarnation: message.incarnation,
+                seq: message.seq,
+                never: targets.iter().map(|target| target.broker).collect(),
+            });
         }
     }
 
@@ -213,13 +225,23 @@ impl Batch {
         self.begin();
         self.scatter();
         self.held = 0;
-        if !(self.sessions.is_empty() && self.links.is_empty()) {
+        // An empty flush says nothing about the targets, so publishers keep waiting for the slow ones.
+        if !self.sessions.is_empty() || !self.links.is_empty() {
             self.slow.clear();
         }
         self.room.anywhere |= !self.sessions.is_empty();
+        self.push_to_sessions(now);
+        self.push_to_links(shared, now);
+    }
+
+    fn push_to_sessions(&mut self, now: Time) {
         for mut target in self.sessions.drain() {
             let (mut chunk, items) = target.take();
-            items.iter().for_each(|item| item.counters().delivered.add(u64::from(item.frames)));
+            for item in &items {
+                item.counters().delivered.add(u64::from(item.frames));
+            }
+
+            // A closed inbox does not call the function, and the items stay here.
             let mut items = Some(items);
             let pushed = target.to.inbox().push_batch(|lanes| {
                 lanes.begin();
@@ -234,17 +256,19 @@ impl Batch {
             });
             if pushed == Some(true) {
                 self.slow.push(Slow::Session(target.to));
-            } else if pushed.is_none() {
-                items.into_iter().flatten().for_each(|item| item.count_dropped());
+            }
+            for item in items.iter().flatten() {
+                item.count_dropped();
             }
         }
-        self.push_to_links(shared, now);
     }
 
     fn push_to_links(&mut self, shared: &Shared, now: Time) {
         for mut target in self.links.drain() {
             let (mut chunk, items) = target.take();
-            items.iter().for_each(|item| item.counters().relayed_out.add(u64::from(item.frames)));
+            for item in &items {
+                item.counters().relayed_out.add(u64::from(item.frames));
+            }
             let mut items = Some(items);
             let link = &target.to;
             let refused = &mut self.refused;
@@ -259,6 +283,7 @@ impl Batch {
                     let frames = frame.frames;
                     loss_report::note(shared, &tenant, class, &handles, frames);
                     last = Some(tenant.key());
+                    // Checked again under the lock, since the edge may have changed after the copy was collected.
                     if link.edge().may_send(tenant.key()) {
                         let pushed = lanes.push(tenant.key(), class, frame, &handles, &shared.brokers(), now);
                         let reason = lanes.sched().lost_by();
@@ -266,8 +291,11 @@ impl Batch {
                         lanes.note_lost(tenant.key(), class, reason, lost);
                         given += u64::from(frames);
                         taken_out += lost;
-                        if pushed != Pushed::Queued && class.is_reliable() {
-                            refused.extend(Refused::first(tenant, class, &handles, seq, refused.last()));
+                        if pushed != Pushed::Queued
+                            && class.is_reliable()
+                            && let Some(first) = Refused::first(tenant, class, &handles, seq, refused.last())
+                        {
+                            refused.push(first);
                         }
                     } else {
                         // The origin counts the frame as lost, as it does when a bridge ends.
@@ -279,14 +307,14 @@ impl Batch {
                 lanes.count_drops(&shared.tenants());
                 last.is_some_and(|tenant| lanes.sched().slows_publishers(tenant, now))
             });
+
             self.room.add(given, taken_out);
             if pushed == Some(true) {
                 self.slow.push(Slow::Link(target.to));
-            } else if pushed.is_none() {
-                items.into_iter().flatten().for_each(|item| {
-                    loss_report::note(shared, &item.tenant, item.class, &item.handles, item.frames);
-                    item.count_dropped();
-                });
+            }
+            for item in items.iter().flatten() {
+                loss_report::note(shared, &item.tenant, item.class, &item.handles, item.frames);
+                item.count_dropped();
             }
         }
     }
@@ -328,7 +356,7 @@ fn collect(
         *free = free.saturating_sub(whole);
     }
     let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0 };
-    append(&mut target.items, frame, (message.tenant, class), |()| true, || ());
+    append(&mut target.items, frame, message.tenant, class, |()| true, || ());
     bytes + QUEUED_FRAME_OVERHEAD_BYTES
 }
 
@@ -372,7 +400,10 @@ impl Refused {
                 && last.seq <= seq
                 && last.never.is_empty()
         };
-        (!last.is_some_and(follows)).then_some(Self { tenant, class, origin, incarnation, seq, never: SmallVec::new() })
+        if last.is_some_and(follows) {
+            return None;
+        }
+        Some(Self { tenant, class, origin, incarnation, seq, never: SmallVec::new() })
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn relay_to(
     message: &Message<'_>,
     batch: &mut Batch,
 ) -> usize {
-    let counters = message.tenant.counters().class(message.destination.class());
+    let counters = message.counters();
     let mut reached = 0;
     while let Some(first) = targets.first() {
         let Some(hop) = routes.hop(first.broker) else {
@@ -27,14 +27,14 @@ pub(crate) fn relay_to(
             targets.remove(0);
             continue;
         };
-        let is_here = |one: &TargetGroups<'_>| routes.hop(one.broker).is_some_and(|h| h.edge.key() == hop.edge.key());
-        if targets.iter().all(is_here) {
-            // Mostly one edge leads to all of them.
+        let takes_hop = |target: &TargetGroups<'_>| routes.leads_over(hop.edge.key(), target.broker);
+        if targets.iter().all(takes_hop) {
+            // Mostly one edge leads to all targets, and the list need not be divided.
             return reached + relay_over(shared, &hop.edge, &targets, message, batch);
         }
-        let (here, rest): (SmallVec<[TargetGroups<'_>; 4]>, _) = targets.into_iter().partition(is_here);
+        let (behind_hop, rest): (SmallVec<[TargetGroups<'_>; 4]>, _) = targets.into_iter().partition(takes_hop);
         targets = rest;
-        reached += relay_over(shared, &hop.edge, &here, message, batch);
+        reached += relay_over(shared, &hop.edge, &behind_hop, message, batch);
     }
     reached
 }
@@ -48,14 +48,15 @@ fn relay_over(
     message: &Message<'_>,
     batch: &mut Batch,
 ) -> usize {
-    let lost = |reason| {
-        message.tenant.counters().class(message.destination.class()).dropped(reason, targets.len() as u64);
-        0
-    };
     if !edge.may_send(message.tenant.key()) {
-        return lost(edge.reason(DropReason::NoRoute));
+        message.counters().dropped(edge.reason(DropReason::NoRoute), targets.len() as u64);
+        return 0;
     }
-    let Some(link) = shared.link(edge.key()) else { return lost(DropReason::NoRoute) };
+    let Some(link) = shared.link(edge.key()) else {
+        message.counters().dropped(DropReason::NoRoute, targets.len() as u64);
+        return 0;
+    };
+
     let mut reached = 0;
     let mut rest = targets;
     while !rest.is_empty() {
@@ -69,11 +70,18 @@ fn relay_over(
 
 /// Returns the number of `targets` that fit into one frame; at least one.
 fn frame_targets(targets: &[TargetGroups<'_>]) -> usize {
+    /// Size of a target without its groups: its entry in the list, its step and its incarnation.
+    const TARGET_BYTES: usize = 5 + 4 + 8;
+
     let mut bytes = 0;
-    // The step and the incarnation are included.
-    let fitting = targets.iter().take(TARGETS_MAX).take_while(|one| {
-        bytes += 5 + 4 + 8 + one.groups.iter().map(|g| 1 + g.as_str().len()).sum::<usize>();
-        bytes <= TARGETS_BYTES_MAX
-    });
-    fitting.count().max(1)
+    let mut fitting = 0;
+    for target in targets.iter().take(TARGETS_MAX) {
+        let groups_bytes: usize = target.groups.iter().map(|group| 1 + group.as_str().len()).sum();
+        bytes += TARGET_BYTES + groups_bytes;
+        if bytes > TARGETS_BYTES_MAX {
+            break;
+        }
+        fitting += 1;
+    }
+    fitting.max(1)
 }

@@ -90,6 +90,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     let class = message.destination.class();
     let (subs, nodes) = table.subscriptions_of(requester, class, inbox);
     batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
+
     let Some(session) = subs.first().map(|sub| sub.session()) else { return Ok(false) };
     // The home has checked the shown subject, too, but it may have an older bundle.
     let shown = message.shown.and_then(|shown| RawName::parse(shown.as_bytes()).ok());
@@ -103,6 +104,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if session.inbox().is_closed() || session.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
     }
+
     let moved = moved_pulls(session, message);
     if moved.is_some_and(|pulls| pulls.lock().keep_for_repeat(inbox.as_str())) {
         session.retry();
@@ -111,18 +113,23 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     // Only the session's broker still knows the rest of such pulls.
     let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
     let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
+
     batch.begin();
     if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(session), message, now) {
         return Err(Full);
     }
     count_answer(session, message);
-    Ok(subs.iter().filter(|sub| batch.deliver_to(sub, message)).count() > 0)
+    let mut is_delivered = false;
+    for sub in &subs {
+        is_delivered |= batch.deliver_to(sub, message);
+    }
+    Ok(is_delivered)
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.
 fn moved_pulls<'p>(session: &'p SessionHandle, message: &Message<'_>) -> Option<&'p Mutex<SessionPulls>> {
     let is_moved = message.shown == Some("") && Status::parse(message.headers) == Some(Status::Moved);
-    session.pulls().filter(|_| is_moved)
+    if is_moved { session.pulls() } else { None }
 }
 
 /// Counts an answer against the pulls of its inbox.

@@ -96,15 +96,19 @@ impl LocalDelivery {
     ) -> bool {
         let mut may_follow = true;
         for Piece { session, form, subs, is_first } in pieces.skip(self.pieces) {
+            // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
                 return false;
             }
             self.pieces += 1;
-            self.is_counted &= !is_first;
-            if batch.deliver(session, form, subs.iter(), message) {
-                let counts = subs.iter().any(|sub| !sub.is_observer());
-                self.sessions += usize::from(counts && !self.is_counted);
-                self.is_counted |= counts;
+            if is_first {
+                self.is_counted = false;
+            }
+            let is_delivered = batch.deliver(session, form, subs.iter(), message);
+            // A session with several pieces counts once.
+            if is_delivered && !self.is_counted && subs.iter().any(|sub| !sub.is_observer()) {
+                self.sessions += 1;
+                self.is_counted = true;
             }
             may_follow = goes_on(batch);
         }
@@ -124,20 +128,24 @@ impl LocalDelivery {
         mut without: impl FnMut(&QueueGroup),
     ) {
         let name = message.destination.raw();
-        if let Some(withheld) = found.withheld.as_ref().filter(|_| !message.groups_only) {
+        if let Some(withheld) = &found.withheld
+            && !message.groups_only
+        {
             message.tenant.note_withheld(name, withheld.plain(), now);
         }
+
         for (group, sub) in members {
             if sub.is_some_and(|sub| batch.deliver_to(sub, message)) {
                 self.sessions += 1;
             } else {
-                message.tenant.counters().class(message.destination.class()).dropped(DropReason::NoMember, 1);
+                message.counters().dropped(DropReason::NoMember, 1);
                 if let Some(withheld) = &found.withheld {
                     message.tenant.note_withheld(name, withheld.of_group(group), now);
                 }
                 without(group);
             }
         }
+
         if self.sessions > 0
             && let Ok(reply) = RawName::parse(message.reply)
             && !is_for_home(reply.as_str())

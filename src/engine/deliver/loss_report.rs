@@ -21,8 +21,13 @@ use crate::shared::link::Handles;
 /// targets.
 pub(crate) fn note(shared: &Shared, tenant: &Tenant, class: Class, handles: &Handles, frames: u32) {
     let Some(((origin, _), targets)) = handles.brokers.split_first() else { return };
-    let is_own = *origin == shared.own && !class.is_reliable();
-    if is_own && tenant.loss_reports().send(class, targets.iter().map(|(target, _)| *target), u64::from(frames)) {
+    // Only the origin keeps count, and reliable classes have acknowledgements instead.
+    if *origin != shared.own || class.is_reliable() {
+        return;
+    }
+    let targets = targets.iter().map(|(target, _)| *target);
+    let was_settled = tenant.loss_reports().send(class, targets, u64::from(frames));
+    if was_settled {
         shared.open_loss_reports.lock().insert(tenant.key());
     }
 }
@@ -34,7 +39,9 @@ pub(crate) fn tick(shared: &Shared, now: Time) {
     let tenants = shared.tenants();
     let mut still = Vec::new();
     for tenant in open.into_iter().filter_map(|key| tenants.by_key(key)) {
-        CLASSES.into_iter().for_each(|class| ask(shared, tenant, class, now));
+        for class in CLASSES {
+            ask(shared, tenant, class, now);
+        }
         if !tenant.loss_reports().rest() {
             still.push(tenant.key());
         }
@@ -53,11 +60,9 @@ pub(crate) fn begin_incarnation(shared: &Shared) {
 
 /// Forgets counts for incarnations after the given one, which `broker` never had.
 pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
-    let tenants = shared.tenants();
-    tenants
-        .iter()
-        .flat_map(|tenant| tenant.handles())
-        .for_each(|tenant| tenant.loss_reports().forget_later_incarnation(broker, incarnation));
+    for tenant in shared.tenants().iter().flat_map(|tenant| tenant.handles()) {
+        tenant.loss_reports().forget_later_incarnation(broker, incarnation);
+    }
 }
 
 fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
@@ -66,11 +71,15 @@ fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
     tenant.loss_reports().sent(class, |sent| {
         for (target, sent) in sent.iter_mut() {
             lost += sent.give_up(now);
-            due.extend(Some(*target).filter(|_| sent.is_due(now)));
+            if sent.is_due(now) {
+                due.push(*target);
+            }
         }
     });
     tenant.counters().class(class).lost.add(lost);
+
     for target in due {
+        // Built under the lock of the lane, so that it counts exactly the copies ahead of it.
         let question = || {
             let copies = tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
             let copies = copies.flatten().unwrap_or(0);
@@ -87,7 +96,8 @@ fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
 pub(crate) fn on_routed(
     shared: &Shared,
     tenant: &Tenant,
-    (from, answered_in): (BrokerIndex, u64),
+    from: BrokerIndex,
+    answered_in: u64,
     control: Control,
     now: Time,
 ) -> Option<Control> {

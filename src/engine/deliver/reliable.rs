@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::delivery::reliable::incoming::Acknowledgement;
 use glocal_core::delivery::reliable::outgoing::{Finished, Way};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
@@ -37,7 +38,9 @@ pub(crate) use retransmit::{begin_incarnation, incarnations, no_responders, on_r
 pub fn flush(batch: &mut Batch, shared: &Shared, now: Time) {
     batch.push(shared, now);
     acknowledge(batch, shared, now);
-    std::mem::take(&mut batch.refused).into_iter().for_each(|refused| refuse(shared, refused, now));
+    for refused in std::mem::take(&mut batch.refused) {
+        refuse(shared, refused, now);
+    }
 }
 
 /// Flushes a batch that has become large. Otherwise a burst of small messages to many subscriptions could take
@@ -60,59 +63,70 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     if batch.owed_acks.is_empty() {
         return;
     }
-    let caller = std::mem::take(&mut batch.work);
+    let work_of_caller = std::mem::take(&mut batch.work);
     let mut owed = std::mem::take(&mut batch.owed_acks);
     owed.retain_mut(|ack| !acknowledge_origin(ack, batch, shared, now));
-    // The next turn begins with another origin.
-    let further = usize::from(owed.len() > 1);
-    owed.rotate_left(further);
+    if owed.len() > 1 {
+        // The next turn begins with another origin, so that a busy one cannot use up every budget.
+        owed.rotate_left(1);
+    }
     batch.owed_acks = owed;
-    batch.work = caller;
+    batch.work = work_of_caller;
 }
 
 /// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more stored
 /// messages.
 fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, now: Time) -> bool {
-    let OwedAck { flow, tenant, origin, deliverer, is_due, unaware_origin } = owed;
-    loop {
+    let OwedAck { flow, tenant, origin, deliverer, .. } = &*owed;
+    let mut is_due = owed.is_due;
+    let (acknowledgement, is_done) = loop {
         let mut incoming = flow.incoming.lock();
+        // Everything that was collected so far is in the lanes, since the batch has just been pushed.
         let acknowledgement = incoming.acknowledge(*origin, *deliverer);
-        let mut collected = false;
-        let mut is_over = true;
+        let mut has_collected = false;
+        let mut is_done = true;
         while let Some((seq, stored)) = incoming.ready(*origin, *deliverer, now) {
             let stored = Arc::clone(stored);
-            is_over = !batch.work.is_spent();
-            if batch.is_heavy() || !is_over {
+            is_done = !batch.work.is_spent();
+            if batch.is_heavy() || !is_done {
                 break;
             }
-            match arrival::deliver_stored(shared, tenant, flow, (seq, &stored), now, batch) {
+            match arrival::deliver_stored(shared, tenant, flow, seq, &stored, now, batch) {
                 Ok(()) => {
                     incoming.delivered(*origin, seq, *deliverer, &flow.budget, now);
-                    *is_due = true;
+                    is_due = true;
                 }
                 Err(Stop::Paused) => incoming.delivered_partly(*origin, *deliverer, now),
                 Err(Stop::Full) => break,
             }
-            collected = true;
+            has_collected = true;
         }
         drop(incoming);
-        if collected {
-            batch.push(shared, now);
-            continue;
+
+        if !has_collected {
+            break (acknowledgement, is_done);
         }
-        if !std::mem::take(is_due) {
-            return is_over;
-        }
-        let class = flow.class.code();
-        let known = acknowledgement.filter(|a| unaware_origin.is_none_or(|incarnation| incarnation == a.incarnation));
-        let body = match (known, *unaware_origin) {
-            (Some(a), _) => Delivered { class, incarnation: a.incarnation, through: a.through, gap: a.gap },
-            (None, Some(incarnation)) => Delivered { class, incarnation, through: 0, gap: false },
-            (None, None) => return is_over,
-        };
-        routed::send(shared, tenant, *origin, &body.into(), now);
-        return is_over;
+        batch.push(shared, now);
+    };
+
+    if is_due {
+        send_acknowledgement(shared, owed, acknowledgement, now);
     }
+    owed.is_due = false;
+    is_done
+}
+
+/// Sends an origin the state of its flow. An origin that does not know this broker's incarnation gets an answer even without
+/// such a state, because it learns the incarnation from it.
+fn send_acknowledgement(shared: &Shared, owed: &OwedAck, state: Option<Acknowledgement>, now: Time) {
+    let Acknowledgement { incarnation, through, gap } = match (state, owed.unaware_origin) {
+        (Some(state), None) => state,
+        (Some(state), Some(incarnation)) if state.incarnation == incarnation => state,
+        (_, Some(incarnation)) => Acknowledgement { incarnation, through: 0, gap: false },
+        (None, None) => return,
+    };
+    let body = Delivered { class: owed.flow.class.code(), incarnation, through, gap };
+    routed::send(shared, &owed.tenant, owed.origin, &body.into(), now);
 }
 
 /// Reports to the origin of a message, which may be this broker, that an edge had no room for it. Targets that the
@@ -130,10 +144,12 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
         }
         return;
     }
+
     let Some(flows) = shared.reliable.known(tenant.key()) else { return };
     let flow = flows.of(class);
     if never.is_empty() {
-        return flow.outgoing.lock().dropped(seq, now);
+        flow.outgoing.lock().dropped(seq, now);
+        return;
     }
     let orphans = flow.outgoing.lock().refuse(seq, never, &flow.budget);
     flow.orphans.lock().extend(orphans);

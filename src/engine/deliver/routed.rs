@@ -44,6 +44,15 @@ impl fmt::Debug for RoutedControl {
     }
 }
 
+/// The two brokers between which a control frame travels.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ends {
+    pub(crate) target: BrokerIndex,
+    pub(crate) origin: BrokerIndex,
+    /// Incarnation of the origin.
+    pub(crate) incarnation: u64,
+}
+
 /// Sends `control` to another broker on behalf of `tenant`. Returns true if it was queued for the next hop. Otherwise
 /// the loss is counted.
 pub fn send(shared: &Shared, tenant: &Tenant, target: BrokerIndex, control: &Control, now: Time) -> bool {
@@ -60,7 +69,7 @@ pub(crate) fn send_behind<C: Borrow<Control>>(
     make: impl FnOnce() -> C,
     now: Time,
 ) -> bool {
-    let ends = (target, shared.own, shared.incarnation());
+    let ends = Ends { target, origin: shared.own, incarnation: shared.incarnation() };
     let make = || {
         let body = make().borrow().to_body();
         debug_assert!(body.is_ok(), "own control frames are within their limits: {body:?}");
@@ -72,18 +81,11 @@ pub(crate) fn send_behind<C: Borrow<Control>>(
 
 /// Forwards a frame towards its target in the tenant's lane of `class`, and counts one more hop. Returns true if the
 /// frame was queued.
-pub(crate) fn pass_on(
-    shared: &Shared,
-    tenant: &Tenant,
-    class: Class,
-    ends: (BrokerIndex, BrokerIndex, u64),
-    routed: Routed,
-    now: Time,
-) -> bool {
+pub(crate) fn pass_on(shared: &Shared, tenant: &Tenant, class: Class, ends: Ends, routed: Routed, now: Time) -> bool {
     if routed.hops >= HOPS_MAX {
         return lose(tenant, class, DropReason::HopLimit);
     }
-    let make = || Some(Routed { target: ends.0.0, origin: ends.1.0, hops: routed.hops + 1, ..routed });
+    let make = || Some(Routed { target: ends.target.0, origin: ends.origin.0, hops: routed.hops + 1, ..routed });
     queue(shared, tenant, class, ends, make, now)
 }
 
@@ -100,10 +102,11 @@ fn queue(
     shared: &Shared,
     tenant: &Tenant,
     class: Class,
-    (target, origin, incarnation): (BrokerIndex, BrokerIndex, u64),
+    ends: Ends,
     make: impl FnOnce() -> Option<Routed>,
     now: Time,
 ) -> bool {
+    let Ends { target, origin, incarnation } = ends;
     let lost = |reason| lose(tenant, class, reason);
     let routes = Arc::clone(tenant.table().routes());
     let Some(hop) = routes.hop(target) else { return lost(DropReason::Unsaid) };
@@ -111,6 +114,7 @@ fn queue(
     if !link.edge().may_send(tenant.key()) {
         return lost(DropReason::Unsaid);
     }
+
     let mut handles = Handles::default();
     handles.brokers.push((origin, incarnation));
     handles.brokers.push((target, 0));
@@ -122,6 +126,7 @@ fn queue(
         let frame = QueuedFrame::new(frame.freeze()).pinned();
         let pushed = lanes.push(tenant.key(), class, frame, &handles, &brokers, now);
         if let Pushed::DroppedOldest { frames, .. } = pushed {
+            // The frame has displaced messages, which are lost under their own reason.
             let reason = lanes.sched().lost_by();
             lanes.note_lost(tenant.key(), class, reason, frames);
             tenant.counters().class(class).dropped(reason, frames);

@@ -111,7 +111,9 @@ impl Driver {
             // A tenant that was above its cap may have something to send now.
             link.inbox().wake();
         }
-        refused.into_iter().for_each(|refused| self.end_subscription(refused, now));
+        for subscription in refused {
+            self.end_subscription(subscription, now);
+        }
     }
 
     /// Removes and counts the queued messages of tenants that an edge no longer carries.
@@ -128,10 +130,11 @@ impl Driver {
     fn end_subscription(&mut self, refused: Refused, now: Time) {
         let Refused { session, sid, filter, reason } = refused;
         let tenants = self.shared.tenants();
-        if tenants.ever(session.principal().tenant().as_str()).is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let principal = session.principal();
-            let destination = filter.as_bytes();
-            let line = DenyLine { access: Access::Read, destination, principal, reason }.to_string();
+        let principal = session.principal();
+        // The tenant may have left the bundle with this change.
+        let tenant = tenants.ever(principal.tenant().as_str());
+        if tenant.is_some_and(|tenant| tenant.lines().denials.allow(now)) {
+            let line = DenyLine { access: Access::Read, destination: filter.as_bytes(), principal, reason }.to_string();
             self.denials.push((Arc::clone(&session), line));
         }
         self.refuse_subscription(session, sid, filter, reason);

@@ -82,19 +82,11 @@ pub(crate) const fn pull(body: &wire::InterestPull) -> Pull {
 
 /// Decodes a message of a stream. Returns `None` if an interest in it is invalid.
 pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
-    let repeated = body.changes.chunk_by(|one, next| one.add && one == next);
-    let changes =
-        repeated.filter_map(|same| Some((same.first()?, Members::from_step(same.len())))).map(|(change, members)| {
-            let interest = Interest {
-                filter: RawFilter::parse(change.filter.as_bytes()).ok()?,
-                classes: ClassSet::from_bits(change.classes)?,
-                queue: change.queue.as_deref().map(QueueGroup::parse).transpose().ok()?,
-                observer: change.observer,
-            };
-            // Observers are in no queue group.
-            let is_whole = !(interest.observer && interest.queue.is_some());
-            is_whole.then_some(Change { add: change.add, interest, members })
-        });
+    let mut changes = Vec::new();
+    // The number of members is encoded as repetitions of the same entry.
+    for repeated in body.changes.chunk_by(|one, next| one.add && one == next) {
+        changes.push(change(repeated.first()?, Members::from_step(repeated.len()))?);
+    }
     Some(Update {
         stream: body.stream,
         number: body.number,
@@ -103,7 +95,22 @@ pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
             2 => Some(Start::Kept),
             _ => None,
         },
-        changes: changes.collect::<Option<_>>()?,
+        changes,
         complete: body.complete.map(|sum| Sum { digest: sum.digest, count: sum.count }),
     })
+}
+
+/// Decodes one change. Returns `None` if its interest is invalid.
+fn change(entry: &wire::InterestChange, members: Members) -> Option<Change> {
+    // Observers are in no queue group.
+    if entry.observer && entry.queue.is_some() {
+        return None;
+    }
+    let interest = Interest {
+        filter: RawFilter::parse(entry.filter.as_bytes()).ok()?,
+        classes: ClassSet::from_bits(entry.classes)?,
+        queue: entry.queue.as_deref().map(QueueGroup::parse).transpose().ok()?,
+        observer: entry.observer,
+    };
+    Some(Change { add: entry.add, interest, members })
 }

@@ -58,7 +58,9 @@ impl RecentNames {
         let Some(word) = self.bits.get_mut(place) else { return false };
         let is_known = *word & name == name;
         *word |= name;
-        self.count += usize::from(!is_known);
+        if !is_known {
+            self.count += 1;
+        }
         is_known
     }
 
@@ -108,13 +110,10 @@ pub(crate) struct Cache<V> {
 impl<V: Value> Cache<V> {
     /// Returns an empty cache. Its memory is charged to `account`.
     pub(crate) fn new(account: Option<Arc<Account>>) -> Self {
-        let entries = Vec::new();
-        let index = HashTable::new();
-        let hasher = DefaultHashBuilder::default();
         Self {
-            entries,
-            index,
-            hasher,
+            entries: Vec::new(),
+            index: HashTable::new(),
+            hasher: DefaultHashBuilder::default(),
             last: 0,
             next: 0,
             bytes: 0,
@@ -171,22 +170,13 @@ impl<V: Value> Cache<V> {
         if let Some(place) = self.place(key) {
             self.forget(place);
         }
+
         let hash = self.hasher.hash_one(key);
         let is_on_trial = self.entries.len() >= CACHE_ENTRIES_AT_ONCE && !self.recent_names.note(hash);
-        let entries_max = CACHE_ENTRIES_MAX + usize::from(is_on_trial);
-        for _ in 0..CACHE_FORGOTTEN_MAX {
-            let has_room = self.entries.len() < entries_max && self.bytes + bytes <= CACHE_BYTES_MAX;
-            if self.entries.is_empty() || has_room && self.cover(self.bytes + bytes) {
-                break;
-            }
-            self.next = if self.next < self.entries.len() { self.next } else { 0 };
-            self.forget(self.next);
-            self.next += 1;
-        }
-        if self.bytes + bytes > CACHE_BYTES_MAX || !self.cover(self.bytes + bytes) {
-            self.clear();
-            self.is_unpaid = !self.cover(bytes);
-        }
+        // An entry on trial has a place of its own, so that a name that is used once does not evict one of a full cache.
+        let entries_max = if is_on_trial { CACHE_ENTRIES_MAX + 1 } else { CACHE_ENTRIES_MAX };
+        self.make_room(bytes, entries_max);
+
         self.bytes += bytes;
         self.last = self.entries.len();
         self.is_last_on_trial = is_on_trial;
@@ -194,6 +184,25 @@ impl<V: Value> Cache<V> {
         let entries = &self.entries;
         self.index.insert_unique(hash, self.last, |at| entries.get(*at).map_or(0, |entry| entry.hash));
         self.last
+    }
+
+    /// Evicts entries until one more of `bytes` bytes fits. If a few evictions are not enough, all entries are removed.
+    fn make_room(&mut self, bytes: usize, entries_max: usize) {
+        for _ in 0..CACHE_FORGOTTEN_MAX {
+            let has_room = self.entries.len() < entries_max && self.bytes + bytes <= CACHE_BYTES_MAX;
+            if self.entries.is_empty() || (has_room && self.cover(self.bytes + bytes)) {
+                break;
+            }
+            if self.next >= self.entries.len() {
+                self.next = 0;
+            }
+            self.forget(self.next);
+            self.next += 1;
+        }
+        if self.bytes + bytes > CACHE_BYTES_MAX || !self.cover(self.bytes + bytes) {
+            self.clear();
+            self.is_unpaid = !self.cover(bytes);
+        }
     }
 
     /// Returns true if the only entry is not charged to the tenant.
@@ -246,6 +255,7 @@ impl<V: Value> Cache<V> {
         }
         let forgotten = self.entries.swap_remove(place);
         self.bytes -= forgotten.bytes;
+        // A small entry is dropped at once. Dropping a large one may take longer than a turn.
         if forgotten.bytes > CACHE_DROPPED_BYTES_MAX {
             self.forgotten_bytes += forgotten.bytes;
             self.forgotten.push(forgotten);
@@ -255,7 +265,9 @@ impl<V: Value> Cache<V> {
     /// Removes all entries.
     pub(crate) fn clear(&mut self) {
         self.forgotten.append(&mut self.entries);
-        self.forgotten_bytes += if self.is_unpaid { 0 } else { self.bytes };
+        if !self.is_unpaid {
+            self.forgotten_bytes += self.bytes;
+        }
         self.entries = Vec::new();
         self.index = HashTable::new();
         self.bytes = 0;

@@ -124,10 +124,13 @@ impl Scratch {
         let make = || joined(&[raw, message.reply, message.headers, message.payload]);
         let is_shared = message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN;
         let tail = if is_shared { self.tail.get_or_insert_with(make).clone() } else { make() };
-        let reply = message.reply.len();
-        let headers = message.headers.len();
-        let payload = message.payload.len();
-        (tail, TailLengths { name: raw.len(), reply, headers, payload })
+        let lengths = TailLengths {
+            name: raw.len(),
+            reply: message.reply.len(),
+            headers: message.headers.len(),
+            payload: message.payload.len(),
+        };
+        (tail, lengths)
     }
 
     /// Appends a data frame with the current extensions to a chunk. `name` replaces the raw name.
@@ -153,7 +156,9 @@ impl Scratch {
 
 fn joined(parts: &[&[u8]]) -> Bytes {
     let mut out = BytesMut::with_capacity(parts.iter().map(|part| part.len()).sum());
-    parts.iter().for_each(|part| out.extend_from_slice(part));
+    for part in parts {
+        out.extend_from_slice(part);
+    }
     out.freeze()
 }
 
@@ -176,10 +181,8 @@ pub(crate) fn relay_template(targets: &[TargetGroups<'_>], message: &Message<'_>
 }
 
 const fn relay_head(message: &Message<'_>) -> DataHead {
-    let hops = message.hops;
-    let seq = Some(message.seq);
-    let ttl_ms = message.ttl_ms;
-    DataHead { hops, seq, ttl_ms, ..DataHead::new(DataKind::Relay, Some(message.destination.class())) }
+    let head = DataHead::new(DataKind::Relay, Some(message.destination.class()));
+    DataHead { hops: message.hops, seq: Some(message.seq), ttl_ms: message.ttl_ms, ..head }
 }
 
 fn relay_ext(ext: &mut ExtBuilder, targets: &[TargetGroups<'_>], message: &Message<'_>) {

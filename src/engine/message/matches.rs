@@ -33,8 +33,10 @@ pub(crate) enum Pause {
 pub(crate) struct MatchCache<V> {
     pub(crate) entries: Cache<V>,
     search: Search,
-    /// Queue for lists that cannot be charged, and the session that is woken if it waits there.
-    queue: (Arc<Claims>, Option<Arc<SessionHandle>>),
+    /// Queue for lists that cannot be charged.
+    claims: Arc<Claims>,
+    /// Session that is woken if it waits in that queue.
+    waiter: Option<Arc<SessionHandle>>,
     /// Claim for the current search.
     claim: Option<Claim>,
     /// Claim for the entry that is not charged, until it is dropped.
@@ -44,12 +46,18 @@ pub(crate) struct MatchCache<V> {
 }
 
 impl<V: Value> MatchCache<V> {
-    /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in a queue, and wake
-    /// the session when they may continue.
-    pub(crate) fn new(account: Option<Arc<Account>>, queue: (Arc<Claims>, Option<Arc<SessionHandle>>)) -> Self {
-        let entries = Cache::new(account);
-        let search = Search::default();
-        Self { entries, search, queue, claim: None, list: None, is_unfinished: false }
+    /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in `claims`, and wake
+    /// `waiter` when they may continue.
+    pub(crate) fn new(account: Option<Arc<Account>>, claims: Arc<Claims>, waiter: Option<Arc<SessionHandle>>) -> Self {
+        Self {
+            entries: Cache::new(account),
+            search: Search::default(),
+            claims,
+            waiter,
+            claim: None,
+            list: None,
+            is_unfinished: false,
+        }
     }
 
     /// Returns the entry under a key, even if it is outdated.
@@ -119,14 +127,15 @@ impl<V: Value> MatchCache<V> {
             self.is_unfinished = true;
             return Err(Pause::Turn);
         }
-        self.list = self.claim.take().filter(|_| self.entries.is_unpaid());
+        // A list that is charged needs no claim, and its place in the queue goes to the next one.
+        let claim = self.claim.take();
+        self.list = if self.entries.is_unpaid() { claim } else { None };
         Ok(place)
     }
 
     /// Returns true if a list may exist without memory. Otherwise the session is woken when it may.
     fn is_due(&mut self) -> bool {
-        let (queue, session) = &self.queue;
-        self.claim.get_or_insert_with(|| Claim::new(queue, session.as_ref())).is_due()
+        self.claim.get_or_insert_with(|| Claim::new(&self.claims, self.waiter.as_ref())).is_due()
     }
 
     /// Drops removed entries and the one that is not charged. Returns true if another turn is needed.
@@ -233,9 +242,8 @@ impl Search {
         };
         let table = table.as_ref().unwrap_or(&current);
         let save = |found: Box<Found>| {
-            let table = Arc::clone(table);
-            let found = *found;
-            self.paused = Some(Begun { tenant: key, class, name: OwnedName::from(name), table, found, room });
+            let name = OwnedName::from(name);
+            self.paused = Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room });
             Pause::Turn
         };
         table.search(class, name, &tenant.section(), found, work).map_err(save)

@@ -25,19 +25,26 @@ impl Delivered {
     }
 }
 
-/// Key of a remote sender: tenant, broker, incarnation of the broker, and session.
-type Elsewhere = (TenantKey, BrokerIndex, u64, u64);
+/// Key of a remote sender.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SenderKey {
+    tenant: TenantKey,
+    origin: BrokerIndex,
+    /// Incarnation of the origin, since numbers of sessions begin again after a restart.
+    incarnation: u64,
+    session: u64,
+}
 
 /// Delivered sequence numbers of all remote senders. An entry lives as long as a lane knows the sender.
 #[derive(Debug, Default)]
-pub(crate) struct DeliveredSenders(Mutex<HashMap<Elsewhere, Weak<Delivered>>>);
+pub(crate) struct DeliveredSenders(Mutex<HashMap<SenderKey, Weak<Delivered>>>);
 
 impl DeliveredSenders {
     /// Returns the delivered sequence numbers of one sender. If there are too many senders, the result is not shared
     /// with other edges.
     pub(crate) fn of(&self, tenant: TenantKey, origin: BrokerIndex, incarnation: u64, session: u64) -> Arc<Delivered> {
         let mut known = self.0.lock();
-        let key = (tenant, origin, incarnation, session);
+        let key = SenderKey { tenant, origin, incarnation, session };
         if let Some(delivered) = known.get(&key).and_then(Weak::upgrade) {
             return delivered;
         }

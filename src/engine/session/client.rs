@@ -164,12 +164,6 @@ pub(crate) enum Unpublished<'m> {
     },
 }
 
-impl<'m> From<(&'m [u8], Deny)> for Unpublished<'m> {
-    fn from((name, reason): (&'m [u8], Deny)) -> Self {
-        Self::Denied(name, reason)
-    }
-}
-
 /// Result of an accepted publish.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Published {
@@ -234,7 +228,7 @@ impl Client {
             default_class,
             seqs: [0; 4],
             turn: u64::from(handle),
-            cache: MatchCache::new(account, (lists, Some(session))),
+            cache: MatchCache::new(account, lists, Some(session)),
             waiting: None,
             owes_wait: false,
             begun: None,
@@ -299,7 +293,8 @@ impl Client {
     pub(crate) fn offer_plain(
         &mut self,
         identity: &Identity,
-        (class, name): (Option<Class>, &[u8]),
+        class: Option<Class>,
+        name: &[u8],
         body: Body<'_>,
         now: Time,
         effects: &mut Effects,
@@ -309,12 +304,17 @@ impl Client {
         if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
             return false;
         }
-        let found = self.cache.prepared(shared, (&self.sender, &self.session), class, name);
-        let Some((route, prepared)) = found.filter(|_| Prepared::takes(body.payload)) else { return false };
+        let Some((route, prepared)) = self.cache.prepared(shared, &self.sender, &self.session, class, name) else {
+            return false;
+        };
+        if !Prepared::takes(body.payload) {
+            return false;
+        }
         let tenant = &route.tenant;
         let class = route.class;
         let Body { headers, payload, .. } = body;
         let bytes = name.len() + headers.len() + payload.len();
+        // Payment comes last, so that a message that takes the general path for another reason is not charged here.
         if self.announced_last != Some(tenant.key().own())
             || tenant.replies().are_awaited(route.name.name().as_str(), now)
             || effects.batch.must_wait(&self.quota.tenant, now).is_some()
@@ -322,6 +322,7 @@ impl Client {
         {
             return false;
         }
+
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(bytes);
         self.turn = self.turn.wrapping_add(1);
@@ -353,6 +354,7 @@ impl Client {
             return Err(Unpublished::Wait(None));
         }
         self.pay(outgoing, now)?;
+        // Only a new message waits for slow subscribers. One that has begun is completed.
         if self.begun.is_none()
             && let Some(until) = effects.batch.must_wait(&self.quota.tenant, now)
         {
@@ -381,8 +383,13 @@ impl Client {
     /// Charges a subscription, its end or a ping to the rate limits, before it is carried out. Returns false if the
     /// session is above its limit. Then it must wait, and repeat the operation.
     pub(crate) fn may_command(&mut self, now: Time, effects: &mut Effects) -> bool {
-        let paid = self.quota.commands.pay(self.quota.tenant.commands(), now);
-        paid.map_err(|until| effects.wait(Some(until))).is_ok()
+        match self.quota.commands.pay(self.quota.tenant.commands(), now) {
+            Ok(()) => true,
+            Err(until) => {
+                effects.wait(Some(until));
+                false
+            }
+        }
     }
 
     /// Clears the caches at the end of the session. Returns true if another turn is needed to drop their memory.
@@ -432,6 +439,8 @@ impl Client {
         effects.batch.work.add(WORK_PUBLISH);
         let shared = &identity.shared;
         let class = outgoing.class.unwrap_or(self.default_class);
+
+        // A publish that has begun continues with the same subscribers, even if the table or the policy has changed.
         let begun = self.begun.take();
         let held = if begun.is_some() { self.cache.entries.last() } else { None };
         let (route, fresh) = match held {
@@ -439,7 +448,7 @@ impl Client {
             None => {
                 match self.cache.route(shared, &identity.principal, class, outgoing.name, &mut effects.batch.work) {
                     Ok(found) => found,
-                    Err(Unrouted::Denied(reason)) => return Err((outgoing.name, reason).into()),
+                    Err(Unrouted::Denied(reason)) => return Err(Unpublished::Denied(outgoing.name, reason)),
                     Err(Unrouted::Unfound(pause)) => return Err(unfound(pause, now, effects)),
                 }
             }
@@ -447,6 +456,7 @@ impl Client {
         if fresh {
             identity.log_allowance(Access::Write, outgoing.name, &route.rule, effects);
         }
+
         let tenant = &route.tenant;
         let class = route.class;
         let mut begun = match begun {
@@ -466,6 +476,7 @@ impl Client {
                 Progress::new(seq, self.turn)
             }
         };
+
         let message = outgoing.message(route, &self.sender, shared.incarnation(), begun.seq);
         let is_granted = matches!(route.rule, Rule::Grant(_));
         let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
@@ -476,12 +487,14 @@ impl Client {
                 self.begun = Some(begun);
                 return Err(effects.pause());
             }
+            // Some receivers have the message already, so it can no longer be refused.
             Err(Stop::Full) if begun.is_under_way() => {
                 self.begun = Some(begun);
                 return Err(Unpublished::Wait(None));
             }
             Err(Stop::Full) => return Err(full(&mut self.waiting, outgoing.name, now)),
         };
+
         self.waiting = None;
         if let Some(seq) = self.seqs.get_mut(class.index()) {
             *seq += reached.further;
@@ -515,8 +528,8 @@ fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'stati
 
 /// Returns the result of a publish without room: wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
 fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
-    let is_patient = now < waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
-    if is_patient { Unpublished::Wait(None) } else { (name, Deny::Congested).into() }
+    let refused_at = waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
+    if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
 }
 
 fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Published {
@@ -533,18 +546,18 @@ fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Publis
 }
 
 /// Checks the size of a message and its reply subject, which may be empty.
-fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), (&'m [u8], Deny)> {
+fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), Unpublished<'m>> {
     let Identity { shared, principal, .. } = identity;
     let reply = outgoing.reply;
     // Messages of the broker itself pass no parser, and the next broker would close the bridge.
     if outgoing.payload.len() > shared.max_payload_bytes as usize {
-        return Err((outgoing.name, Deny::PayloadTooLarge));
+        return Err(Unpublished::Denied(outgoing.name, Deny::PayloadTooLarge));
     }
     if reply.is_empty() {
         return Ok(());
     }
     let checked = shared.policy().check_reply(principal, &route.tenant, (&route.rule, route.class), reply);
-    checked.map_err(|reason| (reply, reason))
+    checked.map_err(|reason| Unpublished::Denied(reply, reason))
 }
 
 #[cfg(test)]

@@ -268,16 +268,22 @@ impl Port {
         };
         let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
         let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
-        let reply = reply.as_bytes();
-        let reply_token = Some(to.token);
-        let shown = Some(shown);
-        let message = Message { reply, headers, payload, reply_token, shown, ..pattern };
+        let message = Message {
+            reply: reply.as_bytes(),
+            headers,
+            payload,
+            reply_token: Some(to.token),
+            shown: Some(shown),
+            ..pattern
+        };
         reliable::relieve(batch, shared, now);
         if to.origin == shared.own {
-            return Ok((!deliver(shared, &message, now, batch)?).then_some(DropReason::Gone));
+            let is_delivered = deliver(shared, &message, now, batch)?;
+            return Ok(if is_delivered { None } else { Some(DropReason::Gone) });
         }
         let table = self.tenant.table();
         let routes = table.routes();
+        // A broker that was lost a short time ago may return, so its answers are stored.
         if routes.hop(to.origin).is_none() && !routes.is_missed(to.origin) {
             return Ok(Some(DropReason::NoRoute));
         }

@@ -207,7 +207,7 @@ impl NativeSession {
         let client = self.client.as_mut()?;
         let PlainPublish { class, name, headers, payload, frame_bytes } = PlainPublish::split(rest, limits)?;
         let body = Body { headers, payload, nats_tail: b"" };
-        client.offer_plain(&self.identity, (class, name), body, now, effects).then_some(frame_bytes)
+        client.offer_plain(&self.identity, class, name, body, now, effects).then_some(frame_bytes)
     }
 
     fn refuse_oversize(&mut self, error: &FrameError, now: Time, effects: &mut Effects) {
@@ -215,7 +215,8 @@ impl NativeSession {
         if let (Some(client), Some(tenant)) = (&self.client, self.identity.tenant()) {
             tenant.counters().class(client.default_class()).dropped(DropReason::TooLarge, 1);
         }
-        self.deny(Access::Write, b"", seq.unwrap_or(0), (Deny::PayloadTooLarge, None), now, effects);
+        let operation = Operation { access: Access::Write, subject: b"", id: seq.unwrap_or(0) };
+        self.deny(operation, Deny::PayloadTooLarge, None, now, effects);
     }
 
     /// Returns false if a frame must be repeated later. This applies to commands above the session's rate limit, and to
@@ -283,7 +284,8 @@ impl NativeSession {
         let queue = subscribe.queue.as_deref();
         let asked = client.subscribe(&self.identity, text, queue, subscribe.sid, &[], subscribe.local_only, effects);
         if let Err(reason) = asked {
-            self.deny(Access::Read, text, u64::from(subscribe.sid), (reason, None), now, effects);
+            let operation = Operation { access: Access::Read, subject: text, id: u64::from(subscribe.sid) };
+            self.deny(operation, reason, None, now, effects);
         }
     }
 
@@ -312,10 +314,11 @@ impl NativeSession {
             Err(Unpublished::Later) => return Ok(false),
             Err(Unpublished::Denied(subject, reason)) => {
                 let retry_after_ms = (reason == Deny::Congested).then_some(RETRY_AFTER_MS);
-                self.deny(Access::Write, subject, id, (reason, retry_after_ms), now, effects);
+                self.deny(Operation { access: Access::Write, subject, id }, reason, retry_after_ms, now, effects);
             }
             Err(Unpublished::Over { retry_after_ms, is_reported: true }) => {
-                self.deny(Access::Write, frame.name, id, (Deny::Rate, Some(retry_after_ms)), now, effects);
+                let operation = Operation { access: Access::Write, subject: frame.name, id };
+                self.deny(operation, Deny::Rate, Some(retry_after_ms), now, effects);
             }
             Err(Unpublished::Over { .. }) => {}
         }
@@ -324,13 +327,13 @@ impl NativeSession {
 
     fn deny(
         &mut self,
-        access: Access,
-        subject: &[u8],
-        id: u64,
-        (reason, retry_after_ms): (Deny, Option<u32>),
+        operation: Operation<'_>,
+        reason: Deny,
+        retry_after_ms: Option<u32>,
         now: Time,
         effects: &mut Effects,
     ) {
+        let Operation { access, subject, id } = operation;
         let text = self.identity.refuse(access, subject, reason, now, effects);
         let denied = Denied {
             access: access as u8,
@@ -344,8 +347,20 @@ impl NativeSession {
     }
 }
 
+/// Publish or subscription, as a refusal names it.
+#[derive(Clone, Copy)]
+struct Operation<'o> {
+    access: Access,
+    subject: &'o [u8],
+    /// Client's number for the publish or the subscription, or zero.
+    id: u64,
+}
+
 fn answer(frame: &DataFrame<'_>, published: Published, effects: &mut Effects) {
-    if let Some(seq) = frame.seq.filter(|_| published.class.is_reliable() && !published.pending) {
+    if let Some(seq) = frame.seq
+        && published.class.is_reliable()
+        && !published.pending
+    {
         append(&mut effects.replies, &Ack { seq, targets: published.targets }.into());
     }
     if published.no_responders {
@@ -365,8 +380,7 @@ const KEPT_REPLIES_BYTES: usize = 1024;
 /// and must not hold a larger buffer.
 #[must_use]
 pub fn take_replies(effects: &mut Effects) -> Option<Bytes> {
-    let replies =
-        Some(&effects.replies).filter(|replies| !replies.is_empty()).map(|replies| Bytes::copy_from_slice(replies));
+    let replies = (!effects.replies.is_empty()).then(|| Bytes::copy_from_slice(&effects.replies));
     if effects.replies.capacity() > KEPT_REPLIES_BYTES {
         effects.replies = BytesMut::new();
     }

@@ -202,8 +202,9 @@ impl NatsSession {
 
     /// Forgets subscriptions that were refused or have reached their maximum. The client may then reuse their ids.
     fn forget_ended(&mut self) {
-        let ended = self.client.as_ref().map_or_else(Vec::new, |client| client.handle().take_ended());
-        for sub in ended {
+        let Some(client) = &self.client else { return };
+        for sub in client.handle().take_ended() {
+            // The client may already use the id for a newer subscription.
             if self.subscriptions.get(sub.tag()).is_some_and(|known| *known == sub.sid()) {
                 self.subscriptions.remove(sub.tag());
             }
@@ -223,15 +224,16 @@ impl NatsSession {
         let invalid = self.options.pedantic && has_wildcard(subject);
         let class = class_of(outgoing.headers);
         let Some(client) = &mut self.client else { return true };
-        let published = match class {
-            Ok(class) if !invalid => {
+        let checked = if invalid { Err(Deny::MalformedName) } else { class };
+        let published = match checked {
+            Ok(class) => {
                 outgoing.class = class;
                 client.offer(&self.identity, &outgoing, now, effects)
             }
             // An invalid publish also takes tokens from the rate limiter.
-            _ => client.pay(&outgoing, now).and_then(|()| {
+            Err(reason) => client.pay(&outgoing, now).and_then(|()| {
                 client.done();
-                Err(Unpublished::Denied(subject, class.err().filter(|_| !invalid).unwrap_or(Deny::MalformedName)))
+                Err(Unpublished::Denied(subject, reason))
             }),
         };
         match published {
@@ -266,8 +268,12 @@ impl NatsSession {
             Unpublished::Denied(subject, reason) => {
                 let text = self.identity.refuse(Access::Write, subject, reason, now, effects);
                 let is_invalid = self.options.pedantic && reason == Deny::MalformedName;
-                let refusal = Refusal::Publish { subject, reason: &text };
-                if is_invalid { Refusal::InvalidPublishSubject } else { refusal }.encode_into(&mut effects.replies);
+                let refusal = if is_invalid {
+                    Refusal::InvalidPublishSubject
+                } else {
+                    Refusal::Publish { subject, reason: &text }
+                };
+                refusal.encode_into(&mut effects.replies);
             }
             Unpublished::Over { retry_after_ms, is_reported: true } => {
                 let text = self.identity.refuse(Access::Write, subject, Deny::Rate, now, effects);
@@ -310,7 +316,11 @@ impl NatsSession {
 
     /// Sends a second INFO with the addresses of other brokers, once, if the client supports it.
     fn send_broker_urls(&mut self, now: Time, effects: &mut Effects) {
-        if !std::mem::replace(&mut self.has_broker_urls, true) && self.options.protocol > 0 {
+        if self.has_broker_urls {
+            return;
+        }
+        self.has_broker_urls = true;
+        if self.options.protocol > 0 {
             let mut line = BytesMut::new();
             let encoded = self.info.encode_into(&mut line);
             debug_assert!(encoded.is_ok(), "INFO is plain JSON: {encoded:?}");
@@ -436,6 +446,7 @@ impl NatsSession {
                     return Ok(used);
                 }
                 Ok(Next::Op { op, bytes }) => {
+                    // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
                     let waits = matches!(op, Op::Pub { .. } | Op::Hpub { .. } | Op::Ping);
                     if waits && !effects.commands.is_empty() {
                         return Ok(used);
@@ -476,7 +487,7 @@ impl NatsSession {
         }
         let PlainPub { subject, payload, tail, bytes } = PlainPub::split(rest, limits)?;
         let body = Body { headers: b"", payload, nats_tail: tail };
-        client.offer_plain(&self.identity, (None, subject), body, now, effects).then_some(bytes)
+        client.offer_plain(&self.identity, None, subject, body, now, effects).then_some(bytes)
     }
 
     fn count_fault(&self, error: &NatsError) {

@@ -85,8 +85,13 @@ impl Requester {
 
     /// Notes that `lost` possible answers will not come. Returns true if none is left.
     pub(crate) fn lose(&self, lost: usize) -> bool {
-        let less = |left: usize| (left > 0).then(|| left.saturating_sub(lost));
-        lost > 0 && self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok_and(|left| left <= lost)
+        if lost == 0 {
+            return false;
+        }
+        // The update fails at zero, so only one caller ever gets true, and the requester is informed once.
+        let subtract = |left: usize| (left > 0).then(|| left.saturating_sub(lost));
+        let before = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        before.is_ok_and(|left| left <= lost)
     }
 }
 
@@ -169,7 +174,7 @@ pub(crate) struct StoredDelivery {
 
 impl StoredDelivery {
     pub(crate) fn new(tenant: &Tenant, lists: &Arc<Claims>) -> Self {
-        let matches = MatchCache::new(Some(Arc::clone(tenant.memory())), (Arc::clone(lists), None));
+        let matches = MatchCache::new(Some(Arc::clone(tenant.memory())), Arc::clone(lists), None);
         Self { matches, seq: 0, local: LocalDelivery::default() }
     }
 }
@@ -284,8 +289,7 @@ impl Reliable {
     /// Returns an empty set of flows. Their memory is charged to the tenants' accounts in `memory`.
     #[must_use]
     pub fn new(memory: Arc<Pool>) -> Self {
-        let node_bytes = RELIABLE_NODE_BYTES_MAX;
-        let tenant_bytes = RELIABLE_NODE_BYTES_MAX;
+        let bounds = MemoryBounds { node_bytes: RELIABLE_NODE_BYTES_MAX, tenant_bytes: RELIABLE_NODE_BYTES_MAX };
         Self {
             tenants: RwLock::default(),
             active: RwLock::default(),
@@ -293,7 +297,7 @@ impl Reliable {
             pullers: Pullers::default(),
             incarnations: RwLock::default(),
             memory,
-            kept: Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes })),
+            kept: Arc::new(Pool::new(bounds)),
             next_deliverer: AtomicU64::new(TICK.0 + 1),
         }
     }
@@ -317,10 +321,11 @@ impl Reliable {
     #[must_use]
     pub fn windows(&self, tenant: TenantKey, now: Time) -> Vec<(Class, Snapshot)> {
         let Some(flows) = self.known(tenant) else { return Vec::new() };
-        let of = |flow: &Arc<Flow>| {
-            flow.outgoing.lock().snapshots(now).map(|snapshot| (flow.class, snapshot)).collect::<Vec<_>>()
-        };
-        flows.both().into_iter().flat_map(of).collect()
+        let mut windows = Vec::new();
+        for flow in flows.both() {
+            windows.extend(flow.outgoing.lock().snapshots(now).map(|snapshot| (flow.class, snapshot)));
+        }
+        windows
     }
 
     /// Returns the incarnation of another broker, or zero if it is unknown.
@@ -456,7 +461,9 @@ impl Requests {
                 return;
             }
             self.order.pop_front();
-            self.bytes -= self.kept.remove(&key).map_or(0, |kept| kept.bytes);
+            if let Some(kept) = self.kept.remove(&key) {
+                self.bytes -= kept.bytes;
+            }
         }
     }
 }

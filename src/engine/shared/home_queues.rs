@@ -182,6 +182,7 @@ impl Queues {
         for session in waiters {
             session.retry();
         }
+        // The lanes only divide the room. The home must see the arrivals of both in their order.
         arrivals.sort_by_key(|queued| queued.number);
         Taken { arrivals: arrivals.into_iter().map(|queued| queued.arrival).collect(), ..taken }
     }
@@ -211,7 +212,7 @@ impl Queues {
             })
         };
         let bytes = subject.len() + reply.len() + headers.len() + payload.len();
-        self.add(tenant, (destination.class(), bytes), waiter, now, request)
+        self.add(tenant, destination.class(), bytes, waiter, now, request)
     }
 
     /// Queues the report of another broker. Without room it is dropped, and the lease expires.
@@ -219,13 +220,14 @@ impl Queues {
         let Undelivered { token, inbox, reply } = body;
         let bytes = inbox.len() + reply.len();
         let report = || Arrival::Undelivered(Address { inbox: inbox.into(), origin, token }, reply);
-        let _ = self.add(tenant, (Class::Ctrl, bytes), None, now, report);
+        let _ = self.add(tenant, Class::Ctrl, bytes, None, now, report);
     }
 
     fn add(
         &self,
         tenant: &Tenant,
-        (class, bytes): (Class, usize),
+        class: Class,
+        bytes: usize,
         waiter: Option<&Arc<SessionHandle>>,
         now: Time,
         make: impl FnOnce() -> Arrival,
@@ -235,19 +237,28 @@ impl Queues {
         let added = self.0.push_batch(|Tenants { queues, news }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);
-                let ctrl = Lane::default();
-                let bulk = Lane::default();
-                let charge = Charge::new(Arc::clone(tenant.memory()));
-                Queue { ctrl, bulk, newest: 0, charge, full_since: None, waiters: Vec::new() }
+                Queue {
+                    ctrl: Lane::default(),
+                    bulk: Lane::default(),
+                    newest: 0,
+                    charge: Charge::new(Arc::clone(tenant.memory())),
+                    full_since: None,
+                    waiters: Vec::new(),
+                }
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
+            // An empty lane takes any one message, so that a large one cannot wait for ever.
             if lane.bytes == 0 || lane.bytes + bytes <= HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()) {
                 queue.newest += 1;
                 lane.bytes += bytes;
                 lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });
                 queue.charge.set_held(queue.ctrl.bytes + queue.bulk.bytes);
             } else if now < queue.full_since.get_or_insert(now).plus_millis(SLOW_CONSUMER_MS_MAX) {
-                queue.waiters.extend(waiter.filter(|session| session.wait()).cloned());
+                if let Some(session) = waiter
+                    && session.wait()
+                {
+                    queue.waiters.push(Arc::clone(session));
+                }
                 return Err(Full);
             } else {
                 // A home that takes nothing must not stop the other subscribers.

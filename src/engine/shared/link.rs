@@ -96,8 +96,48 @@ impl Announced {
         self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES
     }
 
+    /// Returns the number of handles.
+    fn len(&self) -> usize {
+        self.brokers.len() + self.senders.len()
+    }
+
+    #[inline]
+    fn knows(&self, handles: &Handles) -> bool {
+        handles.brokers.iter().all(|(broker, incarnation)| self.knows_broker(broker.0, *incarnation))
+            && handles.sender.as_ref().is_none_or(|sender| self.senders.contains(&sender.handle()))
+    }
+
     fn knows_broker(&self, handle: u32, incarnation: u64) -> bool {
         self.brokers.get(&handle).is_some_and(|known| incarnation == 0 || *known == incarnation)
+    }
+
+    /// Appends the announcements of those `handles` that are not known yet.
+    fn write_missing(&self, handles: &Handles, brokers: &Brokers, frames: &mut BytesMut) {
+        for &(broker, incarnation) in &handles.brokers {
+            if !self.knows_broker(broker.0, incarnation)
+                && let Some(name) = brokers.name(broker)
+            {
+                append(frames, &AnnounceBroker { handle: broker.0, node: name.to_string(), incarnation }.into());
+            }
+        }
+        if let Some(sender) = &handles.sender
+            && !self.senders.contains(&sender.handle())
+        {
+            append(frames, &sender.info.clone().into());
+        }
+    }
+
+    fn add(&mut self, handles: &Handles) {
+        for &(broker, incarnation) in &handles.brokers {
+            let known = self.brokers.entry(broker.0).or_insert(incarnation);
+            // Zero stands for any incarnation, and must not replace a known one.
+            if incarnation != 0 {
+                *known = incarnation;
+            }
+        }
+        if let Some(sender) = &handles.sender {
+            self.senders.insert(sender.handle());
+        }
     }
 }
 
@@ -180,54 +220,41 @@ impl EdgeLanes {
 
     fn announce(&mut self, tenant: TenantKey, class: Class, handles: &Handles, brokers: &Brokers, now: Time) -> Pushed {
         let lane = self.announced.entry((tenant, class)).or_default();
-        if handles.brokers.iter().all(|(b, incarnation)| lane.knows_broker(b.0, *incarnation))
-            && handles.sender.as_ref().is_none_or(|s| lane.senders.contains(&s.handle()))
-        {
+        if lane.knows(handles) {
             return Pushed::Queued;
         }
-        let mut frames = BytesMut::new();
-        let fresh = Announced::default();
+
         // If the lane's handles take more memory than the edge has left, they are all forgotten first. This makes room
         // for new ones.
-        let before = lane.held_bytes();
-        let free = EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes);
-        let full =
-            lane.senders.len() + lane.brokers.len() + handles.brokers.len() + 1 > LANE_HANDLES_MAX || before > free;
-        if full {
-            let count = u32::try_from(lane.senders.len() + lane.brokers.len()).unwrap_or(u32::MAX);
+        let bytes_before = lane.held_bytes();
+        let free_bytes = EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes);
+        let is_full = lane.len() + handles.brokers.len() + 1 > LANE_HANDLES_MAX || bytes_before > free_bytes;
+        let mut frames = BytesMut::new();
+        if is_full {
+            let count = u32::try_from(lane.len()).unwrap_or(u32::MAX);
             append(&mut frames, &ForgetHandles { count }.into());
+            Announced::default().write_missing(handles, brokers, &mut frames);
+        } else {
+            lane.write_missing(handles, brokers, &mut frames);
         }
-        let known = if full { &fresh } else { &*lane };
-        for (broker, incarnation) in &handles.brokers {
-            if let Some(name) = brokers.name(*broker).filter(|_| !known.knows_broker(broker.0, *incarnation)) {
-                let body = AnnounceBroker { handle: broker.0, node: name.to_string(), incarnation: *incarnation };
-                append(&mut frames, &body.into());
-            }
-        }
-        if let Some(sender) = handles.sender.as_ref().filter(|s| !known.senders.contains(&s.handle())) {
-            append(&mut frames, &sender.info.clone().into());
-        }
+
         let pushed = self.sched.push(tenant, class, QueuedFrame::new(frames.freeze()).pinned(), now, &mut self.drops);
+        // The state changes only if the frames were queued, so that it always equals that of the receiver.
         if pushed != Pushed::DroppedNewest {
-            if full {
-                *lane = fresh;
+            if is_full {
+                *lane = Announced::default();
             }
-            for (broker, incarnation) in &handles.brokers {
-                let known = lane.brokers.entry(broker.0).or_insert(*incarnation);
-                if *incarnation != 0 {
-                    *known = *incarnation;
-                }
-            }
-            lane.senders.extend(handles.sender.iter().map(|s| s.handle()));
-            self.announced_bytes = self.announced_bytes + lane.held_bytes() - before;
+            lane.add(handles);
+            self.announced_bytes = self.announced_bytes + lane.held_bytes() - bytes_before;
         }
         pushed
     }
 
     /// Forgets the handles announced in a lane that is being reset. Only an empty lane may be reset.
     pub(crate) fn forget_lane(&mut self, tenant: TenantKey, class: Class) {
-        let lane = self.announced.remove(&(tenant, class));
-        self.announced_bytes -= lane.map_or(0, |lane| lane.held_bytes());
+        if let Some(lane) = self.announced.remove(&(tenant, class)) {
+            self.announced_bytes -= lane.held_bytes();
+        }
     }
 
     /// Empties all lanes after the loss of the bridge. Drops are counted as [`DropReason::Gone`].
@@ -245,6 +272,7 @@ impl EdgeLanes {
     /// Empties the lanes of a tenant that the edge no longer allows. Drops are counted as [`DropReason::EdgeTenant`].
     /// The writer must reset these lanes on the wire before it sends new data of the tenant.
     pub fn purge(&mut self, tenant: TenantKey, tenants: &Tenants) {
+        // Earlier drops are counted first, so that they keep their own reasons.
         self.count_drops(tenants);
         self.sched.purge(tenant, &mut self.drops);
         for record in self.drops.drain() {

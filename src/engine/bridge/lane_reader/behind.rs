@@ -30,7 +30,10 @@ pub(super) struct Behind {
 impl Behind {
     /// Returns the work done so far in the turn at `now`.
     pub(super) fn turn(&self, now: Time) -> Work {
-        self.turn.filter(|(began, _)| *began == now).map_or_else(Work::default, |(_, work)| work)
+        match self.turn {
+            Some((began, work)) if began == now => work,
+            _ => Work::default(),
+        }
     }
 
     /// Records the work done in the turn at `now`.
@@ -82,7 +85,9 @@ impl Behind {
         self.frames.retain(|frame| {
             passed += cost(frame);
             let stays = passed > half || !is_data(frame);
-            kept += if stays { cost(frame) } else { 0 };
+            if stays {
+                kept += cost(frame);
+            }
             stays
         });
         self.bytes = kept;
@@ -114,7 +119,9 @@ impl Lane {
         self.buffer.discard();
         self.owed = None;
         let dropped = self.behind.clear();
-        if let Some(tenant) = self.tenant.as_ref().filter(|_| dropped > 0) {
+        if dropped > 0
+            && let Some(tenant) = &self.tenant
+        {
             tenant.counters().class(self.class).dropped(DropReason::Gone, dropped);
         }
     }

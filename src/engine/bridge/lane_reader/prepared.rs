@@ -37,9 +37,16 @@ pub(super) struct Way {
     prepared: Prepared,
     /// Copies that local subscribers may not read.
     withheld: Box<[Withholding]>,
-    /// Versions that the decision is based on: policy epoch, generation of the tenant's table, version of the edge's
-    /// tenant sets.
-    decided_in: [u64; 3],
+    decided_in: Versions,
+}
+
+/// Versions that a cached route is based on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Versions {
+    policy_epoch: u64,
+    table_generation: u64,
+    /// Version of the edge's tenant sets.
+    edge: u64,
 }
 
 impl Value for Way {}
@@ -47,8 +54,12 @@ impl Value for Way {}
 /// Cached routes of a lane. The key is the part that all frames of a route have in common.
 pub(super) type Ways = Cache<Way>;
 
-fn decided_in(incoming: &Incoming, tenant: &Tenant) -> [u64; 3] {
-    [incoming.shared.policy_epoch(), tenant.generation(), incoming.edge.version()]
+fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
+    Versions {
+        policy_epoch: incoming.shared.policy_epoch(),
+        table_generation: tenant.generation(),
+        edge: incoming.edge.version(),
+    }
 }
 
 impl Lane {
@@ -66,33 +77,32 @@ impl Lane {
         if !holds || !Prepared::takes(relay.payload) {
             return None;
         }
-        known.last_seq = relay.seq;
+
+known.last_seq = relay.seq;
         *turn.number = turn.number.wrapping_add(1);
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);
-        let is_new = way.here.as_ref().is_none_or(|(delivered, received)| {
+        if let Some((delivered, received)) = &way.here {
             loss_report::arrived(received, self.class);
-            delivered.note(self.class, relay.seq)
-        });
-        if is_new {
-            let PlainRelay { seq, headers, payload, .. } = relay;
-            let whole = || {
-                let destination = Destination::of(tenant.id(), self.class, way.name.name());
-                let pattern = Message::pattern(tenant, destination, &way.sender, way.incarnation);
-                Message { headers, payload, seq, hops: way.hops, ..pattern }
-            };
-            batch.send(
-                &way.prepared,
-                &Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } },
-                whole,
-            );
-            if !way.withheld.is_empty() {
-                tenant.note_withheld(way.name.name(), &way.withheld, now);
+            if !delivered.note(self.class, relay.seq) {
+                // A later message of the sender has arrived over another edge.
+                counters.dropped(DropReason::Late, 1);
+                return Some(relay.frame_bytes);
             }
-            reliable::relieve(batch, shared, now);
-        } else {
-            counters.dropped(DropReason::Late, 1);
         }
+
+        let PlainRelay { seq, headers, payload, .. } = relay;
+        let plain = Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } };
+        let whole = || {
+            let destination = Destination::of(tenant.id(), self.class, way.name.name());
+            let pattern = Message::pattern(tenant, destination, &way.sender, way.incarnation);
+            Message { headers, payload, seq, hops: way.hops, ..pattern }
+        };
+        batch.send(&way.prepared, &plain, whole);
+        if !way.withheld.is_empty() {
+            tenant.note_withheld(way.name.name(), &way.withheld, now);
+        }
+        reliable::relieve(batch, shared, now);
         Some(relay.frame_bytes)
     }
 
@@ -100,23 +110,30 @@ impl Lane {
     pub(super) fn note_way(
         &mut self,
         incoming: &Incoming,
-        (bytes, frame): (&[u8], &DataFrame<'_>),
+        bytes: &[u8],
+        frame: &DataFrame<'_>,
         message: &Message<'_>,
         targets: &[Addressed],
         source: &Source,
     ) {
-        let fields = frame.ext.fields();
         let is_common = !message.redelivered && !message.groups_only && message.reply_token.is_none();
+        if !is_common || self.class.is_reliable() || !Prepared::takes(message.payload) {
+            return;
+        }
+        // Read before the copies are prepared, so that a change in between makes the route outdated.
         let decided_in = decided_in(incoming, message.tenant);
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
-        let is_plain = is_common && !self.class.is_reliable() && Prepared::takes(message.payload);
-        let Some(relay) = PlainRelay::split(bytes, &limits).filter(|_| is_plain) else { return };
-        let Some((handle, prepared)) = fields.sender.zip(self.prepare(incoming, message, targets)) else { return };
-        let here = targets.iter().any(|(broker, ..)| *broker == incoming.shared.own);
+        let Some(relay) = PlainRelay::split(bytes, &limits) else { return };
+        let Some(handle) = frame.ext.fields().sender else { return };
+        let Some(prepared) = self.prepare(incoming, message, targets) else { return };
+
+        let here = targets.iter().any(|target| target.broker == incoming.shared.own);
         // The subscribers here are the entry that `prepare` has just looked up.
-        let found = self.cache.entries.last().filter(|_| here);
-        let withheld = found.and_then(|found| found.withheld.as_ref());
-        let withheld: Box<[_]> = withheld.map(|withheld| withheld.plain().into()).unwrap_or_default();
+        let found = if here { self.cache.entries.last() } else { None };
+        let withheld: Box<[_]> = match found.and_then(|found| found.withheld.as_ref()) {
+            Some(withheld) => withheld.plain().into(),
+            None => Box::default(),
+        };
         let bytes = prepared.bytes() + size_of_val(&*withheld);
         let way = Way {
             name: OwnedName::from(message.destination.raw()),
@@ -135,21 +152,22 @@ impl Lane {
     /// Prepares the copies for local sessions and for other brokers. Returns `None` if there are queue groups.
     fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[Addressed]) -> Option<Prepared> {
         let shared = &incoming.shared;
-        if targets.iter().any(|(_, groups, _)| !groups.is_empty()) {
+        if targets.iter().any(|target| !target.groups.is_empty()) {
             return None;
         }
         let is_here = |broker: &BrokerIndex| *broker == shared.own;
-        let here = if targets.iter().any(|(broker, ..)| is_here(broker)) {
+        let here = if targets.iter().any(|target| is_here(&target.broker)) {
             Some(self.find(message.tenant, message.destination.raw(), &mut Work::default())?)
         } else {
             None
         };
         let mut prepared = Prepared::new(here.iter().flat_map(|found| &found.sessions), message)?;
         let onward: SmallVec<[BrokerIndex; 4]> =
-            targets.iter().map(|(broker, ..)| *broker).filter(|broker| !is_here(broker)).collect();
+            targets.iter().map(|target| target.broker).filter(|broker| !is_here(broker)).collect();
         if !onward.is_empty() {
             let routes = Arc::clone(message.tenant.table().routes());
             let by_edge = routes.by_edge(&onward);
+            // A target without a route must be counted for each message, which only the general path does.
             if by_edge.iter().map(|edge| edge.brokers.len()).sum::<usize>() != onward.len() {
                 return None;
             }

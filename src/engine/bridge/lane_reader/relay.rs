@@ -13,19 +13,16 @@ use glocal_core::policy::Relay;
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
-use glocal_core::time::Time;
 use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
-use super::{BridgeFault, Incoming, Lane, Turn};
-use crate::deliver::batch::Batch;
+use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn};
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::{Piece, members};
 use crate::deliver::reliable::{self, Arrived};
 use crate::message::sender::{Delivered, Sender};
 use crate::message::{Message, TargetGroups};
-use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
 
 /// Sender of a frame, and the state of its sequence.
@@ -37,8 +34,14 @@ pub(super) struct Source {
     pub(super) received: Counts,
 }
 
-/// One target broker of a frame, with its queue groups and its position in a reliable sequence.
-pub(super) type Addressed = (BrokerIndex, Vec<QueueGroup>, Step);
+/// One target broker of a frame.
+pub(super) struct Addressed {
+    pub(super) broker: BrokerIndex,
+    /// Queue groups that the broker serves.
+    pub(super) groups: Vec<QueueGroup>,
+    /// Position in the broker's sequence, in a reliable class.
+    step: Step,
+}
 
 /// Frame that needs more than one turn.
 #[derive(Debug)]
@@ -71,7 +74,8 @@ pub(super) struct Delivery {
 /// Builds the message of a frame and counts one more hop.
 fn message<'m>(
     tenant: &'m Arc<Tenant>,
-    (class, raw): (Class, RawName<'m>),
+    class: Class,
+    raw: RawName<'m>,
     frame: &DataFrame<'m>,
     sender: &'m Arc<Sender>,
     incarnation: u64,
@@ -104,23 +108,24 @@ impl Lane {
         // The frame was parsed successfully before.
         let Next::Data { frame, .. } = next_frame(&bytes, &limits)? else { return Ok(()) };
         let Ok(raw) = RawName::parse(frame.name) else { return Ok(()) };
-        let own = |handle| self.brokers.get(&handle).is_some_and(|(index, _)| *index == incoming.shared.own);
         let targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
         let groups: Vec<QueueGroup> = targets
-            .filter(|target| own(target.handle))
+            .filter(|target| self.broker(target.handle) == Some(incoming.shared.own))
             .flat_map(|target| target.groups.iter().filter_map(|group| QueueGroup::parse(group).ok()))
             .collect();
-        let message = message(tenant, (self.class, raw), &frame, &sender, incarnation);
-        let batch = &mut turn.arrivals.batch;
-        batch.begin();
-        self.deliver(&incoming.shared, (&bytes, &groups), &message, (number, local), now, batch);
-        reliable::relieve(batch, &incoming.shared, now);
+        let message = message(tenant, self.class, raw, &frame, &sender, incarnation);
+
+        turn.arrivals.batch.begin();
+        self.deliver(&bytes, &groups, &message, number, local, turn);
+        reliable::relieve(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())
     }
 
+    /// Checks a data frame, and passes its message on. `frame` is the decoded form of `bytes`.
     pub(super) fn on_relay(
         &mut self,
-        (bytes, frame): (&Bytes, &DataFrame<'_>),
+        bytes: &Bytes,
+        frame: &DataFrame<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), BridgeFault> {
         let Turn { incoming, tenant, now, .. } = *turn;
@@ -130,13 +135,9 @@ impl Lane {
         }
         batch.work.add(WORK_PUBLISH);
         let counters = tenant.counters().class(self.class);
-        let reply = if frame.reply.is_empty() { Ok(()) } else { RawName::parse(frame.reply).map(|_| ()) };
-        let raw = match reply.and_then(|()| RawName::parse(frame.name)) {
-            Ok(raw) if frame.class == Some(self.class) && frame.seq.is_some_and(|seq| seq > 0) => raw,
-            _ => {
-                counters.dropped(DropReason::Malformed, 1);
-                return incoming.refuse();
-            }
+        let Some(raw) = self.checked_name(frame) else {
+            counters.dropped(DropReason::Malformed, 1);
+            return incoming.refuse();
         };
         let relay = Relay { tenant, edge: &incoming.edge, class: self.class, raw };
         let Ok(permit) = incoming.shared.policy().authorize(&incoming.peer, relay) else {
@@ -144,6 +145,8 @@ impl Lane {
             return incoming.refuse();
         };
         let tenant = permit.tenant().unwrap_or(tenant);
+
+// The search comes before any effect, because the whole frame is processed again if it needs another turn.
         if self.class.is_reliable()
             && self.is_for(incoming.shared.own, frame)
             && self.find(tenant, raw, &mut batch.work).is_none()
@@ -151,7 +154,8 @@ impl Lane {
             self.owed = Some(Owed::Frame(bytes.clone()));
             return Ok(());
         }
-        counters.relayed_in.add(1);
+
+counters.relayed_in.add(1);
         if frame.hops >= HOPS_MAX {
             counters.dropped(DropReason::HopLimit, 1);
             return Ok(());
@@ -173,23 +177,32 @@ impl Lane {
             }
             return Ok(());
         }
-        let message = message(tenant, (self.class, raw), frame, sender, *incarnation);
-        let targets = self.dispatch((bytes, frame), &message, &source, turn)?;
+
+let message = message(tenant, self.class, raw, frame, sender, *incarnation);
+        let targets = self.dispatch(bytes, frame, &message, &source, turn)?;
         if let Some(known) = fields.sender.and_then(|handle| self.senders.get_mut(&handle)) {
             known.last_seq = known.last_seq.max(seq);
         }
         if self.owed.is_none() {
-            self.note_way(incoming, (bytes, frame), &message, &targets, &source);
+            self.note_way(incoming, bytes, frame, &message, &targets, &source);
         }
         reliable::relieve(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())
+    }
+
+    /// Returns the name of a frame. Returns `None` if a name, the class or the sequence number is invalid.
+    fn checked_name<'f>(&self, frame: &DataFrame<'f>) -> Option<RawName<'f>> {
+        let is_valid = frame.class == Some(self.class)
+            && frame.seq.is_some_and(|seq| seq > 0)
+            && (frame.reply.is_empty() || RawName::parse(frame.reply).is_ok());
+        if is_valid { RawName::parse(frame.name).ok() } else { None }
     }
 
     /// Returns the sender of a frame. Returns `None` if a handle is unknown, if the origin cannot be behind this edge,
     /// or if the frame names an incarnation of the origin that was not announced yet.
     fn source(&mut self, incoming: &Incoming, tenant: &Tenant, frame: &DataFrame<'_>) -> Option<Source> {
         let fields = frame.ext.fields();
-        let (origin, announced) = self.brokers.get(&fields.origin?).copied()?;
+        let RemoteBroker { index: origin, incarnation: announced } = *self.brokers.get(&fields.origin?)?;
         if !tenant.table().routes().is_behind(incoming.edge.key(), origin) {
             return None;
         }
@@ -198,25 +211,32 @@ impl Lane {
         if incarnation > announced {
             return None;
         }
-        let known = self.senders.get_mut(&fields.sender?)?;
-        let last_seq = known.last_seq;
-        let info = &known.info;
-        let (sender, delivered, received) = known.sender.get_or_insert_with(|| {
-            let sender = Sender::remote(incoming.shared.numbers.sender(), origin, info.clone());
-            let delivered = incoming.shared.delivered.of(tenant.key(), origin, incarnation, info.session);
-            (sender, delivered, tenant.loss_reports().of(origin, incarnation))
+
+let known = self.senders.get_mut(&fields.sender?)?;
+        let active = known.active.get_or_insert_with(|| ActiveSender {
+            sender: Sender::remote(incoming.shared.numbers.sender(), origin, known.info.clone()),
+            delivered: incoming.shared.delivered.of(tenant.key(), origin, incarnation, known.info.session),
+            received: tenant.loss_reports().of(origin, incarnation),
         });
-        let sender = Arc::clone(sender);
-        let delivered = Arc::clone(delivered);
-        let received = Arc::clone(received);
-        (sender.origin() == origin).then_some(Source { sender, incarnation, last_seq, delivered, received })
+        // A sender stays with the broker of its first message.
+        if active.sender.origin() != origin {
+            return None;
+        }
+        Some(Source {
+            sender: Arc::clone(&active.sender),
+            incarnation,
+            last_seq: known.last_seq,
+            delivered: Arc::clone(&active.delivered),
+            received: Arc::clone(&active.received),
+        })
     }
 
     /// Splits the target list and returns it. This broker delivers to its own sessions. Other brokers get one copy per
     /// next hop.
     fn dispatch(
         &mut self,
-        (bytes, frame): (&Bytes, &DataFrame<'_>),
+        bytes: &Bytes,
+        frame: &DataFrame<'_>,
         message: &Message<'_>,
         source: &Source,
         turn: &mut Turn<'_>,
@@ -226,21 +246,19 @@ impl Lane {
         let batch = &mut turn.arrivals.batch;
         let routes = Arc::clone(message.tenant.table().routes());
         let targets = self.targets(incoming, frame, message, &routes)?;
-        batch.begin();
+
+batch.begin();
         let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();
         let mut here = None;
-        for target in &targets {
-            match target {
-                (broker, groups, step) if *broker == shared.own => here = Some((groups, *step)),
-                (broker, groups, step) => {
-                    onward.push(TargetGroups {
-                        groups: groups.iter().collect(),
-                        step: *step,
-                        ..TargetGroups::plain(*broker)
-                    });
-                }
+        for Addressed { broker, groups, step } in &targets {
+            if *broker == shared.own {
+                here = Some((groups, *step));
+            } else {
+                let groups = groups.iter().collect();
+                onward.push(TargetGroups { groups, step: *step, ..TargetGroups::plain(*broker) });
             }
         }
+        // Other brokers come first, because the delivery here may pause and continues without them.
         relay_to(shared, &routes, onward, message, batch);
         let Some((groups, step)) = here else { return Ok(targets) };
         if self.class.is_reliable() {
@@ -252,7 +270,7 @@ impl Lane {
         }
         loss_report::arrived(&source.received, self.class);
         if message.redelivered || source.delivered.note(self.class, message.seq) {
-            self.deliver(shared, (bytes, groups), message, (number, LocalDelivery::default()), now, batch);
+            self.deliver(bytes, groups, message, number, LocalDelivery::default(), turn);
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
         }
@@ -261,7 +279,7 @@ impl Lane {
 
     fn is_for(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {
         let mut targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
-        targets.any(|target| self.brokers.get(&target.handle).is_some_and(|(index, _)| *index == broker))
+        targets.any(|target| self.broker(target.handle) == Some(broker))
     }
 
     /// Returns the targets of a frame: each known broker once, never one that is reached over the same edge. All other
@@ -281,23 +299,24 @@ impl Lane {
         let mut incarnations = fields.incarnations.into_iter().flat_map(|incarnations| incarnations.iter());
         for target in fields.targets.iter().flat_map(|targets| targets.iter()) {
             let step = Step { back: backs.next().unwrap_or(0), incarnation: incarnations.next().unwrap_or(0) };
-            let index = self.brokers.get(&target.handle).map(|(index, _)| *index);
-            let back = index.is_some_and(|index| routes.leads_over(incoming.edge.key(), index));
-            match index.filter(|index| !back && list.iter().all(|(seen, ..)| seen != index)) {
-                Some(index) => {
-                    let groups = target.groups.iter().filter_map(|g| QueueGroup::parse(g).ok()).collect();
-                    list.push((index, groups, step));
-                }
-                None => {
-                    counters.dropped(DropReason::BadTarget, 1);
-                    // In a ring, the peer may not know yet that this broker has lost a route. The target is dropped,
-                    // but the peer is not blamed.
-                    let is_self = index.is_some() && index == shared.brokers().index(incoming.edge.peer());
-                    let is_only = shared.links().iter().filter(|link| !link.edge().is_retired()).count() == 1;
-                    if !back || is_self || is_only {
-                        incoming.refuse()?;
-                    }
-                }
+            let index = self.broker(target.handle);
+            let leads_back = index.is_some_and(|index| routes.leads_over(incoming.edge.key(), index));
+            if let Some(broker) = index
+                && !leads_back
+                && list.iter().all(|seen| seen.broker != broker)
+            {
+                let groups = target.groups.iter().filter_map(|group| QueueGroup::parse(group).ok()).collect();
+                list.push(Addressed { broker, groups, step });
+                continue;
+            }
+
+            counters.dropped(DropReason::BadTarget, 1);
+            // In a ring, the peer may not know yet that this broker has lost a route. The target is dropped, but the peer is
+            // not blamed.
+            let is_peer = index.is_some() && index == shared.brokers().index(incoming.edge.peer());
+            let is_only_edge = shared.links().iter().filter(|link| !link.edge().is_retired()).count() == 1;
+            if !leads_back || is_peer || is_only_edge {
+                incoming.refuse()?;
             }
         }
         Ok(list)
@@ -312,37 +331,48 @@ impl Lane {
     /// Delivers the message of a frame to local sessions. If the turn ends before that, the rest is stored in `owed`.
     fn deliver(
         &mut self,
-        shared: &Shared,
-        (frame, groups): (&Bytes, &[QueueGroup]),
+        frame: &Bytes,
+        groups: &[QueueGroup],
         message: &Message<'_>,
-        (turn, mut local): (u64, LocalDelivery),
-        now: Time,
-        batch: &mut Batch,
+        number: u64,
+        mut local: LocalDelivery,
+        turn: &mut Turn<'_>,
     ) {
+        let Turn { incoming, now, .. } = *turn;
+        let shared = &*incoming.shared;
+        let batch = &mut turn.arrivals.batch;
         let found = if local.pieces > 0 {
             // A delivery that has begun continues with the same subscribers, even if the table has changed.
             self.cache.entries.last()
         } else {
             self.find(message.tenant, message.destination.raw(), &mut batch.work)
         };
-        let given = found.filter(|found| {
-            let sessions = found.sessions.iter().filter(|_| !message.groups_only);
-            local
-                .deliver(sessions.flat_map(Piece::plain), message, batch, |batch| reliable::goes_on(batch, shared, now))
-        });
-        let Some(found) = given else {
-            let sender = Arc::clone(message.sender);
-            let frame = frame.clone();
-            let incarnation = message.incarnation;
-            self.owed = Some(Owed::Delivery(Box::new(Delivery { frame, sender, incarnation, turn, local })));
-            return;
-        };
+        let Some(found) = found else { return self.owe(frame, message, number, local) };
+        let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
+        let pieces = sessions.iter().flat_map(Piece::plain);
+        if !local.deliver(pieces, message, batch, |batch| reliable::goes_on(batch, shared, now)) {
+            return self.owe(frame, message, number, local);
+        }
+
+        // Read before the members of groups are added to the count.
         let plain = local.sessions > 0;
         let mut memberless = Vec::new();
-        let members = members(found, groups, turn, &mut batch.work);
+        let members = members(found, groups, number, &mut batch.work);
         local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
         if !message.reply.is_empty() && (!memberless.is_empty() || local.sessions == 0) {
             reliable::unserved(shared, message, memberless, plain, now);
         }
+    }
+
+    /// Stores a delivery that must continue in the next turn.
+    fn owe(&mut self, frame: &Bytes, message: &Message<'_>, number: u64, local: LocalDelivery) {
+        let delivery = Delivery {
+            frame: frame.clone(),
+            sender: Arc::clone(message.sender),
+            incarnation: message.incarnation,
+            turn: number,
+            local,
+        };
+        self.owed = Some(Owed::Delivery(Box::new(delivery)));
     }
 }

@@ -8,7 +8,7 @@ use glocal_core::tenant::Tenant;
 use glocal_wire::control::{Control, Routed};
 
 use super::{BridgeFault, Incoming, Lane, Turn};
-use crate::deliver::routed::{RoutedControl, pass_on};
+use crate::deliver::routed::{Ends,RoutedControl, pass_on};
 use crate::deliver::{loss_report, reliable};
 use crate::driver::Command;
 
@@ -19,16 +19,15 @@ impl Lane {
         let Turn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
         let shared = &incoming.shared;
         let counters = tenant.counters().class(self.class);
-        let known = |handle| self.brokers.get(&handle).copied();
-        let ends = known(routed.target).zip(known(routed.origin));
         let routes = Arc::clone(tenant.table().routes());
-        let Some(((target, _), (origin, incarnation))) =
-            ends.filter(|(_, (origin, _))| *origin != shared.own && routes.is_behind(incoming.edge.key(), *origin))
-        else {
+        let is_possible = |origin| origin != shared.own && routes.is_behind(incoming.edge.key(), origin);
+        let Some(ends) = self.ends(&routed).filter(|ends| is_possible(ends.origin)) else {
             counters.dropped(DropReason::BadTarget, 1);
             let has_circled = self.has_circled(incoming, tenant, Some(routed.origin), routed.hops);
             return if has_circled { Ok(()) } else { incoming.refuse() };
         };
+        let Ends { target, origin, incarnation } = ends;
+
         if target != shared.own {
             if routes.leads_over(incoming.edge.key(), target) {
                 // The peer does not know yet that this broker's route to the target has ended.
@@ -39,16 +38,19 @@ impl Lane {
                 // The frame must stay behind earlier messages.
                 arrivals.batch.push(shared, now);
             }
-            pass_on(shared, tenant, self.class, (target, origin, incarnation), routed, now);
+            pass_on(shared, tenant, self.class, ends, routed, now);
             return Ok(());
         }
         match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
             Ok(Some(control)) if !matches!(control, Control::Routed(_)) => {
-                let from = (origin, incarnation);
                 // Reports about this broker's own messages do not concern the control half.
-                let left = loss_report::on_routed(shared, tenant, from, control, now)
-                    .and_then(|control| reliable::on_routed(shared, tenant, from, control, now, &mut arrivals.batch));
-                let Some(control) = left else { return Ok(()) };
+                let Some(control) = loss_report::on_routed(shared, tenant, origin, incarnation, control, now) else {
+                    return Ok(());
+                };
+                let batch = &mut arrivals.batch;
+                let Some(control) = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch) else {
+                    return Ok(());
+                };
                 if tenant.key().is_granted() {
                     // Interest belongs to the tenant itself.
                     counters.dropped(DropReason::Malformed, 1);
@@ -67,12 +69,18 @@ impl Lane {
         }
     }
 
+    /// Returns the target and the origin of a frame, or `None` if a handle was not announced.
+    fn ends(&self, routed: &Routed) -> Option<Ends> {
+        let origin = self.brokers.get(&routed.origin)?;
+        Some(Ends { target: self.broker(routed.target)?, origin: origin.index, incarnation: origin.incarnation })
+    }
+
     /// Returns true if a frame may have passed this broker before. While brokers disagree about which edges are up,
     /// routes can form a loop, and the peer is not to blame for it. A frame that the peer itself published has only one
     /// hop.
     pub(super) fn has_circled(&self, incoming: &Incoming, tenant: &Tenant, origin: Option<u32>, hops: u8) -> bool {
-        let origin = origin.and_then(|handle| self.brokers.get(&handle));
+        let origin = origin.and_then(|handle| self.broker(handle));
         let is_behind = |origin| tenant.table().routes().is_behind(incoming.edge.key(), origin);
-        hops > 1 && origin.is_some_and(|(origin, _)| !is_behind(*origin))
+        hops > 1 && origin.is_some_and(|origin| !is_behind(origin))
     }
 }

@@ -41,13 +41,18 @@ pub(super) struct Frame {
 impl Item<()> {
     /// Returns an entry for frames in shared memory instead of the target's own chunk.
     pub(super) fn shared(class: Class, tenant: &Arc<Tenant>, frame: QueuedFrame) -> Self {
-        let tenant = Arc::clone(tenant);
-        let tail = Some(frame.bytes);
-        let frames = frame.frames;
-        let handles = ();
-        let admitted = false;
-        let joins = None;
-        Self { class, bytes: 0, tail, ttl_ms: None, tenant, handles, admitted, joins, seq: 0, frames }
+        Self {
+            class,
+            bytes: 0,
+            tail: Some(frame.bytes),
+            ttl_ms: None,
+            tenant: Arc::clone(tenant),
+            handles: (),
+            admitted: false,
+            joins: None,
+            seq: 0,
+            frames: frame.frames,
+        }
     }
 }
 
@@ -78,7 +83,8 @@ impl<H> Item<H> {
 pub(super) fn append<H>(
     items: &mut Vec<Item<H>>,
     frame: Frame,
-    (tenant, class): (&Arc<Tenant>, Class),
+    tenant: &Arc<Tenant>,
+    class: Class,
     same: impl FnOnce(&H) -> bool,
     handles: impl FnOnce() -> H,
 ) {

@@ -51,7 +51,10 @@ impl SessionCopy {
     fn is_taken(&self) -> bool {
         let is_endless = self.subs.iter().all(|sub| sub.is_endless());
         if is_endless {
-            self.subs.iter().for_each(|sub| _ = sub.deliver(1));
+            // Counted anyway, because a maximum that is set later includes earlier deliveries.
+            for sub in &self.subs {
+                let _ = sub.deliver(1);
+            }
         }
         is_endless
     }
@@ -121,20 +124,33 @@ impl Prepared {
     fn form_groups(&mut self) {
         let id = |copy: &SessionCopy| copy.subs.first().map_or(0, |sub| sub.session().id());
         let mut copies: HashMap<u64, u32> = HashMap::new();
-        self.sessions.iter().for_each(|copy| *copies.entry(id(copy)).or_default() += 1);
-        let joins = |copy: &SessionCopy| {
+        for copy in &self.sessions {
+            *copies.entry(id(copy)).or_default() += 1;
+        }
+        // A group's frames reach a session later than its own copies, so a session with several copies would lose their order.
+        let may_join = |copy: &SessionCopy| {
             copies.get(&id(copy)) == Some(&1) && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_endless())
         };
+
+        // Asked once for each copy, because another thread may give a subscription a maximum meanwhile.
+        let joining: Vec<bool> = self.sessions.iter().map(may_join).collect();
         let mut alike: HashMap<Template, Vec<Arc<Subscription>>> = HashMap::new();
-        let joining: Vec<bool> = self.sessions.iter().map(joins).collect();
-        for (copy, _) in self.sessions.iter().zip(&joining).filter(|(_, joins)| **joins) {
-            alike.entry(copy.template.clone()).or_default().extend(copy.subs.iter().cloned());
+        for (copy, joins) in self.sessions.iter().zip(&joining) {
+            if *joins {
+                alike.entry(copy.template.clone()).or_default().extend(copy.subs.iter().cloned());
+            }
         }
         alike.retain(|_, subs| subs.len() >= FANOUT_SESSIONS_MIN);
+        if alike.is_empty() {
+            return;
+        }
+
         let mut joining = joining.into_iter();
-        self.sessions.retain(|copy| !(joining.next() == Some(true) && alike.contains_key(&copy.template)));
-        let groups: Arc<[_]> = alike.into_iter().map(|(template, subs)| FanoutGroup { template, subs }).collect();
-        self.groups = (!groups.is_empty()).then_some(groups);
+        self.sessions.retain(|copy| {
+            let is_grouped = joining.next() == Some(true) && alike.contains_key(&copy.template);
+            !is_grouped
+        });
+        self.groups = Some(alike.into_iter().map(|(template, subs)| FanoutGroup { template, subs }).collect());
     }
 
     /// Adds the copies for brokers behind one edge. Those in `observers` only observe. Returns `None` if the edge does
@@ -147,6 +163,7 @@ impl Prepared {
         observers: &[BrokerIndex],
         pattern: &Message<'_>,
     ) -> Option<()> {
+        // Read before the tenant is checked below, so that a change in between makes the copies outdated.
         let version = edge.version();
         let link = shared.link(edge.key())?;
         if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN {
@@ -195,8 +212,16 @@ pub(super) struct Open {
     groups: Arc<[FanoutGroup]>,
     tenant: Arc<Tenant>,
     class: Class,
-    /// For each group: its frames, and the size in bytes of each frame.
-    written: Vec<(BytesMut, Vec<usize>)>,
+    /// Frames of each group.
+    written: Vec<Written>,
+}
+
+/// Frames of one fan-out group.
+#[derive(Debug)]
+struct Written {
+    chunk: BytesMut,
+    /// Size of each frame in bytes.
+    sizes: Vec<usize>,
 }
 
 impl Batch {
@@ -221,7 +246,7 @@ impl Batch {
         }
         let mut is_wanted = prepared.is_wanted_elsewhere || prepared.groups.is_some();
         let frame = |bytes| Frame { bytes, seq: message.seq, ..Frame::default() };
-        let of = (message.tenant, message.class);
+        let Plain { tenant, class, .. } = *message;
         for copy in &prepared.sessions {
             if !copy.is_taken() {
                 is_wanted |= self.deliver_whole(copy, &whole());
@@ -234,7 +259,7 @@ impl Batch {
             };
             let bytes = copy.template.write_into(&mut target.chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            append(&mut target.items, frame(bytes), of, |()| true, || ());
+            append(&mut target.items, frame(bytes), tenant, class, |()| true, || ());
         }
         for copy in &prepared.edges {
             let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
@@ -242,7 +267,7 @@ impl Batch {
                 copy.template.write_into(&mut target.chunk, message.seq, message.body.headers, message.body.payload);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
             let same = |last: &Handles| last.are_same(&copy.handles);
-            append(&mut target.items, frame(bytes), of, same, || copy.handles.clone());
+            append(&mut target.items, frame(bytes), tenant, class, same, || copy.handles.clone());
         }
         is_wanted
     }
@@ -263,13 +288,16 @@ impl Batch {
         let mut open = self.open.take().unwrap_or_else(|| {
             // Work of `scatter`, which gives each session all messages of its group at once.
             self.work.add_many(groups.iter().map(|group| group.subs.len()).sum(), WORK_PREPARED_COPY);
-            let written = groups.iter().map(|_| (BytesMut::with_capacity(self.expected), Vec::new())).collect();
-            let groups = Arc::clone(groups);
-            let tenant = Arc::clone(message.tenant);
-            Open { groups, tenant, class: message.class, written }
+            let empty = || Written { chunk: BytesMut::with_capacity(self.expected), sizes: Vec::new() };
+            Open {
+                groups: Arc::clone(groups),
+                tenant: Arc::clone(message.tenant),
+                class: message.class,
+                written: groups.iter().map(|_| empty()).collect(),
+            }
         });
         self.expected = 0;
-        for (group, (chunk, sizes)) in groups.iter().zip(&mut open.written) {
+        for (group, Written { chunk, sizes }) in groups.iter().zip(&mut open.written) {
             let bytes = group.template.write_into(chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
             self.work.add(WORK_PREPARED_COPY);
@@ -283,7 +311,7 @@ impl Batch {
     /// Assigns the frames of fan-out groups to their sessions. Must be called before later frames are collected.
     pub(super) fn scatter(&mut self) {
         let Some(Open { groups, tenant, class, written }) = self.open.take() else { return };
-        for (group, (chunk, sizes)) in groups.iter().zip(written) {
+        for (group, Written { chunk, sizes }) in groups.iter().zip(written) {
             let runs = runs(shrunk(chunk), &sizes);
             for sub in &group.subs {
                 // All of them, unless the subscription has got a maximum in the meantime.
@@ -321,23 +349,21 @@ fn runs(mut chunk: Bytes, sizes: &[usize]) -> Vec<QueuedFrame> {
 
 /// Returns the first `taken` frames of some runs.
 fn first<'r>(runs: &'r [QueuedFrame], sizes: &'r [usize], taken: usize) -> impl Iterator<Item = QueuedFrame> + 'r {
-    let mut left = taken;
-    let mut sizes = sizes.iter();
+    let mut next = 0;
     runs.iter().map_while(move |run| {
-        let frames = usize::try_from(run.frames).unwrap_or(usize::MAX);
-        if left == 0 {
+        if next >= taken {
             return None;
         }
-        if frames <= left {
-            left -= frames;
-            sizes.by_ref().take(frames).for_each(drop);
+        let start = next;
+        next = start.saturating_add(usize::try_from(run.frames).unwrap_or(usize::MAX));
+        if next <= taken {
             return Some(run.clone());
         }
-        let bytes: usize = sizes.by_ref().take(left).sum();
+
+        // The subscription ends within this run.
+        let bytes: usize = sizes.iter().take(taken).skip(start).sum();
         let part = QueuedFrame::new(run.bytes.slice(..bytes.min(run.bytes.len())));
-        let part = part.with_frames(u32::try_from(left).unwrap_or(u32::MAX));
-        left = 0;
-        Some(part)
+        Some(part.with_frames(u32::try_from(taken - start).unwrap_or(u32::MAX)))
     })
 }
 

@@ -22,9 +22,13 @@ pub(super) struct Target<T, H> {
 
 impl<T, H> Target<T, H> {
     fn new(to: &Arc<T>, expected: usize) -> Self {
-        let chunk = BytesMut::with_capacity(expected);
-        let items = Vec::new();
-        Self { to: Arc::clone(to), chunk, items, reserved: [0; 2], free: [0; 2] }
+        Self {
+            to: Arc::clone(to),
+            chunk: BytesMut::with_capacity(expected),
+            items: Vec::new(),
+            reserved: [0; 2],
+            free: [0; 2],
+        }
     }
 
     /// Takes the chunk and its entries. The chunk holds at most twice the memory that it needs.
@@ -75,9 +79,10 @@ impl<T, H> Targets<T, H> {
     pub(super) fn of(&mut self, to: &Arc<T>, expected: &mut usize) -> Option<&mut Target<T, H>> {
         // Messages in a row go to the same target, or to the same ones in the same order.
         let next = if self.last + 1 < self.list.len() { self.last + 1 } else { 0 };
-        let is = |at: &usize| self.list.get(*at).is_some_and(|target| Arc::ptr_eq(&target.to, to));
-        let guess = Some(self.last).filter(is).or_else(|| Some(next).filter(is));
-        self.last = guess.unwrap_or_else(|| self.look_up(to, expected));
+        let is_at = |at: usize| self.list.get(at).is_some_and(|target| Arc::ptr_eq(&target.to, to));
+        if !is_at(self.last) {
+            self.last = if is_at(next) { next } else { self.look_up(to, expected) };
+        }
         self.list.get_mut(self.last)
     }
 

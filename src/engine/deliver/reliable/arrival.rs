@@ -21,6 +21,7 @@ use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, LocalDelivery, OwedAck, StoredDelivery, StoredMessage};
 
+/// Message of another broker for which this broker is a target.
 pub(crate) struct Arrived<'a, 'm> {
     pub(crate) shared: &'a Shared,
     pub(crate) message: &'a Message<'m>,
@@ -31,6 +32,16 @@ pub(crate) struct Arrived<'a, 'm> {
     pub(crate) turn: u64,
 }
 
+/// Subscribers of a message on this broker.
+#[derive(Clone, Copy)]
+struct Receivers<'r> {
+    found: &'r Match,
+    /// Queue groups for which the origin has chosen this broker.
+    groups: &'r [QueueGroup],
+    /// Number that selects their members.
+    turn: u64,
+}
+
 /// Processes a message for this broker. `found` are its subscribers. Returns false if the message is malformed.
 pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time, batch: &mut Batch) -> bool {
     let Arrived { shared, message, groups, step, deliverer, turn } = *arrived;
@@ -39,6 +50,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     let origin = message.sender.origin();
     let counters = tenant.counters().class(class);
     let flow = Arc::clone(shared.reliable.flows(tenant.key()).of(class));
+
     if message.incarnation > shared.reliable.incarnation(origin) {
         // The message may be ahead of the origin's signed incarnation. If it is valid, the origin retransmits it.
         counters.dropped(DropReason::Early, 1);
@@ -50,6 +62,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
         owe_ack(batch, &flow, tenant, arrived, Some(message.incarnation));
         return true;
     }
+
     let bytes = message.stored_bytes();
     let place = Place { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
     let budget = &flow.budget;
@@ -57,11 +70,12 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     let mut incoming = flow.incoming.lock();
     let verdict = incoming.offer(&place, deliverer, budget, now, &mut ended);
     counters.dropped(DropReason::OriginGone, ended.len() as u64);
+
     let is_delivered = match (verdict, found) {
         (Verdict::Deliver, None) => return true,
         (Verdict::Deliver, Some(found)) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
-            let local = &mut LocalDelivery::default();
-            deliver(shared, (found, local), (groups, turn), message, now, batch, |_| true).is_ok()
+            let receivers = Receivers { found, groups, turn };
+            deliver(shared, receivers, &mut LocalDelivery::default(), message, now, batch, |_| true).is_ok()
         }
         // The delivery of a stored message may take several turns.
         _ => false,
@@ -79,6 +93,8 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
         Verdict::Malformed => counters.dropped(DropReason::Malformed, 1),
     }
     drop(incoming);
+
+    // A repeat is acknowledged, too: the origin may have missed the first acknowledgement.
     match verdict {
         Verdict::Malformed => return false,
         Verdict::Stale | Verdict::TooMany => {}
@@ -97,7 +113,10 @@ fn owe_ack(
 ) {
     let origin = arrived.message.sender.origin();
     match batch.owed_acks.iter_mut().find(|one| one.origin == origin && Arc::ptr_eq(&one.flow, flow)) {
-        Some(one) => (one.is_due, one.unaware_origin) = (true, one.unaware_origin.or(unaware_origin)),
+        Some(owed) => {
+            owed.is_due = true;
+            owed.unaware_origin = owed.unaware_origin.or(unaware_origin);
+        }
         None => batch.owed_acks.push(OwedAck {
             flow: Arc::clone(flow),
             tenant: Arc::clone(tenant),
@@ -117,7 +136,8 @@ pub(super) fn deliver_stored(
     shared: &Shared,
     tenant: &Arc<Tenant>,
     flow: &Flow,
-    (seq, stored): (u64, &StoredMessage),
+    seq: u64,
+    stored: &StoredMessage,
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Stop> {
@@ -129,6 +149,7 @@ pub(super) fn deliver_stored(
         delivery.seq = seq;
         delivery.local = LocalDelivery::default();
     }
+
     let StoredDelivery { matches, local, .. } = delivery;
     let found = if local.pieces > 0 {
         // A delivery that has begun continues with the same subscribers, even if the table has changed.
@@ -136,8 +157,10 @@ pub(super) fn deliver_stored(
     } else {
         matches.subscribers(tenant, flow.class, message.destination.raw(), &mut batch.work)?
     };
+    // A heavy batch cannot be flushed here: the caller holds the lock of `incoming`, which a flush takes.
     let goes_on = |batch: &mut Batch| !batch.is_heavy() && !batch.work.is_spent();
-    let delivered = deliver(shared, (found, local), (&stored.groups, seq), &message, now, batch, goes_on);
+    let receivers = Receivers { found, groups: &stored.groups, turn: seq };
+    let delivered = deliver(shared, receivers, local, &message, now, batch, goes_on);
     if delivered != Err(Stop::Paused) {
         // The next call or the next tick drops the rest.
         *local = LocalDelivery::default();
@@ -152,14 +175,16 @@ pub(super) fn deliver_stored(
 /// [`Stop`].
 fn deliver(
     shared: &Shared,
-    (found, local): (&Match, &mut LocalDelivery),
-    (groups, turn): (&[QueueGroup], u64),
+    receivers: Receivers<'_>,
+    local: &mut LocalDelivery,
     message: &Message<'_>,
     now: Time,
     batch: &mut Batch,
     goes_on: impl FnMut(&mut Batch) -> bool,
 ) -> Result<(), Stop> {
-    if message.shown.is_some() {
+    let Receivers { found, groups, turn } = receivers;
+    let is_answer_of_home = message.shown.is_some();
+    if is_answer_of_home {
         if !home::deliver(shared, message, now, batch)? {
             home::report_undelivered(shared, message, now);
         }
@@ -173,9 +198,11 @@ fn deliver(
         }
         return Ok(());
     }
+
     batch.begin();
     let members: SmallVec<[Served<'_>; 2]> = members(found, groups, turn, &mut batch.work).collect();
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
+    // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
         let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.session()));
@@ -193,8 +220,7 @@ fn deliver(
 /// Reports to the origin that a queue group has no member here, so that it chooses another broker.
 fn without_member(shared: &Shared, message: &Message<'_>, group: &QueueGroup, now: Time) {
     let class = message.destination.class().code();
-    let incarnation = message.incarnation;
-    let seq = message.seq;
-    let body = Memberless { class, incarnation, seq, group: group.as_str().to_owned() };
+    let group = group.as_str().to_owned();
+    let body = Memberless { class, incarnation: message.incarnation, seq: message.seq, group };
     routed::send(shared, message.tenant, message.sender.origin(), &body.into(), now);
 }

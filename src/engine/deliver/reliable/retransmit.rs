@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Sending, Wanted, Way};
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, Sending, Wanted, Way};
 use glocal_core::home::HomeGroup;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
@@ -26,9 +26,10 @@ use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
 /// too long.
 pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
     batch.work.begin();
-    let flows = shared.reliable.active.read().clone();
+    // Copied, because `rest` below takes the same lock for writing.
+    let active = shared.reliable.active.read().clone();
     let tenants = shared.tenants();
-    for (key, flows) in flows {
+    for (key, flows) in active {
         flows.requests.lock().sweep(now);
         let Some(tenant) = tenants.by_key(key) else { continue };
         let mut retransmitter = Retransmitter { shared, tenant, now, batch };
@@ -42,6 +43,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) {
         }
         relieve(batch, shared, now);
         if flows.is_idle() {
+            // `rest` keeps flows to which anybody else has a reference.
             drop(flows);
             shared.reliable.rest(key);
         }
@@ -58,16 +60,16 @@ pub(super) struct Retransmitter<'r> {
 
 impl Retransmitter<'_> {
     fn send_due(&mut self, flow: &Flow) {
-        let shared = self.shared;
-        let tenant = self.tenant;
-        let now = self.now;
+        let Self { shared, tenant, now, .. } = *self;
         let orphans = std::mem::take(&mut *flow.orphans.lock());
         for (broker, orphan) in orphans {
             self.adopt(flow, broker, orphan);
         }
+
         let mut outgoing = flow.outgoing.lock();
         if outgoing.is_idle() {
-            return outgoing.sweep(now);
+            outgoing.sweep(now);
+            return;
         }
         // Time at which the next frame in the flow's lane was queued.
         let lane_since = |way: Way| {
@@ -78,28 +80,33 @@ impl Retransmitter<'_> {
         let routes = Arc::clone(tenant.table().routes());
         let due = outgoing.due(now, &flow.budget, |broker| way(shared, &routes, tenant.key(), broker));
         drop(outgoing);
-        due.sendings.iter().for_each(|sending| self.send(flow.class, sending));
+
+        for sending in &due.sendings {
+            self.send(flow.class, sending);
+        }
         let given_up = !due.orphans.is_empty();
         for (broker, orphan) in due.orphans {
             self.adopt(flow, broker, orphan);
         }
         if given_up {
+            // The copies have left their windows, so publishers may have room now.
             flow.wake();
         }
     }
 
     /// Collects stored messages that can be delivered now: they had no room before, or their reader has ended.
     fn wake_kept(&mut self, flow: &Arc<Flow>) {
-        let tenant = self.tenant;
-        let now = self.now;
+        let Self { tenant, now, .. } = *self;
         let mut incoming = flow.incoming.lock();
         let mut ended = Vec::new();
         incoming.give_up(now, &flow.budget, &mut ended);
         tenant.counters().class(flow.class).dropped(DropReason::OriginGone, ended.len() as u64);
+
         let waiting: SmallVec<[(BrokerIndex, u64); 4]> = incoming.waiting().collect();
         let work = &mut self.batch.work;
         flow.deliveries.lock().retain(|of, delivery| {
             if !waiting.contains(of) {
+                // The entry stays until its cache is dropped, which may take several ticks.
                 return delivery.matches.clear(work);
             }
             if delivery.local.pieces == 0 {
@@ -107,16 +114,20 @@ impl Retransmitter<'_> {
             }
             true
         });
-        let ready =
-            waiting.into_iter().map(|(origin, _)| origin).filter(|origin| incoming.ready(*origin, TICK, now).is_some());
-        self.batch.owed_acks.extend(ready.map(|origin| OwedAck {
-            flow: Arc::clone(flow),
-            tenant: Arc::clone(tenant),
-            origin,
-            deliverer: TICK,
-            is_due: true,
-            unaware_origin: None,
-        }));
+
+        // The next flush delivers the messages, as it does for the reader of a stream.
+        for (origin, _) in waiting {
+            if incoming.ready(origin, TICK, now).is_some() {
+                self.batch.owed_acks.push(OwedAck {
+                    flow: Arc::clone(flow),
+                    tenant: Arc::clone(tenant),
+                    origin,
+                    deliverer: TICK,
+                    is_due: true,
+                    unaware_origin: None,
+                });
+            }
+        }
         if incoming.flows() > 0 {
             incoming.sweep(now);
         }
@@ -125,23 +136,28 @@ impl Retransmitter<'_> {
     /// Returns the flow that a report refers to, if the report belongs to the current incarnation.
     fn own_flow(&self, class: u8, incarnation: u64) -> Option<Arc<Flow>> {
         let class = Class::from_code(class).filter(|class| class.is_reliable())?;
-        let flows = self.shared.reliable.known(self.tenant.key());
-        Some(Arc::clone(flows.filter(|_| incarnation == self.shared.incarnation())?.of(class)))
+        if incarnation != self.shared.incarnation() {
+            return None;
+        }
+        let flows = self.shared.reliable.known(self.tenant.key())?;
+        Some(Arc::clone(flows.of(class)))
     }
 
-    fn on_delivered(&mut self, (from, incarnation): (BrokerIndex, u64), body: &Delivered) {
-        let shared = self.shared;
-        let tenant = self.tenant;
+    fn on_delivered(&mut self, from: BrokerIndex, incarnation: u64, body: &Delivered) {
+        let Self { shared, tenant, now, .. } = *self;
         let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
         let counters = tenant.counters().class(flow.class);
         if incarnation > shared.reliable.incarnation(from) || !flow.outgoing.lock().is_target(from) {
-            return counters.dropped(DropReason::BadTarget, 1);
+            counters.dropped(DropReason::BadTarget, 1);
+            return;
         }
-        restarted(shared, tenant.key(), &flow, (from, incarnation), 0);
+
+        // Copies for an earlier incarnation are taken back first, so that this acknowledgement cannot cover them.
+        restarted(shared, tenant.key(), &flow, from, incarnation, 0);
         let mut finished = Vec::new();
         let through = (body.through, body.gap);
         let acknowledged =
-            flow.outgoing.lock().acknowledged(from, incarnation, through, &flow.budget, self.now, &mut finished);
+            flow.outgoing.lock().acknowledged(from, incarnation, through, &flow.budget, now, &mut finished);
         match acknowledged {
             Ok(true) => flow.wake(),
             Ok(false) | Err(AckError::Stale) => {}
@@ -172,14 +188,16 @@ impl Retransmitter<'_> {
     fn adopt(&mut self, flow: &Flow, broker: BrokerIndex, orphan: Orphan<Arc<StoredMessage>>) {
         let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
         let tenant = self.tenant;
-        let budget = &flow.budget;
         let lose = || {
             tenant.counters().class(flow.class).dropped(DropReason::TargetGone, 1);
             flow.outgoing.lock().missed(receipt);
         };
-        let mut lost = usize::from(plain && counts);
+        let mut lost_answers = 0;
         if plain {
             lose();
+            if counts {
+                lost_answers += 1;
+            }
         }
         let stored = Arc::new(stored.redirected(broker));
         for group in &groups {
@@ -190,33 +208,45 @@ impl Retransmitter<'_> {
             }
             match self.choose_other_member(flow.class, 0, &stored, group) {
                 Some(Replacement::Here) => {}
-                Some(Replacement::There(other)) => {
-                    let groups = Groups::from_iter([group.clone()]);
-                    let wanted = Wanted {
-                        broker: other,
-                        groups: groups.clone(),
-                        plain: false,
-                        counts: true,
-                        incarnation: self.shared.reliable.incarnation(other),
-                        way: way(self.shared, tenant.table().routes(), tenant.key(), other),
-                    };
-                    let message = Arc::clone(&stored);
-                    let (seq, steps) =
-                        flow.outgoing.lock().accept(message, bytes, &[wanted], receipt, budget, self.now);
-                    if let Some(step) = steps.first().copied().flatten() {
-                        let message = Arc::clone(&stored);
-                        self.send(flow.class, &Sending { seq, target: other, groups, step, message });
-                    }
-                }
+                Some(Replacement::There(other)) => self.redirect(flow, other, group, &stored, bytes, receipt),
                 None => {
                     lose();
-                    lost += 1;
+                    lost_answers += 1;
                 }
             }
         }
-        stored.lose_answers(tenant, flow.class, lost, self.batch);
+
+        stored.lose_answers(tenant, flow.class, lost_answers, self.batch);
+        // Released last, so that the publisher also waits for the replacements.
         let finished = flow.outgoing.lock().release(receipt);
         acknowledge_publishes(finished);
+    }
+
+    /// Stores a copy for the member of `group` at another broker, and sends it if the window has room.
+    fn redirect(
+        &mut self,
+        flow: &Flow,
+        target: BrokerIndex,
+        group: &QueueGroup,
+        stored: &Arc<StoredMessage>,
+        bytes: usize,
+        receipt: Receipt,
+    ) {
+        let Self { shared, tenant, now, .. } = *self;
+        let groups = Groups::from_iter([group.clone()]);
+        let wanted = Wanted {
+            broker: target,
+            groups: groups.clone(),
+            plain: false,
+            counts: true,
+            incarnation: shared.reliable.incarnation(target),
+            way: way(shared, tenant.table().routes(), tenant.key(), target),
+        };
+        let (seq, steps) =
+            flow.outgoing.lock().accept(Arc::clone(stored), bytes, &[wanted], receipt, &flow.budget, now);
+        if let [Some(step)] = *steps {
+            self.send(flow.class, &Sending { seq, target, groups, step, message: Arc::clone(stored) });
+        }
     }
 
     pub(super) fn send(&mut self, class: Class, sending: &Sending<Arc<StoredMessage>>) {
@@ -276,19 +306,13 @@ pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u6
         // Forgets everything received from later incarnations.
         let forgotten = flow.incoming.lock().forget_later_incarnation(broker, incarnation, &flow.budget).len();
         flow.outgoing.lock().forget_later_incarnation(broker, incarnation);
-        restarted(shared, tenant, &flow, (broker, incarnation), forgotten);
+        restarted(shared, tenant, &flow, broker, incarnation, forgotten);
     }
 }
 
 /// Takes back copies that an earlier incarnation of a broker has not acknowledged. Drops stored messages of its earlier
 /// incarnations, and counts them together with the `forgotten` ones.
-fn restarted(
-    shared: &Shared,
-    tenant: TenantKey,
-    flow: &Flow,
-    (broker, incarnation): (BrokerIndex, u64),
-    forgotten: usize,
-) {
+fn restarted(shared: &Shared, tenant: TenantKey, flow: &Flow, broker: BrokerIndex, incarnation: u64, forgotten: usize) {
     let ended = forgotten + flow.incoming.lock().restarted(broker, incarnation, &flow.budget).len();
     if let Some(tenant) = shared.tenants().by_key(tenant) {
         tenant.counters().class(flow.class).dropped(DropReason::OriginGone, ended as u64);
@@ -321,14 +345,15 @@ pub(crate) fn begin_incarnation(shared: &Shared, incarnation: u64, now: Time) {
 pub(crate) fn on_routed(
     shared: &Shared,
     tenant: &Arc<Tenant>,
-    (from, incarnation): (BrokerIndex, u64),
+    from: BrokerIndex,
+    incarnation: u64,
     control: Control,
     now: Time,
     batch: &mut Batch,
 ) -> Option<Control> {
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
-        Control::Delivered(body) => retransmitter.on_delivered((from, incarnation), &body),
+        Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),
         Control::Overflowed(body) => {
             if let Some(flow) = retransmitter.own_flow(body.class, body.incarnation) {
                 flow.outgoing.lock().dropped(body.seq, now);
@@ -336,19 +361,23 @@ pub(crate) fn on_routed(
         }
         Control::Unsendable(body) => {
             let target = NodeId::parse(&body.target).ok().and_then(|node| shared.brokers().index(&node));
-            if let Some((flow, target)) = retransmitter.own_flow(body.class, body.incarnation).zip(target) {
-                let tenant = Arc::clone(tenant);
-                let never = SmallVec::from_iter([target]);
-                let origin = shared.own;
-                let class = flow.class;
-                let incarnation = body.incarnation;
-                let seq = body.seq;
-                refuse(shared, Refused { tenant, class, origin, incarnation, seq, never }, now);
+            if let Some(target) = target
+                && let Some(flow) = retransmitter.own_flow(body.class, body.incarnation)
+            {
+                let refused = Refused {
+                    tenant: Arc::clone(tenant),
+                    class: flow.class,
+                    origin: shared.own,
+                    incarnation: body.incarnation,
+                    seq: body.seq,
+                    never: SmallVec::from_iter([target]),
+                };
+                refuse(shared, refused, now);
             }
         }
         Control::Unserved(body) => {
-            let known = body.incarnation == shared.incarnation() && retransmitter.on_unserved(from, &body);
-            if let Some(class) = Class::from_code(body.class).filter(|_| !known) {
+            let is_known = body.incarnation == shared.incarnation() && retransmitter.on_unserved(from, &body);
+            if !is_known && let Some(class) = Class::from_code(body.class) {
                 tenant.counters().class(class).dropped(DropReason::BadTarget, 1);
             }
         }
@@ -362,8 +391,10 @@ pub(crate) fn on_routed(
 impl StoredMessage {
     /// Notes that `lost` possible answers will not come. Informs the requester if none is left.
     pub(super) fn lose_answers(&self, tenant: &Arc<Tenant>, class: Class, lost: usize, batch: &mut Batch) {
-        let requester = self.requester.as_ref().filter(|requester| requester.lose(lost));
-        if let Some((requester, message)) = requester.zip(self.message(tenant, class, 0)) {
+        if let Some(requester) = &self.requester
+            && requester.lose(lost)
+            && let Some(message) = self.message(tenant, class, 0)
+        {
             no_responders(requester, &message, batch);
         }
     }
@@ -381,6 +412,8 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
         let reply = clip(message.reply, QUALIFIED_BYTES_MAX);
         return encoder::answer(&requester.session, &NoResponders { seq: requester.number, subject, reply }.into());
     };
+
+    // NATS clients expect a status message on the reply subject. Other subscribers of that subject do not get it.
     let Ok(raw) = RawName::parse(message.reply) else { return };
     let found = tenant.table().find(Class::Live, raw, &tenant.section());
     let destination = Destination::of(tenant.id(), Class::Live, raw);

@@ -179,7 +179,7 @@ impl Line {
         let tenant = node.tenant("tenantA");
         let from = self.nodes[from].shared.own;
         let mut batch = Batch::default();
-        assert!(on_routed(&node.shared, &tenant, (from, incarnation), control, self.now, &mut batch).is_none());
+        assert!(on_routed(&node.shared, &tenant, from, incarnation, control, self.now, &mut batch).is_none());
         flush(&mut batch, &node.shared, self.now);
     }
 

@@ -39,7 +39,10 @@ impl Accepted {
 
     /// Adds the counts to the tenant's counters.
     pub(super) fn flush_counters(&mut self) {
-        let Some((tenant, class)) = self.of.as_ref().filter(|_| self.messages > 0) else { return };
+        if self.messages == 0 {
+            return;
+        }
+        let Some((tenant, class)) = &self.of else { return };
         let counters = tenant.counters().class(*class);
         if self.own != tenant.key() {
             tenant.counters().foreign_published.add(self.messages);

@@ -184,7 +184,8 @@ impl MatchCache<Route> {
     pub(super) fn prepared(
         &mut self,
         shared: &Shared,
-        (sender, own): (&Arc<Sender>, &SessionHandle),
+        sender: &Arc<Sender>,
+        own: &SessionHandle,
         class: Class,
         text: &[u8],
     ) -> Option<(&Route, &Prepared)> {
@@ -223,7 +224,7 @@ mod tests {
     fn cached_names_are_found_by_class_and_bytes_while_their_decision_holds() {
         let mut node = Node::new(1);
         let session = alice();
-        let mut cache = MatchCache::new(None, Default::default());
+        let mut cache = MatchCache::new(None, Arc::default(), None);
         let mut fresh = |node: &Node, class, text: &str| {
             let (route, fresh) =
                 cache.route(&node.shared, session.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();

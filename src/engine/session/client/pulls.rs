@@ -63,7 +63,8 @@ impl Client {
     /// See [`crate::session::machine::Machine::tend`].
     pub(crate) fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
         let puller = self.puller.as_mut()?;
-        if self.session.inbox().is_closed() && !std::mem::replace(&mut self.is_closed, true) {
+        if !self.is_closed && self.session.inbox().is_closed() {
+            self.is_closed = true;
             puller.review_at(now);
         }
         effects.batch.work.begin();

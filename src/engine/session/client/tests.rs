@@ -88,9 +88,8 @@ fn step() -> impl Strategy<Value = Step> {
 fn publish(client: &mut Client, identity: &Identity, outgoing: &Outgoing<'_>, effects: &mut Effects) -> String {
     client.announced_last = identity.tenant().map(|tenant| tenant.key());
     effects.batch.work.begin();
-    let name = (outgoing.class, outgoing.name);
     let message = Body { headers: outgoing.headers, payload: outgoing.payload, nats_tail: b"" };
-    if outgoing.ttl_ms.is_none() && client.offer_plain(identity, name, message, NOW, effects) {
+    if outgoing.ttl_ms.is_none() && client.offer_plain(identity, outgoing.class, outgoing.name, message, NOW, effects) {
         return "accepted".to_owned();
     }
     loop {

@@ -1,6 +1,6 @@
 //! Lanes that need more than one turn.
 
-use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, SLICE_BYTES_MAX, UNCHARGED_LISTS_MAX};
+use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, SENDER_HANDLE_BYTES, SLICE_BYTES_MAX, UNCHARGED_LISTS_MAX};
 
 use super::*;
 use crate::session::machine::Machine;

@@ -158,7 +158,7 @@ fn prepared_copies_do_not_outlive_the_handles_of_their_lane() {
     let (_node, _client, mut reader) = region_a();
     let mut arrivals = Arrivals::default();
     read(&mut reader, 1, &live(1..=3), &mut arrivals);
-    let (sender, ..) = reader.lanes[&1].senders[&SENDER].sender.as_ref().unwrap();
+    let sender = &reader.lanes[&1].senders[&SENDER].active.as_ref().unwrap().sender;
     let sender = Arc::downgrade(sender);
     read(&mut reader, 1, &[encode(&ForgetHandles { count: 5 }.into())], &mut arrivals);
     drop(arrivals);

@@ -123,7 +123,7 @@ fn unrequested_reports_are_counted_and_change_nothing() {
     let tenant = line.nodes[A].tenant("tenantA");
     let say = |line: &Line, from, body: LossReport| {
         let shared = Arc::clone(&line.nodes[A].shared);
-        crate::deliver::loss_report::on_routed(&shared, &tenant, (from, 7), body.into(), NOW)
+        crate::deliver::loss_report::on_routed(&shared, &tenant, from, 7, body.into(), NOW)
     };
     let own = line.nodes[A].shared.incarnation();
     let far = line.nodes[B].shared.own;

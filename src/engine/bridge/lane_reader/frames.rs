@@ -1,0 +1,184 @@
+//! Frames of one lane, in their order. Announcements and records are processed here, messages in [`super::relay`].
+
+use bytes::{Buf, Bytes};
+use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::{
+    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
+};
+use glocal_core::mesh::interest::presence::Record;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{Label, NodeId};
+use glocal_core::quota::work::Work;
+use glocal_wire::FrameError;
+use glocal_wire::control::{self as wire, Control};
+use glocal_wire::frame::{FrameLimits, Next, next_frame};
+
+use super::{BridgeFault, Lane, Owed, RemoteBroker, RemoteSender, Turn};
+
+impl Lane {
+    /// Processes the frames that have waited, then those in `bytes`. Frames for which the turn is too short are kept.
+    pub(super) fn on_bytes(&mut self, mut bytes: Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
+        let Turn { incoming, tenant, .. } = *turn;
+        let version = incoming.edge.version();
+        if self.allowed_at != Some(version) {
+            if !incoming.may_receive(tenant.key()) {
+                // The edge stopped allowing the tenant while the lane was open.
+                self.discard();
+                self.tenant = None;
+                return Ok(());
+            }
+            self.allowed_at = Some(version);
+        }
+
+// The order of the lane is kept: first the frame that has begun, then the waiting ones, then the new ones.
+        if !turn.arrivals.batch.work.is_spent()
+            && let Some(owed) = self.owed.take()
+        {
+            match owed {
+                Owed::Frame(frame) => self.on_frame(&frame, turn)?,
+                Owed::Delivery(delivery) => self.go_on(*delivery, turn)?,
+            }
+        }
+        while !turn.arrivals.batch.work.is_spent()
+            && self.owed.is_none()
+            && let Some(frame) = self.behind.next()
+        {
+            self.on_frame(&frame, turn)?;
+        }
+        while !turn.arrivals.batch.work.is_spent() && !self.is_behind() {
+            if self.buffer.buffered_bytes() == 0
+                && let Some(taken) = self.take_prepared(&bytes, turn)
+            {
+                let work = &mut turn.arrivals.batch.work;
+                work.add(WORK_OPERATION);
+                work.add_bytes(taken);
+                bytes.advance(taken);
+                continue;
+            }
+            let Some(frame) = self.buffer.next_frame(&mut bytes)? else { return Ok(()) };
+            self.on_frame(&frame, turn)?;
+        }
+
+// The rest is cut into frames now, because reading the stream must not wait for this lane.
+        let mut dropped = 0;
+        while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
+            dropped += self.behind.keep(frame, self.class, incoming.is_scarce());
+        }
+        if dropped > 0 {
+            tenant.counters().class(self.class).relayed_in.add(dropped);
+            tenant.counters().class(self.class).dropped(DropReason::Behind, dropped);
+        }
+        Ok(())
+    }
+
+    /// Drops cached entries that are not charged, and notes if that needs another turn.
+    #[inline]
+    pub(super) fn settle_caches(&mut self, work: &mut Work) {
+        self.drops = self.ways.forget_unpaid(work);
+        // A frame that has begun still needs its search or its subscribers.
+        if self.owed.is_none() {
+            self.cache.abandon();
+            self.drops |= self.cache.settle(work);
+        }
+    }
+
+    fn on_frame(&mut self, frame: &Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
+        turn.arrivals.batch.work.add(WORK_OPERATION);
+        turn.arrivals.batch.work.add_bytes(frame.len());
+        // A prepared frame may have arrived in several pieces.
+        if self.take_prepared(frame, turn).is_some() {
+            return Ok(());
+        }
+        match next_frame(frame, &FrameLimits::open(turn.incoming.shared.max_payload_bytes))? {
+            Next::Need(_) => Err(FrameError::Truncated.into()),
+            Next::Control { kind, body, .. } => {
+                turn.arrivals.batch.work.add_many(body.len(), WORK_CONTROL_BYTE);
+                match Control::decode(kind, body, CONTROL_BYTES_MAX)? {
+                    Some(control) => self.on_control(control, turn),
+                    None => Ok(()),
+                }
+            }
+            Next::Data { frame: data, .. } => {
+                *turn.number = turn.number.wrapping_add(1);
+                self.on_relay(frame, &data, turn)
+            }
+        }
+    }
+
+    fn on_control(&mut self, control: Control, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
+        let Turn { incoming, tenant, ref mut arrivals, .. } = *turn;
+        match control {
+            Control::AnnounceBroker(body) => {
+                let node = NodeId::parse(&body.node).ok();
+                let index = node.and_then(|node| incoming.shared.brokers().index(&node));
+                let Some(index) = index else { return incoming.refuse() };
+                Self::room(self.brokers.len())?;
+                let broker = RemoteBroker { index, incarnation: body.incarnation };
+                if self.brokers.insert(body.handle, broker).is_some() {
+                    // Cached routes may depend on the earlier meaning of the handle.
+                    self.ways.clear();
+                }
+            }
+            // Subscribers would refuse frames with names outside the grammar.
+            Control::AnnounceSender(info) if !is_named_well(&info) => return incoming.refuse(),
+            Control::AnnounceSender(info) => {
+                Self::room(self.senders.len())?;
+                if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
+                    self.ways.clear();
+                }
+            }
+            Control::ForgetHandles(_) => {
+                self.brokers.clear();
+                arrivals.forgotten.take(&mut self.senders);
+                self.ways.clear();
+            }
+            // A broker's records belong to the tenant itself.
+            Control::Presence(_) | Control::EdgeExclusion(_) | Control::PresenceSum(_) | Control::PresenceEnd(_)
+                if tenant.key().is_granted() =>
+            {
+                return Err(BridgeFault::Unexpected(control.name()));
+            }
+            Control::Presence(body) => {
+                let Some(origin) = self.broker(body.origin) else { return incoming.refuse() };
+                let record = Record::Presence { seq: body.seq, present: body.present };
+                arrivals.record(incoming, tenant, origin, body.incarnation, record);
+            }
+            Control::EdgeExclusion(body) => {
+                let Some(origin) = self.broker(body.origin) else { return incoming.refuse() };
+                let Ok(edge) = Label::parse(&body.edge) else { return incoming.refuse() };
+                let record = Record::Exclusion { edge, seq: body.seq, excluded: body.excluded };
+                arrivals.record(incoming, tenant, origin, body.incarnation, record);
+            }
+            Control::PresenceSum(body) => {
+                arrivals.record_of_peer(incoming, tenant, Record::Sum { digest: body.digest });
+            }
+            Control::PresenceEnd(body) => arrivals.record_of_peer(incoming, tenant, Record::End { sent: body.sent }),
+            Control::Routed(routed) => self.on_routed(routed, turn)?,
+            other => return Err(BridgeFault::Unexpected(other.name())),
+        }
+        Ok(())
+    }
+
+    /// Returns the broker that a handle was announced for.
+    pub(super) fn broker(&self, handle: u32) -> Option<BrokerIndex> {
+        self.brokers.get(&handle).map(|broker| broker.index)
+    }
+
+    /// Returns the memory in bytes of incomplete frames, waiting frames and announced handles.
+    pub(super) fn held_bytes(&self) -> usize {
+        let handles = self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES;
+        let owed = self.owed.as_ref().map_or(0, Owed::bytes);
+        self.buffer.buffered_bytes() + self.behind.bytes() + owed + handles
+    }
+
+    const fn room(held: usize) -> Result<(), BridgeFault> {
+        if held >= LANE_HANDLES_MAX { Err(BridgeFault::TooMany("handles")) } else { Ok(()) }
+    }
+}
+
+fn is_named_well(info: &wire::AnnounceSender) -> bool {
+    // Tenant ids have the grammar of labels. The announcing broker has checked that this tenant exists.
+    let is_label = |text: &str| Label::parse(text).is_ok();
+    is_label(&info.tenant) && [&info.region, &info.agent].into_iter().flatten().all(|text| is_label(text))
+}
+
