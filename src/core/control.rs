@@ -253,6 +253,7 @@ impl Control {
             state.complete = true;
             state.awaited = effective.iter().collect();
         }
+
         // Drops changes for the previous bridge. They are part of the full lists.
         self.presence.interrupt(edge, None);
         self.mesh.topology.edge_up(edge);
@@ -263,9 +264,12 @@ impl Control {
         if let Some(peer) = self.brokers().index(handle.peer()) {
             self.note_incarnation(peer);
         }
+
         let mut lists = 0;
         for tenant in effective.iter() {
-            lists += u32::from(self.presence.send_lists(&self.mesh, edge, tenant, is_dedicated));
+            if self.presence.send_lists(&self.mesh, edge, tenant, is_dedicated) {
+                lists += 1;
+            }
         }
         lists
     }
@@ -296,7 +300,8 @@ impl Control {
     /// Ends the time in which edges may come up after the start. From now on, a tenant's view can be complete without the edges
     /// that are down.
     pub fn end_startup(&mut self) {
-        if !std::mem::replace(&mut self.mesh.is_started, true) {
+        if !self.mesh.is_started {
+            self.mesh.is_started = true;
             self.refresh_followed();
         }
     }
@@ -363,7 +368,9 @@ impl Control {
 
     /// Updates incarnations after link keys were added or removed.
     fn note_incarnations(&mut self) {
-        self.mesh.topology.take_rekeyed().into_iter().for_each(|broker| self.note_incarnation(broker));
+        for broker in self.mesh.topology.take_rekeyed() {
+            self.note_incarnation(broker);
+        }
     }
 
     fn note_incarnation(&mut self, broker: BrokerIndex) {
@@ -464,6 +471,7 @@ impl Control {
 
     /// Computes the routes of all tenants, after an edge of this node has changed its state or its tenants.
     fn reroute(&mut self) {
+        // All routes are computed below, so `follow_topology` need not see these changes again.
         self.mesh.topology.take_changed();
         self.note_incarnations();
         self.presence.take_exclusions_changed();

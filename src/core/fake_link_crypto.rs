@@ -50,9 +50,13 @@ fn sign(key: &PublicKey, bytes: &[u8]) -> Signature {
 impl LinkCrypto for FakeLinkCrypto {
     fn own_key(&self) -> LinkKey {
         let key = key(&self.node, self.incarnation);
-        let node = self.node.clone();
-        let incarnation = self.incarnation;
-        LinkKey { node, incarnation, key, chain: vec![vec![self.serial]], signature: key.to_vec() }
+        LinkKey {
+            node: self.node.clone(),
+            incarnation: self.incarnation,
+            key,
+            chain: vec![vec![self.serial]],
+            signature: key.to_vec(),
+        }
     }
 
     fn sign(&self, bytes: &[u8]) -> Signature {

@@ -280,7 +280,8 @@ impl Policy {
         &self,
         principal: &Principal,
         tenant: &Tenant,
-        (rule, class): (&Rule, Class),
+        rule: &Rule,
+        class: Class,
         reply: &[u8],
     ) -> Result<(), Deny> {
         if qualified_rest(reply).is_some() {
@@ -318,12 +319,7 @@ impl Policy {
     }
 
     /// Decides about names of the tenant `id`. `is_named` is true if the client wrote the tenant, too.
-    fn decide(
-        &self,
-        principal: &Principal,
-        (id, is_named): (&str, bool),
-        names: Names<'_>,
-    ) -> Result<(Scope, Rule), Deny> {
+    fn decide(&self, principal: &Principal, id: &str, is_named: bool, names: Names<'_>) -> Result<(Scope, Rule), Deny> {
         let own = principal.tenant().as_str() == id;
         let tenant = self.tenants.by_id(id).ok_or(Deny::UnknownTenant);
         let rule = match principal.role() {
@@ -452,12 +448,10 @@ impl Operation for Write<'_> {
         if !own && is_for_home(destination.raw().as_str()) {
             return Err(Deny::CrossTenant);
         }
-        let decision = policy.decide(
-            principal,
-            (destination.tenant(), destination.is_qualified()),
-            Names::Write(class, destination.raw()),
-        )?;
-        let may_delay = decision.1 == Rule::Shared && class.is_reliable();
+        let names = Names::Write(class, destination.raw());
+        let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;
+        let (_, rule) = &decision;
+        let may_delay = *rule == Rule::Shared && class.is_reliable();
         if may_delay { Err(Deny::SharedClass) } else { Ok(decision) }
     }
 }
@@ -478,7 +472,7 @@ impl Operation for Read {
         if is_for_home(filter.raw().as_str()) {
             return Err(Deny::HomeOnly);
         }
-        policy.decide(principal, (id.as_str(), filter.form().has_tenant()), Names::Read(filter.classes(), filter.raw()))
+        policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), filter.raw()))
     }
 }
 

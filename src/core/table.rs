@@ -142,7 +142,9 @@ impl Table {
     ) -> (SmallVec<[&Arc<Subscription>; 2]>, u32) {
         let mut found = SmallVec::new();
         let nodes = self.search_own(name, session, |sub| {
-            found.extend(Some(sub).filter(|sub| sub.classes().contains(class)));
+            if sub.classes().contains(class) {
+                found.push(sub);
+            }
             if found.len() < HOME_COPIES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         (found, nodes)

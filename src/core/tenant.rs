@@ -280,7 +280,8 @@ impl Tenants {
     /// Creates a handle for each section, numbered in the given order.
     #[must_use]
     pub fn new(sections: impl IntoIterator<Item = Arc<Section>>) -> Self {
-        let (pool, sweeps) = Default::default();
+        let pool = Arc::default();
+        let sweeps = Arc::default();
         let by_key: Vec<_> = sections
             .into_iter()
             .zip(0u32..)
@@ -308,30 +309,36 @@ impl Tenants {
                     Arc::clone(tenant)
                 }
                 None => {
-                    let key = u32::try_from(by_key.len()).ok().filter(|_| by_key.len() < TENANT_KEYS_MAX);
-                    let tenant =
-                        Arc::new(Tenant::new(TenantKey(key.ok_or(TooManyTenants)?), section, &self.pool, &self.sweeps));
+                    if by_key.len() >= TENANT_KEYS_MAX {
+                        return Err(TooManyTenants);
+                    }
+                    let key = TenantKey(u32::try_from(by_key.len()).map_err(|_| TooManyTenants)?);
+                    let tenant = Arc::new(Tenant::new(key, section, &self.pool, &self.sweeps));
                     by_key.push(Arc::clone(&tenant));
                     tenant
                 }
             };
             by_id.insert(tenant.id().clone(), tenant);
         }
+
+        // Known tenants are shared with the old set, so they change only after the last step that can fail.
         for (tenant, section) in renewed {
             tenant.memory.set_own(section.memory_bytes);
             tenant.section.store(section);
         }
-        let removed =
-            by_key.iter().filter(|t| !by_id.contains_key(t.id())).map(|t| (t.id().clone(), t.key())).collect();
-        Ok(Self {
+
+        let gone = by_key.iter().filter(|tenant| !by_id.contains_key(tenant.id()));
+        let removed = gone.map(|tenant| (tenant.id().clone(), tenant.key())).collect();
+        let tenants = Self {
             by_id,
             by_key,
             removed,
             bounds: self.bounds,
             pool: Arc::clone(&self.pool),
             sweeps: Arc::clone(&self.sweeps),
-        }
-        .bounded(self.bounds))
+        };
+        // This also applies the rate limits of the new sections.
+        Ok(tenants.bounded(self.bounds))
     }
 
     /// Limits the rate of every tenant to the bounds of this broker. This affects existing sessions too, and is kept by

@@ -116,7 +116,11 @@ impl Head {
 
     /// Replaces the digest of a changed section. Its id stays.
     pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest) {
-        self.sections.iter_mut().filter(|entry| entry.digest == *old).for_each(|entry| entry.digest = new);
+        for entry in &mut self.sections {
+            if entry.digest == *old {
+                entry.digest = new;
+            }
+        }
         self.sections.sort_unstable_by_key(|entry| entry.digest);
     }
 

@@ -77,7 +77,9 @@ impl Control {
         }
         self.presence.keep_exclusions(&self.mesh.carried);
         self.reroute();
-        keys.into_iter().for_each(|edge| self.presence.announce_exclusions(&self.mesh, edge));
+        for edge in keys {
+            self.presence.announce_exclusions(&self.mesh, edge);
+        }
         (refused, narrowed)
     }
 

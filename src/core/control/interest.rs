@@ -40,6 +40,12 @@ pub struct RoutedControl {
     pub message: Message,
 }
 
+impl RoutedControl {
+    const fn pull(tenant: TenantKey, origin: BrokerIndex, pull: Pull) -> Self {
+        Self { tenant, target: origin, message: Message::Pull(pull) }
+    }
+}
+
 /// Interest in one tenant.
 #[derive(Debug, Default)]
 struct TenantInterest {
@@ -103,11 +109,15 @@ impl Followed {
         self.replace_ended(tables, tenant, origin);
     }
 
-    /// Ends the stream of an origin, and makes its list void.
-    fn end(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex) -> Option<RoutedControl> {
-        let end = self.pulled.end().filter(|_| self.in_reach);
+    /// Ends the stream of an origin, and makes its list void. Adds the request for the origin to `routed`.
+    fn end(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex, routed: &mut Vec<RoutedControl>) {
+        // An origin out of reach ends the stream itself, when its lease expires.
+        if self.in_reach
+            && let Some(pull) = self.pulled.end()
+        {
+            routed.push(RoutedControl::pull(tenant, origin, pull));
+        }
         self.void(tables, tenant, origin);
-        end.map(|pull| RoutedControl { tenant, target: origin, message: Message::Pull(pull) })
     }
 }
 
@@ -179,7 +189,9 @@ impl Interests {
     /// Changes the lists that include the interest of observers of all tenants.
     fn change_joined(&mut self, change: impl Fn(&mut Local) -> Option<Change>) {
         let joined: Vec<_> = self.tenants.iter().filter(|(_, state)| state.joined).map(|(key, _)| *key).collect();
-        joined.into_iter().for_each(|tenant| self.change(tenant, &change));
+        for tenant in joined {
+            self.change(tenant, &change);
+        }
     }
 
     /// Forgets the interest in a tenant that has left the bundle.
@@ -193,7 +205,9 @@ impl Interests {
 
     /// Ends the streams to a broker that is in another incarnation than before.
     pub(super) fn forget_puller(&mut self, puller: BrokerIndex) {
-        self.tenants.values_mut().for_each(|state| state.streams.forget(puller));
+        for state in self.tenants.values_mut() {
+            state.streams.forget(puller);
+        }
     }
 
     /// Updates the followed interest after the presence of a broker has changed.
@@ -228,10 +242,12 @@ impl Interests {
 
     /// Returns true if the interest of all reachable brokers is known, or the maximum wait is over.
     pub(super) fn is_ready(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        let has_lists = |f: &Following| f.origins.values().all(|o| !o.in_reach || o.pulled.is_complete());
-        self.following(tenant).is_none_or(|f| {
-            mesh.now >= f.since.plus_millis(PUBLISH_WAIT_MS) || (self.is_view_complete(mesh, tenant) && has_lists(f))
-        })
+        let Some(following) = self.following(tenant) else { return true };
+        if mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS) {
+            return true;
+        }
+        let mut reachable = following.origins.values().filter(|followed| followed.in_reach);
+        self.is_view_complete(mesh, tenant) && reachable.all(|followed| followed.pulled.is_complete())
     }
 
     /// Returns true if all reachable brokers with publishers know the subjects of the streams that are stored here.
@@ -266,9 +282,12 @@ impl Interests {
     ) -> Result<(), RecordError> {
         let state = self.tenants.entry(tenant).or_default();
         self.visits.wake(tenant, Time::IMMEDIATELY);
-        if !std::mem::replace(&mut state.joined, true) {
-            // No broker follows the list yet.
-            self.observers.after(None).for_each(|(interest, _)| drop(state.local.add(interest.clone())));
+        if !state.joined {
+            state.joined = true;
+            // No broker follows the list yet, so the changes need not be sent.
+            for (interest, _) in self.observers.after(None) {
+                let _change = state.local.add(interest.clone());
+            }
         }
         if !state.streams.pull(puller, pull, &state.local, mesh.now, INTEREST_PULLERS_MAX) {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
@@ -298,7 +317,9 @@ impl Interests {
         if overfull {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
         }
-        self.routed.extend(answer.map(|pull| RoutedControl { tenant, target: origin, message: Message::Pull(pull) }));
+        if let Some(pull) = answer {
+            self.routed.push(RoutedControl::pull(tenant, origin, pull));
+        }
         if was_complete != is_complete {
             self.refresh(mesh, presences, tenant);
         }
@@ -319,17 +340,19 @@ impl Interests {
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);
                 if !stays {
-                    self.routed.extend(followed.end(&mut mesh.tables, tenant, *origin));
+                    followed.end(&mut mesh.tables, tenant, *origin, &mut self.routed);
                 }
                 stays
             });
+
             let routes = mesh.tables.routes(tenant);
             let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
             for origin in present {
-                let pulled = || Pulled::new(mesh.tables.list_number(tenant, origin), account());
-                let in_reach = || routes.hop(origin).is_some();
-                let make = || Followed { pulled: pulled(), in_reach: in_reach(), observes: false };
-                let followed = following.origins.entry(origin).or_insert_with(make);
+                let followed = following.origins.entry(origin).or_insert_with(|| Followed {
+                    pulled: Pulled::new(mesh.tables.list_number(tenant, origin), account()),
+                    in_reach: routes.hop(origin).is_some(),
+                    observes: false,
+                });
                 followed.observes = unsynced.binary_search(&origin).is_err();
             }
             self.curious.insert(tenant);
@@ -344,7 +367,9 @@ impl Interests {
     pub(super) fn refresh_followed(&mut self, mesh: &mut Mesh, presences: &Presences) {
         let followed = self.tenants.iter().filter(|(_, state)| state.following.is_some());
         let tenants: Vec<TenantKey> = followed.map(|(tenant, _)| *tenant).collect();
-        tenants.into_iter().for_each(|tenant| self.refresh(mesh, presences, tenant));
+        for tenant in tenants {
+            self.refresh(mesh, presences, tenant);
+        }
     }
 
     /// Sends requests again to origins that were unreachable, after the routes of a tenant have changed.
@@ -354,6 +379,7 @@ impl Interests {
         for (origin, followed) in &mut following.origins {
             let in_reach = routes.hop(*origin).is_some();
             if in_reach && !followed.in_reach {
+                // Changes may have been lost while there was no route.
                 followed.pulled.doubt();
             }
             followed.in_reach = in_reach;
@@ -364,21 +390,21 @@ impl Interests {
     /// Sends the requests to reachable origins of `tenant` that are due.
     fn ask(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let now = mesh.now;
-        let next = &mut self.next_stream;
-        let routed = &mut self.routed;
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         let mut doubted = false;
         for (origin, followed) in following.origins.iter_mut().filter(|(_, followed)| followed.in_reach) {
             let was_complete = followed.pulled.is_complete();
             let pull = if followed.pulled.is_due(now) {
-                *next += 1;
-                Some(followed.pulled.ask(*next, now))
+                self.next_stream += 1;
+                Some(followed.pulled.ask(self.next_stream, now))
             } else {
                 followed.pulled.tick(now)
             };
             doubted |= was_complete && !followed.pulled.is_complete();
             followed.replace_ended(&mut mesh.tables, tenant, *origin);
-            routed.extend(pull.map(|pull| RoutedControl { tenant, target: *origin, message: Message::Pull(pull) }));
+            if let Some(pull) = pull {
+                self.routed.push(RoutedControl::pull(tenant, *origin, pull));
+            }
         }
         if doubted {
             self.refresh(mesh, presences, tenant);
@@ -396,14 +422,18 @@ impl Interests {
                 state.streams.tick(now);
                 self.busy.insert(tenant);
             }
-            if state.streams.is_empty() && std::mem::take(&mut state.joined) {
-                self.observers.after(None).for_each(|(interest, _)| drop(state.local.remove(interest.clone())));
+            if state.streams.is_empty() && state.joined {
+                state.joined = false;
+                // No broker follows the list any more, so the changes need not be sent.
+                for (interest, _) in self.observers.after(None) {
+                    let _change = state.local.remove(interest.clone());
+                }
             }
             let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
             self.visits.set(tenant, state.wakes_at());
             if let Some(following) = ended {
                 for (origin, mut followed) in following.origins {
-                    self.routed.extend(followed.end(&mut mesh.tables, tenant, origin));
+                    followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);
                 }
                 self.refresh(mesh, presences, tenant);
             }
@@ -417,9 +447,9 @@ impl Interests {
         }
         for tenant in std::mem::take(&mut self.busy) {
             let Some(state) = self.tenants.get_mut(&tenant) else { continue };
-            let update = state.streams.send(&state.local, mesh.now).into_iter();
-            let routed = |(target, update)| RoutedControl { tenant, target, message: Message::Update(update) };
-            self.routed.extend(update.map(routed));
+            for (target, update) in state.streams.send(&state.local, mesh.now) {
+                self.routed.push(RoutedControl { tenant, target, message: Message::Update(update) });
+            }
         }
         std::mem::take(&mut self.routed)
     }

@@ -30,6 +30,17 @@ struct Group {
     tenants: BTreeSet<TenantKey>,
 }
 
+impl Group {
+    /// Gives the group's routes to its tenants, and adds those for which this is a change to `rerouted`.
+    fn set_routes(&self, mesh: &mut Mesh, rerouted: &mut Vec<TenantKey>) {
+        for tenant in &self.tenants {
+            if mesh.tables.set_routes(*tenant, &self.routes) {
+                rerouted.push(*tenant);
+            }
+        }
+    }
+}
+
 /// The routes of all tenants. Functions that change them return the tenants that have other routes now.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
@@ -56,7 +67,7 @@ impl Routing {
             let routes = routes_over(mesh, usable, group, &incarnations).after(&group.routes, mesh.now);
             if !routes.is_same(&group.routes) {
                 group.routes = Arc::new(routes);
-                rerouted.extend(group.tenants.iter().filter(|tenant| mesh.tables.set_routes(**tenant, &group.routes)));
+                group.set_routes(mesh, &mut rerouted);
             }
         }
         rerouted
@@ -80,7 +91,9 @@ impl Routing {
         if tenants.is_empty() {
             return Vec::new();
         }
-        self.groups.values_mut().for_each(|group| group.tenants.retain(|tenant| !tenants.contains(tenant)));
+        for group in self.groups.values_mut() {
+            group.tenants.retain(|tenant| !tenants.contains(tenant));
+        }
         self.groups.retain(|_, group| !group.tenants.is_empty());
         self.place(mesh, presences, tenants)
     }
@@ -91,25 +104,28 @@ impl Routing {
         let mut moved: BTreeMap<Usable, (Arc<BTreeSet<Label>>, BTreeSet<TenantKey>)> = BTreeMap::new();
         for tenant in tenants {
             if let Some((usable, allowed)) = usable(mesh, presences, tenant) {
-                moved.entry(usable).or_insert_with(|| (allowed, BTreeSet::new())).1.insert(tenant);
+                let (_, members) = moved.entry(usable).or_insert_with(|| (allowed, BTreeSet::new()));
+                members.insert(tenant);
             }
         }
         let mut rerouted = Vec::new();
         for (usable, (allowed, mut tenants)) in moved {
-            tenants.extend(self.groups.remove(&usable).into_iter().flat_map(|group| group.tenants));
+            if let Some(known) = self.groups.remove(&usable) {
+                tenants.extend(known.tenants);
+            }
             let behind = Arc::new(behind_edges(mesh, &allowed, &usable.own));
             let mut group = Group { allowed, behind, routes: Arc::default(), tenants };
             let mut routes = routes_over(mesh, &usable, &group, &incarnations);
             let mut seen: Option<Arc<Routes>> = None;
             for before in group.tenants.iter().map(|tenant| mesh.tables.routes(*tenant)) {
-                // Most of them had the same.
+                // A broker is missed if any tenant of the group has lost it. Most of them had the same routes.
                 if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &before)) {
                     routes = routes.after(&before, mesh.now);
                     seen = Some(before);
                 }
             }
             group.routes = Arc::new(routes);
-            rerouted.extend(group.tenants.iter().filter(|tenant| mesh.tables.set_routes(**tenant, &group.routes)));
+            group.set_routes(mesh, &mut rerouted);
             self.groups.insert(usable, group);
         }
         rerouted

@@ -85,10 +85,12 @@ impl Sent {
         if copies > self.copies || received > self.copies {
             return None;
         }
+        // The answer was overtaken by a newer one.
         if incarnation < self.incarnation || copies < self.covered {
             return Some(0);
         }
         if incarnation > self.incarnation {
+            // The target counts from zero again.
             self.incarnation = incarnation;
             self.earlier = self.arrived;
         }
@@ -142,7 +144,9 @@ impl LossReports {
     pub fn send(&self, class: Class, targets: impl Iterator<Item = BrokerIndex>, copies: u64) -> bool {
         let Some(sent) = place(class).and_then(|place| self.sent.get(place)) else { return false };
         let mut sent = sent.lock();
-        targets.for_each(|target| sent.entry(target).or_default().add(copies));
+        for target in targets {
+            sent.entry(target).or_default().add(copies);
+        }
         !self.active.swap(true, Ordering::Relaxed)
     }
 
@@ -197,7 +201,11 @@ impl LossReports {
         match received.get(&origin) {
             Some((known, _)) if *known > incarnation => Arc::default(),
             Some((known, counts)) if *known == incarnation => Arc::clone(counts),
-            _ => Arc::clone(&received.entry(origin).insert((incarnation, Arc::default())).get().1),
+            _ => {
+                let counts = Counts::default();
+                received.insert(origin, (incarnation, Arc::clone(&counts)));
+                counts
+            }
         }
     }
 
@@ -205,8 +213,12 @@ impl LossReports {
     #[must_use]
     pub fn received(&self, class: Class, origin: BrokerIndex, incarnation: u64) -> u64 {
         let received = self.received.lock();
-        let counts = received.get(&origin).filter(|(known, _)| *known == incarnation);
-        counts.zip(place(class)).and_then(|((_, counts), place)| counts.get(place)).map_or(0, Counter::value)
+        match received.get(&origin) {
+            Some((known, counts)) if *known == incarnation => {
+                place(class).and_then(|place| counts.get(place)).map_or(0, Counter::value)
+            }
+            _ => 0,
+        }
     }
 }
 

@@ -79,7 +79,9 @@ impl TenantSet {
 impl FromIterator<TenantKey> for TenantSet {
     fn from_iter<I: IntoIterator<Item = TenantKey>>(keys: I) -> Self {
         let mut set = Self::default();
-        keys.into_iter().for_each(|key| set.insert(key));
+        for key in keys {
+            set.insert(key);
+        }
         set
     }
 }

@@ -212,20 +212,24 @@ impl List {
             self.sum.add(digest);
             self.held_bytes += bytes;
         }
-        self.large_groups += usize::from(members > Members::ONE);
-        self.large_groups -= usize::from(before > Some(Members::ONE));
+        if members > Members::ONE {
+            self.large_groups += 1;
+        }
+        if before.is_some_and(|before| before > Members::ONE) {
+            self.large_groups -= 1;
+        }
         before
     }
 
     /// Removes an entry. Returns its members, if it existed.
     pub(crate) fn remove(&mut self, interest: &Interest) -> Option<Members> {
-        let known = self.wishes.remove(interest);
-        if known.is_some() {
-            self.sum.remove(interest.digest());
-            self.held_bytes -= interest.held_bytes();
+        let members = self.wishes.remove(interest)?;
+        self.sum.remove(interest.digest());
+        self.held_bytes -= interest.held_bytes();
+        if members > Members::ONE {
+            self.large_groups -= 1;
         }
-        self.large_groups -= usize::from(known > Some(Members::ONE));
-        known
+        Some(members)
     }
 
     /// Removes and returns an entry of a list that has ended.

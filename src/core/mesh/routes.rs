@@ -142,14 +142,16 @@ impl Routes {
     /// Takes over missed brokers from the routes `before`. A broker that has become unreachable is missed for [`MISSED_MS_MAX`].
     #[must_use]
     pub fn after(mut self, before: &Self, now: Time) -> Self {
-        let indexes = (0u32..).map(BrokerIndex);
-        let lost = before.hops.iter().zip(indexes).filter_map(|(hop, broker)| hop.as_ref().map(|_| (broker, now)));
-        let missing = before.missed.iter().map(|(broker, since)| (*broker, *since)).chain(lost);
-        let unreachable =
-            missing.filter(|(broker, since)| self.hop(*broker).is_none() && now < since.plus_millis(MISSED_MS_MAX));
-        let unreachable: Vec<_> = unreachable.collect();
-        for (broker, since) in unreachable {
-            self.missed.entry(broker).or_insert(since);
+        // Brokers that were missed before come first, so that they keep the time of their loss.
+        for (broker, since) in &before.missed {
+            if self.hop(*broker).is_none() && now < since.plus_millis(MISSED_MS_MAX) {
+                self.missed.entry(*broker).or_insert(*since);
+            }
+        }
+        for (broker, hop) in (0..).map(BrokerIndex).zip(&before.hops) {
+            if hop.is_some() && self.hop(broker).is_none() {
+                self.missed.entry(broker).or_insert(now);
+            }
         }
         self
     }
@@ -262,27 +264,53 @@ impl<'l> Around<'l> {
     }
 }
 
+/// One of this node's edges, as the first step of a path.
+struct Exit<'l> {
+    to: BrokerIndex,
+    cost: u32,
+    edge: &'l Arc<Edge>,
+}
+
+/// Path that the search has found. The order of the fields is the order of preference.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Path {
+    cost: u32,
+    /// Position of the first edge among the exits, which are sorted by name.
+    exit: usize,
+    to: BrokerIndex,
+}
+
 /// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
 /// of equal cost, the one whose first edge has the lesser name wins.
 #[must_use]
 pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<Hop>> {
     let around = Around::new(brokers, links);
-    let mut exits: Vec<(BrokerIndex, u32, &Arc<Edge>)> =
-        around.of(own).iter().filter_map(|(to, link)| Some((*to, link.cost, link.own.as_ref()?))).collect();
-    exits.sort_by(|x, y| x.2.name().cmp(y.2.name()));
+    let mut exits = Vec::new();
+    for (to, link) in around.of(own) {
+        if let Some(edge) = &link.own {
+            exits.push(Exit { to: *to, cost: link.cost, edge });
+        }
+    }
+    exits.sort_by_key(|exit| exit.edge.name());
+
+    // Dijkstra's algorithm: the first path that is taken from the heap for a broker is its best one.
     let mut hops: Vec<Option<Hop>> = vec![None; brokers];
-    // Sorted by cost, then by the index of the first edge.
-    let mut heap: BinaryHeap<Reverse<(u32, usize, BrokerIndex)>> =
-        exits.iter().enumerate().map(|(exit, (to, cost, _))| Reverse((*cost, exit, *to))).collect();
-    while let Some(Reverse((cost, exit, broker))) = heap.pop() {
-        let Some(slot @ None) = hops.get_mut(broker.0 as usize) else { continue };
-        let Some((_, _, edge)) = exits.get(exit) else { continue };
-        if broker == own {
+    let mut paths = BinaryHeap::new();
+    for (position, exit) in exits.iter().enumerate() {
+        paths.push(Reverse(Path { cost: exit.cost, exit: position, to: exit.to }));
+    }
+    while let Some(Reverse(path)) = paths.pop() {
+        let Some(slot @ None) = hops.get_mut(path.to.0 as usize) else { continue };
+        let Some(exit) = exits.get(path.exit) else { continue };
+        if path.to == own {
             continue;
         }
-        *slot = Some(Hop { edge: Arc::clone(edge), cost });
-        let onward = around.of(broker).iter().filter(|(to, _)| *to != own);
-        heap.extend(onward.map(|(to, link)| Reverse((cost.saturating_add(link.cost), exit, *to))));
+        *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost });
+        for (next, link) in around.of(path.to) {
+            if *next != own {
+                paths.push(Reverse(Path { cost: path.cost.saturating_add(link.cost), exit: path.exit, to: *next }));
+            }
+        }
     }
     hops
 }

@@ -244,8 +244,11 @@ impl Topology {
         let own = self.own;
         self.keys.insert(own, self.crypto.own_key());
         // The previous incarnation may be the greater one, if it began while the clock was ahead.
-        let of_other_incarnation = |edge: &&mut FabricEdge| edge.is_by(own, |other| other != incarnation);
-        self.edges.iter_mut().filter(of_other_incarnation).for_each(|edge| edge.state = None);
+        for edge in &mut self.edges {
+            if edge.is_by(own, |other| other != incarnation) {
+                edge.state = None;
+            }
+        }
         if let Some(present) = self.observers.get(&own).map(|record| record.present) {
             self.observe(present);
         }
@@ -256,9 +259,9 @@ impl Topology {
     /// Adds an edge of this broker, which is down at first. Returns false if the bundle has no such edge with this
     /// broker as an end.
     pub(crate) fn add_own(&mut self, key: EdgeKey, name: &Label, metric: u32) -> bool {
-        let place = self.names.get(name).copied();
-        let end = place.and_then(|p| self.edges.get(p)).and_then(|e| e.ends.iter().position(|b| *b == self.own));
-        let Some((place, end)) = place.zip(end) else { return false };
+        let Some(&place) = self.names.get(name) else { return false };
+        let Some(known) = self.edges.get(place) else { return false };
+        let Some(end) = known.ends.iter().position(|broker| *broker == self.own) else { return false };
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.metric = metric;
             return true;
@@ -300,8 +303,8 @@ impl Topology {
         self.review();
         let places = self.edges.len();
         for own in self.own_edges.values_mut() {
-            let place = self.names.get(&own.name).copied();
-            own.place = place.unwrap_or(places);
+            // An edge that the bundle no longer has gets an index behind the last one, which finds nothing.
+            own.place = self.names.get(&own.name).copied().unwrap_or(places);
             // Indexes have changed. The comparison of digests finds the records that were not sent.
             own.dirty.clear();
         }
@@ -380,7 +383,10 @@ impl Topology {
                     .and_then(|edge| Some(LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? })),
                 Item::Observer(broker) => self.observers.get(&broker).cloned().map(LinkRecord::Observer),
             };
-            out.extend(record.map(LinkMessage::Record));
+            // The record may have been forgotten since it was marked.
+            if let Some(record) = record {
+                out.push(LinkMessage::Record(record));
+            }
         }
         out
     }
@@ -408,6 +414,7 @@ impl Topology {
             self.on_known_record(from, Item::Key(broker), link_key.incarnation == known);
             return Ok(());
         }
+
         self.check_date(link_key.incarnation)?;
         if !self.crypto.admits(&link_key) {
             return Err(LinkError::NotAdmitted);
@@ -416,6 +423,7 @@ impl Topology {
         if !self.crypto.verify_key(&link_key, &bytes) {
             return Err(LinkError::Signature);
         }
+        // Checked after the signature, so that a forged key cannot make this broker begin another incarnation.
         if broker == self.own {
             let incarnation = link_key.incarnation;
             return Err(if self.crypto.is_own(&link_key) {
@@ -424,10 +432,13 @@ impl Topology {
                 LinkError::OwnName
             });
         }
+
         // States that were signed in an earlier incarnation are void.
-        let of_earlier_incarnation =
-            |edge: &&mut FabricEdge| edge.is_by(broker, |incarnation| incarnation < link_key.incarnation);
-        self.edges.iter_mut().filter(of_earlier_incarnation).for_each(|edge| edge.state = None);
+        for edge in &mut self.edges {
+            if edge.is_by(broker, |incarnation| incarnation < link_key.incarnation) {
+                edge.state = None;
+            }
+        }
         self.keys.insert(broker, link_key);
         self.forget_observer(broker);
         self.changes.edges = true;
@@ -456,12 +467,11 @@ impl Topology {
     /// Notes that the peer has sent the known record (`same`) or an older one. An older one is answered with the known
     /// record.
     fn on_known_record(&mut self, from: EdgeKey, item: Item, same: bool) {
-        if let Some(own) = self.own_edges.get_mut(&from) {
-            if same {
-                own.dirty.remove(&item)
-            } else {
-                own.dirty.insert(item)
-            };
+        let Some(own) = self.own_edges.get_mut(&from) else { return };
+        if same {
+            own.dirty.remove(&item);
+        } else {
+            own.dirty.insert(item);
         }
     }
 

@@ -177,7 +177,7 @@ fn reply_subjects_need_the_requesters_own_permission() {
     });
     let acme = policy.tenants().by_id("acme").unwrap();
     let check = |principal: &Arc<Principal>, rule: &Rule, reply: &str| {
-        policy.check_reply(principal, acme, (rule, Class::Live), reply.as_bytes())
+        policy.check_reply(principal, acme, rule, Class::Live, reply.as_bytes())
     };
     let own = principal("acme", "r", "a", Role::Tenant);
     let granted = principal("beta", "r", "b", Role::Tenant);

@@ -56,8 +56,11 @@ impl Drop for Claim {
         let claims = &mut waiting.claims;
         let Ok(place) = claims.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
         let ended = claims.remove(place);
-        let next = claims.get(UNCHARGED_LISTS_MAX - 1).filter(|_| place < UNCHARGED_LISTS_MAX);
-        let next = next.and_then(|(_, session)| session.clone());
+        // If this claim was due, one more has moved up among the due ones.
+        let next = match claims.get(UNCHARGED_LISTS_MAX - 1) {
+            Some((_, session)) if place < UNCHARGED_LISTS_MAX => session.clone(),
+            _ => None,
+        };
         drop(waiting);
         drop(ended);
         if let Some(session) = next {

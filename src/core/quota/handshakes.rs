@@ -71,10 +71,14 @@ struct Held<T> {
 
 impl<T> Default for HandshakePool<T> {
     fn default() -> Self {
-        let places = Vec::new();
-        let free = Vec::new();
-        let networks = HashMap::new();
-        Self { places, free, networks, closing: 0, next_number: 0, next_candidate: 0 }
+        Self {
+            places: Vec::new(),
+            free: Vec::new(),
+            networks: HashMap::new(),
+            closing: 0,
+            next_number: 0,
+            next_candidate: 0,
+        }
     }
 }
 

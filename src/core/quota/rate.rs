@@ -146,12 +146,16 @@ impl Dual {
 
     /// Takes from both even if a balance becomes negative.
     fn charge(&mut self, taken: [u64; 2], now: Time) {
-        self.with(taken).for_each(|(bucket, n)| bucket.charge(n, now));
+        for (bucket, tokens) in self.with(taken) {
+            bucket.charge(tokens, now);
+        }
     }
 
     /// Gives back tokens that were taken and not used.
     fn refund(&mut self, unused: [u64; 2]) {
-        self.with(unused).for_each(|(bucket, n)| bucket.refund(n));
+        for (bucket, tokens) in self.with(unused) {
+            bucket.refund(tokens);
+        }
     }
 
     /// Returns the messages and bytes that could be taken now beyond the current message, at most as many as are earned

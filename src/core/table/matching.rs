@@ -53,7 +53,11 @@ impl GroupMatch {
     fn add_remote(&mut self, remote: RemoteMembers) {
         let place = |one: &RemoteMembers| (one.cost, one.broker);
         match self.remotes.binary_search_by_key(&place(&remote), place) {
-            Ok(at) => self.remotes.get_mut(at).into_iter().for_each(|known| known.members += remote.members),
+            Ok(at) => {
+                if let Some(known) = self.remotes.get_mut(at) {
+                    known.members += remote.members;
+                }
+            }
             Err(at) => self.remotes.insert(at, remote),
         }
     }
@@ -131,12 +135,16 @@ impl Match {
             let dropped = if let Some(session) = self.sessions.last_mut() {
                 let left = session.subs.len().saturating_sub(PIECE);
                 let dropped = session.subs.drain(left..).len();
-                self.sessions.truncate(self.sessions.len() - usize::from(left == 0));
+                if left == 0 {
+                    self.sessions.pop();
+                }
                 dropped
             } else if let Some(group) = self.groups.last_mut() {
                 let left = group.locals.len().saturating_sub(PIECE);
                 let dropped = group.locals.drain(left..).len();
-                self.groups.truncate(self.groups.len() - usize::from(left == 0));
+                if left == 0 {
+                    self.groups.pop();
+                }
                 dropped
             } else if let Some(places) = self.group_places.0.pop() {
                 places.len()
@@ -175,18 +183,20 @@ impl<K: Eq + Hash> Places<K> {
 
     /// Returns the index of an item. The last item is tried first.
     fn find<T>(&self, items: &[T], key: &K, is: impl Fn(&T) -> bool) -> Option<usize> {
-        match items.len() {
-            0..=Self::FEW => items.iter().rposition(is),
-            count => Some(count - 1)
-                .filter(|last| items.get(*last).is_some_and(is))
-                .or_else(|| self.0.iter().find_map(|map| map.get(key).copied())),
+        if items.len() <= Self::FEW {
+            return items.iter().rposition(is);
         }
+        if items.last().is_some_and(is) {
+            return Some(items.len() - 1);
+        }
+        self.0.iter().find_map(|map| map.get(key).copied())
     }
 
     /// Adds the last item to the index.
     fn add_last<T>(&mut self, items: &[T], key: impl Fn(&T) -> K) {
         let unknown = match items.len().saturating_sub(Self::FEW) {
             0 => return,
+            // The list has just become too long for a direct search, so none of its items is indexed yet.
             1 => items.len(),
             _ => 1,
         };
@@ -251,12 +261,14 @@ impl<'t> Visitor<'t> for Search<'t> {
     fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()> {
         let after_local = self.found.after_local.take();
         let after_remote = self.found.after_remote.take();
-        let locals = after_remote.is_none().then(|| leaf.locals_after(after_local));
-        for sub in locals.into_iter().flatten() {
-            self.add_local(sub);
-            if self.spend(work_found(sub.queue())).is_break() {
-                self.found.after_local = Some(key(sub));
-                return ControlFlow::Break(());
+        // A search that has paused among the remote entries has taken all local ones.
+        if after_remote.is_none() {
+            for sub in leaf.locals_after(after_local) {
+                self.add_local(sub);
+                if self.spend(work_found(sub.queue())).is_break() {
+                    self.found.after_local = Some(key(sub));
+                    return ControlFlow::Break(());
+                }
             }
         }
         for interest in leaf.remotes_after(after_remote.as_ref()) {
@@ -368,7 +380,9 @@ impl<'t> Search<'t> {
         }
         match &interest.queue {
             Some(name) => self.found.matched.add_to(name, |_| ()),
-            None => drop(self.found.unreached.insert(interest.broker)),
+            None => {
+                self.found.unreached.insert(interest.broker);
+            }
         }
     }
 
@@ -449,7 +463,9 @@ impl Match {
         let Some(group) = self.groups.get_mut(place) else { return };
         let was_unreached = group.is_unreached();
         add(group);
-        self.unreached -= usize::from(was_unreached && !group.is_unreached());
+        if was_unreached && !group.is_unreached() {
+            self.unreached -= 1;
+        }
     }
 }
 
@@ -468,7 +484,7 @@ impl Found {
             return target.subs.push(Arc::clone(sub));
         }
         let subs = SmallVec::from_iter([Arc::clone(sub)]);
-        sessions.push(SessionTarget { session: Arc::clone(sub.session()), form: wanted.1, subs });
+        sessions.push(SessionTarget { session: Arc::clone(sub.session()), form: sub.form(), subs });
         self.session_places.add_last(sessions, key);
     }
 }

@@ -171,7 +171,9 @@ impl<K: Key, V: Value> Tree<K, V> {
             return Self::Bucket(entries.into());
         }
         let mut tree = Self::Empty;
-        entries.into_iter().for_each(|entry| tree.insert(depth, entry));
+        for entry in entries {
+            tree.insert(depth, entry);
+        }
         tree
     }
 

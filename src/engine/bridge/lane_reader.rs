@@ -309,7 +309,7 @@ impl LaneReader {
             return Err(BridgeFault::TooMany("lanes"));
         }
 
-let shared = &self.incoming.shared;
+        let shared = &self.incoming.shared;
         let known = shared.tenant(tenant);
         let is_misplaced = known.as_ref().is_some_and(|t| !self.incoming.carries.has(t.key()));
         let allowed = known.filter(|t| self.incoming.may_receive(t.key()));

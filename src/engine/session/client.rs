@@ -556,7 +556,7 @@ fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Res
     if reply.is_empty() {
         return Ok(());
     }
-    let checked = shared.policy().check_reply(principal, &route.tenant, (&route.rule, route.class), reply);
+    let checked = shared.policy().check_reply(principal, &route.tenant, &route.rule, route.class, reply);
     checked.map_err(|reason| Unpublished::Denied(reply, reason))
 }
 

@@ -45,7 +45,9 @@ impl Bundle {
                 let other = if edge.a == *node { &edge.b } else { &edge.a };
                 if seen.len() <= OTHER_BROKERS_MAX && seen.insert(other) {
                     queue.push_back(other);
-                    found.extend(self.node(other).and_then(|entry| address(&entry.clients)));
+                    if let Some(address) = self.node(other).and_then(|entry| address(&entry.clients)) {
+                        found.push(address);
+                    }
                 }
             }
         }

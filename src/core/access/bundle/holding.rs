@@ -110,9 +110,7 @@ impl Holding {
         let bundle = Arc::new(Bundle::assemble(signed.head.clone(), listed)?);
         let by_digest = pieces.iter().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
         let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-        let earlier = Vec::new();
-        let before = BTreeMap::new();
-        Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier, before, bundle })
+        Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier: Vec::new(), before: BTreeMap::new(), bundle })
     }
 
     /// Adds stored sections that await successors. They end at their stored time, but at most [`BUNDLE_AWAIT_SECONDS_MAX`] after
@@ -158,11 +156,11 @@ impl Holding {
     /// Returns the tenants whose newer sections have not arrived.
     pub fn awaited(&self) -> impl Iterator<Item = Awaited<'_>> {
         self.earlier.iter().flat_map(|group| {
-            let until = group.until;
-            let ended = group.ended;
-            group.pieces.iter().map(move |(tenant, piece)| {
-                let edges = piece.section.edges.as_slice();
-                Awaited { tenant, edges, until, ended }
+            group.pieces.iter().map(|(tenant, piece)| Awaited {
+                tenant,
+                edges: &piece.section.edges,
+                until: group.until,
+                ended: group.ended,
             })
         })
     }
@@ -229,11 +227,16 @@ impl Holding {
     /// The invariant that does not hold.
     pub fn expired(&self, now: UnixTime) -> Option<Result<Self, BundleError>> {
         let is_over = |group: &Earlier| !group.ended && group.until <= now;
-        self.earlier.iter().any(is_over).then(|| {
-            let mut next = self.clone();
-            next.earlier.iter_mut().filter(|group| is_over(group)).for_each(|group| group.ended = true);
-            next.reassembled()
-        })
+        if !self.earlier.iter().any(is_over) {
+            return None;
+        }
+        let mut next = self.clone();
+        for group in &mut next.earlier {
+            if is_over(group) {
+                group.ended = true;
+            }
+        }
+        Some(next.reassembled())
     }
 
     /// Decides for each earlier section whether it is listed again, awaits its successor, or has ended. Sections that `whole`
@@ -273,11 +276,14 @@ impl Holding {
     /// Drops the oldest groups of earlier sections if their heads take too much memory.
     fn forget_oldest(&mut self) {
         let mut bytes = 0;
-        let fits = self.earlier.iter().rev().take_while(|group| {
+        let mut surplus = self.earlier.len();
+        for group in self.earlier.iter().rev() {
             bytes += group.signed.bytes.len();
-            bytes <= BUNDLE_EARLIER_BYTES_MAX
-        });
-        let surplus = self.earlier.len() - fits.count();
+            if bytes > BUNDLE_EARLIER_BYTES_MAX {
+                break;
+            }
+            surplus -= 1;
+        }
         self.earlier.drain(..surplus);
     }
 
@@ -294,9 +300,12 @@ impl Holding {
     /// Returns true if both have the same head and the same sections, including those that have ended.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
-        let earlier = |of: &Self| of.earlier.iter().flat_map(|group| group.pieces.values()).map(|p| p.digest).collect();
-        let (mine, theirs): (Vec<SectionDigest>, Vec<_>) = (earlier(self), earlier(other));
-        self.signed.digest == other.signed.digest && self.by_digest == other.by_digest && mine == theirs
+        let earlier = |of: &Self| -> Vec<SectionDigest> {
+            of.earlier.iter().flat_map(|group| group.pieces.values()).map(|piece| piece.digest).collect()
+        };
+        self.signed.digest == other.signed.digest
+            && self.by_digest == other.by_digest
+            && earlier(self) == earlier(other)
     }
 
     /// Returns true if the head lists a section with this digest and it is not held.

@@ -49,8 +49,13 @@ impl fmt::Display for AgentRule {
     /// Writes `deny write orders.> by alice in region-a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.effect(), self.access(), self.filter)?;
-        self.agent.iter().try_for_each(|agent| write!(f, " by {agent}"))?;
-        self.region.iter().try_for_each(|region| write!(f, " in {region}"))
+        if let Some(agent) = &self.agent {
+            write!(f, " by {agent}")?;
+        }
+        if let Some(region) = &self.region {
+            write!(f, " in {region}")?;
+        }
+        Ok(())
     }
 }
 

@@ -172,7 +172,7 @@ fn a_responder_cannot_be_sent_to_a_name_that_the_sender_may_not_write() {
     let flat = policy(NamingMode::Flat);
     let alice = alice();
     let own = Arc::clone(flat.tenants().by_id("acme").unwrap());
-    let check = |rule: &Rule, reply: &str| flat.check_reply(&alice, &own, (rule, Class::Live), reply.as_bytes());
+    let check = |rule: &Rule, reply: &str| flat.check_reply(&alice, &own, rule, Class::Live, reply.as_bytes());
     for good in ["region-a_alice", "region-a_bob", "acme.answers", "_INBOX.1", "global.event"] {
         assert_eq!(check(&Rule::Own, good), Ok(()), "{good}");
     }
@@ -180,7 +180,7 @@ fn a_responder_cannot_be_sent_to_a_name_that_the_sender_may_not_write() {
     let root = principal("root", "region-a", "root", Role::Superuser);
     let tenants = flat.tenants();
     assert_eq!(write(&flat, &root, "orders"), Ok("T.root.live.orders".into()));
-    let of_root = flat.check_reply(&root, tenants.by_id("root").unwrap(), (&Rule::Own, Class::Live), b"orders");
+    let of_root = flat.check_reply(&root, tenants.by_id("root").unwrap(), &Rule::Own, Class::Live, b"orders");
     assert_eq!(of_root, Ok(()), "a superuser may write there");
     assert_eq!(check(&Rule::Own, "T.acme.live.x"), Err(Deny::CrossTenant));
     assert_eq!(check(&Rule::Shared, "global.event.answers"), Ok(()));

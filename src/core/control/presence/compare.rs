@@ -118,14 +118,16 @@ impl Presences {
     pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
         let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };
-        if !differs || !std::mem::replace(&mut state.differs, true) {
+        let differs_again = differs && state.differs;
+        if !differs_again {
             state.differs = differs;
             return;
         }
         state.differs = false;
         let carried = state.edge.effective();
         let first = state.summed;
-        state.summed = Some(first + PRESENCE_SUMS_MAX).filter(|next| *next < carried.len()).unwrap_or(0);
+        let next = first + PRESENCE_SUMS_MAX;
+        state.summed = if next < carried.len() { next } else { 0 };
         for tenant in carried.iter().skip(first).take(PRESENCE_SUMS_MAX) {
             let record = Record::Sum { digest: self.sum(mesh, tenant) };
             self.send_to_neighbour(mesh, edge, tenant, record);

@@ -85,6 +85,8 @@ impl Budget {
         let mut charges = self.charges.lock();
         // Read under the lock, so that the last caller sees all earlier changes.
         let used = self.used();
-        charges.iter_mut().for_each(|charge| charge.set_held(used));
+        for charge in charges.iter_mut() {
+            charge.set_held(used);
+        }
     }
 }

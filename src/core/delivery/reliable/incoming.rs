@@ -127,14 +127,17 @@ impl<M> Incoming<M> {
                 return Verdict::TooMany;
             }
         }
+
         let flow = self.flows.entry(place.origin).or_insert_with(|| Flow::new(place.incarnation, now));
         if place.incarnation < flow.incarnation {
             return Verdict::Stale;
         }
         if place.incarnation > flow.incarnation {
-            std::mem::replace(flow, Flow::new(place.incarnation, now)).end(budget, ended);
+            flow.drop_early(budget, ended);
+            *flow = Flow::new(place.incarnation, now);
         }
         flow.last_message = now;
+
         if let Some(early) = flow.early.get_mut(&place.seq) {
             early.relax(place.back);
             return Verdict::Repeat;
@@ -145,6 +148,8 @@ impl<M> Incoming<M> {
         if flow.is_free(deliverer, now) && flow.is_turn(place.seq, place.back) {
             return Verdict::Deliver;
         }
+
+        // The limit in bytes does not apply to the first message, which may be larger.
         let fits = flow.early.is_empty() || flow.early_bytes + place.bytes <= RELIABLE_EARLY_BYTES_MAX;
         if fits && flow.early.len() < RELIABLE_EARLY_MESSAGES_MAX && budget.fits(place.bytes) {
             Verdict::Early
@@ -200,6 +205,7 @@ impl<M> Incoming<M> {
         if flow.busy.is_some_and(|(busy, _)| busy == deliverer) {
             flow.busy = None;
         }
+        // While another deliverer is busy, the last delivered messages may not be in the lanes yet.
         if flow.busy.is_none() {
             flow.acknowledged = flow.delivered;
         }
@@ -212,8 +218,8 @@ impl<M> Incoming<M> {
     pub fn restarted(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
         let mut ended = Vec::new();
         if let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation < incarnation) {
-            let new = Flow::new(incarnation, flow.last_message);
-            std::mem::replace(flow, new).end(budget, &mut ended);
+            flow.drop_early(budget, &mut ended);
+            *flow = Flow::new(incarnation, flow.last_message);
         }
         ended
     }
@@ -223,9 +229,9 @@ impl<M> Incoming<M> {
     pub fn forget_later_incarnation(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
         let mut ended = Vec::new();
         if self.flows.get(&origin).is_some_and(|flow| flow.incarnation > incarnation)
-            && let Some(flow) = self.flows.remove(&origin)
+            && let Some(mut flow) = self.flows.remove(&origin)
         {
-            flow.end(budget, &mut ended);
+            flow.drop_early(budget, &mut ended);
         }
         ended
     }
@@ -250,8 +256,8 @@ impl<M> Incoming<M> {
     pub fn give_up(&mut self, now: Time, budget: &Budget, ended: &mut Vec<M>) {
         for flow in self.flows.values_mut() {
             if !flow.early.is_empty() && now >= flow.last_message.plus_millis(RELIABLE_GIVE_UP_MS) {
-                let given_up = Flow { early: std::mem::take(&mut flow.early), ..Flow::new(flow.incarnation, now) };
-                Flow { early_bytes: std::mem::take(&mut flow.early_bytes), ..given_up }.end(budget, ended);
+                // The sequence numbers stay, so that a late repeat is still recognised.
+                flow.drop_early(budget, ended);
             }
         }
     }
@@ -266,8 +272,8 @@ impl<M> Incoming<M> {
 impl<M> fmt::Display for Incoming<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (origin, flow) in self.flows.iter().filter(|(_, flow)| !flow.early.is_empty() || flow.busy.is_some()) {
-            let (early, first) =
-                (flow.early.len(), flow.early.first_key_value().map(|(seq, early)| (*seq, early.back)));
+            let early = flow.early.len();
+            let first = flow.early.first_key_value().map(|(seq, early)| (*seq, early.back));
             let Flow { delivered, busy, .. } = flow;
             write!(f, "from {}: {delivered} delivered, {early} early, the first {first:?}, {busy:?};", origin.0)?;
         }
@@ -289,9 +295,9 @@ impl<M> Flow<M> {
     }
 
     /// Gives back the memory of kept messages and moves them to `ended`.
-    fn end(self, budget: &Budget, ended: &mut Vec<M>) {
-        budget.give(self.early_bytes);
-        ended.extend(self.early.into_values().map(|early| early.message));
+    fn drop_early(&mut self, budget: &Budget, ended: &mut Vec<M>) {
+        budget.give(std::mem::take(&mut self.early_bytes));
+        ended.extend(std::mem::take(&mut self.early).into_values().map(|early| early.message));
     }
 
     /// Returns true if the predecessor of message `seq` is delivered, or `back` is zero.

@@ -5,15 +5,14 @@
 //! or is unreachable for too long, its copies are returned as [`Orphan`]s. The caller sends those for a queue group to
 //! another member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::Budget;
-use super::window::Window;
-use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX};
+use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX};
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
@@ -21,6 +20,9 @@ use crate::time::Time;
 
 mod held;
 mod returned;
+mod target;
+
+use target::{Copied, DoneCopy, Target};
 
 /// Queue groups with a member at one target.
 pub type Groups = SmallVec<[QueueGroup; 1]>;
@@ -107,6 +109,17 @@ pub struct Finished<R> {
     pub targets: u32,
 }
 
+/// Acknowledgement that a target has sent.
+#[derive(Clone, Copy, Debug)]
+pub struct ReceivedAck {
+    /// Incarnation of the target.
+    pub incarnation: u64,
+    /// Sequence number up to which the target has all messages.
+    pub through: u64,
+    /// True if later messages have arrived there, but not the next one.
+    pub gap: bool,
+}
+
 /// Reason why an acknowledgement had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AckError {
@@ -160,45 +173,6 @@ struct Waiting<R> {
     to: R,
     copies: u32,
     targets: u32,
-}
-
-#[derive(Debug)]
-struct Copied {
-    seq: u64,
-    bytes: usize,
-    groups: Groups,
-    plain: bool,
-    counts: bool,
-    /// Time at which the message was accepted.
-    since: Time,
-    sent: Option<Time>,
-    is_retransmission: bool,
-}
-
-#[derive(Debug, Default)]
-struct Target {
-    incarnation: u64,
-    copies: VecDeque<Copied>,
-    /// Number of `copies` in flight, from the first.
-    sent: usize,
-    /// Size of all copies, and of those in flight.
-    bytes: usize,
-    flight: usize,
-    newest_sent: u64,
-    window: Window,
-    way: Option<Way>,
-    unreachable_since: Option<Time>,
-    /// Time of the last acknowledgement, or of the first copy after an idle period.
-    last_acknowledgement: Time,
-    /// Time of the last acknowledgement of new messages. The time-out for the rest begins there (RFC 6298 section 5,
-    /// rule 5.3).
-    progressed: Time,
-    /// Time before which no copy is sent, since a lane on the path was full.
-    not_before: Time,
-    /// True if the first copy is missing at the target and must be sent again.
-    missing: bool,
-    /// Time since which the target has had later copies, but not the first one.
-    gap_since: Option<Time>,
 }
 
 /// Messages of one tenant and class that have entered at this broker.
@@ -268,13 +242,14 @@ impl<M: Clone, R> Outgoing<M, R> {
     #[must_use]
     pub fn room(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
         let fits = |target: &Target| target.copies.is_empty() || target.bytes + bytes <= target.window.bytes();
-        let kept = self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX;
-        kept && budget.fits(bytes) && brokers.into_iter().all(|b| self.targets.get(&b).is_none_or(fits))
+        let may_keep = self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX;
+        may_keep && budget.fits(bytes) && brokers.into_iter().all(|broker| self.targets.get(&broker).is_none_or(fits))
     }
 
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
     pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;
+        // The one copy stands for the caller. It keeps the receipt open until all real copies are added.
         self.receipts.insert(self.newest_receipt, Waiting { to, copies: 1, targets });
         Receipt(self.newest_receipt)
     }
@@ -321,8 +296,9 @@ impl<M: Clone, R> Outgoing<M, R> {
         if wanted.is_empty() {
             return (seq, SmallVec::new());
         }
+
         let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
-        let counting = wanted.iter().fold(0u32, |sum, wanted| sum.saturating_add(u32::from(wanted.counts)));
+        let counting = u32::try_from(wanted.iter().filter(|wanted| wanted.counts).count()).unwrap_or(u32::MAX);
         self.kept += bytes;
         budget.take(bytes);
         self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt });
@@ -334,8 +310,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         (seq, steps.collect())
     }
 
-    /// Handles an acknowledgement by `from` of all messages up to `through`. `gap` is true if later messages have
-    /// arrived there, but not the next one. [`Self::restarted`] must know the incarnation already. Adds results of
+    /// Handles an acknowledgement by `from`. [`Self::restarted`] must know its incarnation already. Adds results of
     /// receipts to `finished`. Returns true if there is more room now.
     ///
     /// # Errors
@@ -343,12 +318,12 @@ impl<M: Clone, R> Outgoing<M, R> {
     pub fn acknowledged(
         &mut self,
         from: BrokerIndex,
-        incarnation: u64,
-        (through, gap): (u64, bool),
+        acknowledgement: ReceivedAck,
         budget: &Budget,
         now: Time,
         finished: &mut Vec<Finished<R>>,
     ) -> Result<bool, AckError> {
+        let ReceivedAck { incarnation, through, gap } = acknowledgement;
         let target = self.targets.get_mut(&from).ok_or(AckError::NoTarget)?;
         if target.incarnation != 0 && incarnation < target.incarnation {
             return Err(AckError::Stale);
@@ -356,37 +331,20 @@ impl<M: Clone, R> Outgoing<M, R> {
         if through > target.newest_sent {
             return Err(AckError::NeverSent);
         }
+
         target.incarnation = incarnation;
         target.last_acknowledgement = now;
-        let used = target.bytes * 2 >= target.window.bytes();
-        let mut freed = 0;
-        let mut measured = None;
-        let mut done: SmallVec<[(u64, bool); 16]> = SmallVec::new();
-        while target.copies.front().is_some_and(|copy| copy.seq <= through) {
-            let Some(copy) = target.copies.pop_front() else { break };
-            if target.sent > 0 {
-                target.sent -= 1;
-                target.flight -= copy.bytes;
-            }
-            target.bytes -= copy.bytes;
-            freed += copy.bytes;
-            measured = copy.sent.filter(|_| !copy.is_retransmission).or(measured);
-            done.push((copy.seq, copy.counts));
-        }
-        if let Some(sent) = measured {
-            target.window.measured(now.micros_since(sent));
-        }
-        if freed > 0 {
-            target.progressed = now;
-            target.window.acknowledged(freed, used);
-        }
-        target.missing = gap && target.is_overdue(now);
-        target.gap_since = gap.then(|| target.gap_since.filter(|_| freed == 0).unwrap_or(now));
-        for (seq, counts) in done {
+        let mut done = SmallVec::new();
+        let freed_bytes = target.remove_through(through, now, &mut done);
+        target.note_gap(gap, freed_bytes > 0, now);
+
+        for DoneCopy { seq, counts } in done {
             let receipt = self.copy_done(seq, counts, budget);
-            finished.extend(self.release(receipt));
+            if let Some(result) = self.release(receipt) {
+                finished.push(result);
+            }
         }
-        Ok(freed > 0)
+        Ok(freed_bytes > 0)
     }
 
     /// Notes that one copy of a message is done. Returns the receipt for it.
@@ -427,22 +385,29 @@ impl<M: Clone, R> Outgoing<M, R> {
             if target.copies.is_empty() {
                 continue;
             }
-            if target.look(way(*broker), now) {
+            let is_lost = target.look(way(*broker), now);
+            if is_lost {
                 lost.push(*broker);
                 continue;
             }
-            let mut again = std::mem::take(&mut target.missing) && target.sent > 0;
-            while let Some((copy, step)) = target.next(std::mem::take(&mut again), now) {
-                let message = self.unacknowledged.get(&copy.seq).map(|message| message.message.clone());
-                due.sendings.extend(message.map(|message| Sending {
-                    seq: copy.seq,
-                    target: *broker,
-                    groups: copy.groups.clone(),
-                    step,
-                    message,
-                }));
+
+            // A missing first copy is sent again once. New copies follow as far as the window allows.
+            let mut retransmit = target.missing && target.sent > 0;
+            target.missing = false;
+            while let Some((copy, step)) = target.next(retransmit, now) {
+                retransmit = false;
+                if let Some(stored) = self.unacknowledged.get(&copy.seq) {
+                    due.sendings.push(Sending {
+                        seq: copy.seq,
+                        target: *broker,
+                        groups: copy.groups.clone(),
+                        step,
+                        message: stored.message.clone(),
+                    });
+                }
             }
         }
+
         for broker in lost {
             due.orphans.extend(self.give_up(broker, budget).into_iter().map(|orphan| (broker, orphan)));
         }
@@ -471,101 +436,5 @@ impl<M, R> fmt::Display for Outgoing<M, R> {
             )?;
         }
         Ok(())
-    }
-}
-
-impl Target {
-    /// Adds a copy. Returns its additional fields if it must be sent at once.
-    fn add(&mut self, seq: u64, bytes: usize, wanted: &Wanted, now: Time) -> Option<Step> {
-        if self.copies.is_empty() {
-            self.last_acknowledgement = now;
-            self.way = wanted.way;
-            self.unreachable_since = None;
-        }
-        if self.incarnation == 0 {
-            self.incarnation = wanted.incarnation;
-        }
-        let groups = wanted.groups.clone();
-        let plain = wanted.plain;
-        let counts = wanted.counts;
-        self.copies.push_back(Copied {
-            seq,
-            bytes,
-            groups,
-            plain,
-            counts,
-            since: now,
-            sent: None,
-            is_retransmission: false,
-        });
-        self.bytes += bytes;
-        if wanted.way.is_none() || self.way != wanted.way {
-            return None;
-        }
-        // Copies before it are sent first.
-        if self.sent + 1 < self.copies.len() { None } else { self.next(false, now).map(|(_, step)| step) }
-    }
-
-    /// Adopts the current path, and checks the time-out. Returns true if the target must be given up.
-    fn look(&mut self, way: Option<Way>, now: Time) -> bool {
-        let Some(way) = way else {
-            let since = *self.unreachable_since.get_or_insert(now);
-            return now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
-        };
-        if self.unreachable_since.take().is_some() {
-            self.last_acknowledgement = now;
-        }
-        if self.way != Some(way) {
-            self.way = Some(way);
-            self.window.rerouted();
-            self.not_before = now;
-            self.rewind(0);
-            return false;
-        }
-        let first = self.copies.front().filter(|_| self.sent > 0);
-        if let Some((seq, sent)) = first.and_then(|copy| Some((copy.seq, copy.sent?)))
-            && now >= sent.max(self.progressed).plus_micros(self.window.timeout_micros())
-        {
-            self.window.lost(seq, self.newest_sent);
-            self.window.timed_out();
-            self.rewind(0);
-        }
-        now >= self.last_acknowledgement.plus_millis(RELIABLE_GIVE_UP_MS)
-    }
-
-    /// Marks the copies from `at` on as not in flight.
-    fn rewind(&mut self, at: usize) {
-        self.sent = self.sent.min(at);
-        self.flight = self.copies.iter().take(self.sent).map(|copy| copy.bytes).sum();
-    }
-
-    /// Returns the next copy to send, if the window has room for it. With `retransmit`, that is the first copy.
-    fn next(&mut self, retransmit: bool, now: Time) -> Option<(&Copied, Step)> {
-        if now < self.not_before {
-            return None;
-        }
-        let at = if retransmit { 0 } else { self.sent };
-        let before = at.checked_sub(1).and_then(|before| self.copies.get(before)).map(|copy| copy.seq);
-        let copy = self.copies.get_mut(at)?;
-        // If the distance does not fit its field, the copy waits until it is the first one.
-        let back = u32::try_from(before.map_or(0, |before| copy.seq - before)).ok()?;
-        if at == self.sent {
-            if self.flight > 0 && self.flight + copy.bytes > self.window.bytes() {
-                return None;
-            }
-            self.sent += 1;
-            self.flight += copy.bytes;
-        }
-        copy.is_retransmission = copy.sent.is_some();
-        copy.sent = Some(now);
-        self.newest_sent = self.newest_sent.max(copy.seq);
-        Some((copy, Step { back, incarnation: self.incarnation }))
-    }
-
-    /// Returns true if the first copy has been in flight for longer than a round trip.
-    fn is_overdue(&self, now: Time) -> bool {
-        let sent = self.copies.front().filter(|_| self.sent > 0).and_then(|copy| copy.sent);
-        let patience = self.window.round_trip_micros().unwrap_or(0);
-        sent.is_some_and(|sent| now >= sent.plus_micros(patience + patience / 2 + 1))
     }
 }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::Budget;
 use super::incoming::{Deliverer, Incoming, Place, Verdict};
-use super::outgoing::{AckError, Finished, Outgoing, Receipt, Sending, Step, Wanted, Way};
+use super::outgoing::{AckError, Finished, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted, Way};
 use crate::limits::{
     MEMORY_STEP_BYTES, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX, RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS,
     RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX, RELIABLE_NODE_BYTES_MAX, RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST,
@@ -197,8 +197,13 @@ impl World {
         let orphans = self.outgoing.restarted(broker, incarnation, &self.budget);
         self.give_up(orphans);
         let mut finished = Vec::new();
-        let result =
-            self.outgoing.acknowledged(broker, incarnation, (through, gap), &self.budget, self.now, &mut finished);
+        let result = self.outgoing.acknowledged(
+            broker,
+            ReceivedAck { incarnation, through, gap },
+            &self.budget,
+            self.now,
+            &mut finished,
+        );
         assert!(!matches!(result, Err(AckError::NeverSent)), "an honest target");
         self.finished.extend(finished.into_iter().map(|Finished { to, .. }| to));
     }
@@ -326,7 +331,15 @@ fn steps_lead_back_to_the_targets_own_previous_message() {
     assert_eq!(send(&mut outgoing, &one, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(1)]);
     assert_eq!(send(&mut outgoing, &both, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(2), Some(1)]);
     // Acknowledged messages are not waited for.
-    outgoing.acknowledged(BrokerIndex(0), 1, (3, false), &budget, now, &mut Vec::new()).unwrap();
+    outgoing
+        .acknowledged(
+            BrokerIndex(0),
+            ReceivedAck { incarnation: 1, through: 3, gap: false },
+            &budget,
+            now,
+            &mut Vec::new(),
+        )
+        .unwrap();
     assert_eq!(send(&mut outgoing, &both, &budget, now).1.iter().map(back).collect::<Vec<_>>(), [Some(0), Some(1)]);
 }
 
@@ -375,9 +388,27 @@ fn a_full_window_has_no_room_and_opens_with_acknowledgements() {
     assert!(load + BYTES > window && window == RELIABLE_WINDOW_BYTES_FIRST);
     assert!(outgoing.room([BrokerIndex(1)], BYTES, &budget), "another target has its own");
     let mut finished = Vec::new();
-    assert_eq!(outgoing.acknowledged(BrokerIndex(0), 1, (1, false), &budget, now, &mut finished), Ok(true));
+    assert_eq!(
+        outgoing.acknowledged(
+            BrokerIndex(0),
+            ReceivedAck { incarnation: 1, through: 1, gap: false },
+            &budget,
+            now,
+            &mut finished
+        ),
+        Ok(true)
+    );
     assert!(room(&outgoing, BYTES));
-    assert_eq!(outgoing.acknowledged(BrokerIndex(0), 1, (1, false), &budget, now, &mut finished), Ok(false));
+    assert_eq!(
+        outgoing.acknowledged(
+            BrokerIndex(0),
+            ReceivedAck { incarnation: 1, through: 1, gap: false },
+            &budget,
+            now,
+            &mut finished
+        ),
+        Ok(false)
+    );
 }
 
 #[test]
@@ -459,7 +490,15 @@ fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
     let now = Time(5);
     let mut finished = Vec::new();
     let mut acknowledge = |outgoing: &mut Outgoing<u64, u64>, through, now| {
-        outgoing.acknowledged(BrokerIndex(0), 1, (through, false), &budget, now, &mut finished).unwrap();
+        outgoing
+            .acknowledged(
+                BrokerIndex(0),
+                ReceivedAck { incarnation: 1, through, gap: false },
+                &budget,
+                now,
+                &mut finished,
+            )
+            .unwrap();
     };
     let sent = |outgoing: &mut Outgoing<u64, u64>, now| outgoing.due(now, &budget, |_| way(0)).sendings.len();
     // The path is short, so that the time-out is the shortest.
@@ -511,14 +550,30 @@ fn a_gap_is_closed_before_the_time_out() {
     let now = Time(5);
     let mut finished = Vec::new();
     send(&mut outgoing, &[wanted(0, 0)], &budget, now);
-    outgoing.acknowledged(BrokerIndex(0), 1, (1, false), &budget, now.plus_millis(10), &mut finished).unwrap();
+    outgoing
+        .acknowledged(
+            BrokerIndex(0),
+            ReceivedAck { incarnation: 1, through: 1, gap: false },
+            &budget,
+            now.plus_millis(10),
+            &mut finished,
+        )
+        .unwrap();
     let now = now.plus_millis(20);
     (0..3).for_each(|_| drop(send(&mut outgoing, &[wanted(0, 0)], &budget, now)));
     let seqs = |outgoing: &mut Outgoing<u64, u64>, now| {
         outgoing.due(now, &budget, |_| way(0)).sendings.iter().map(|s| s.seq).collect::<Vec<_>>()
     };
     let mut gap = |outgoing: &mut Outgoing<u64, u64>, now| {
-        outgoing.acknowledged(BrokerIndex(0), 1, (1, true), &budget, now, &mut finished).unwrap();
+        outgoing
+            .acknowledged(
+                BrokerIndex(0),
+                ReceivedAck { incarnation: 1, through: 1, gap: true },
+                &budget,
+                now,
+                &mut finished,
+            )
+            .unwrap();
     };
     gap(&mut outgoing, now.plus_millis(10));
     assert_eq!(seqs(&mut outgoing, now.plus_millis(10)), [], "it may still come");
@@ -573,9 +628,25 @@ fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
     let (third, _) = outgoing.accept(0, BYTES, &[in_group(2, "g")], orphan.receipt, &budget, now);
     assert!(outgoing.release(orphan.receipt).is_none());
     let mut finished = Vec::new();
-    outgoing.acknowledged(BrokerIndex(1), 1, (second, false), &budget, now, &mut finished).unwrap();
+    outgoing
+        .acknowledged(
+            BrokerIndex(1),
+            ReceivedAck { incarnation: 1, through: second, gap: false },
+            &budget,
+            now,
+            &mut finished,
+        )
+        .unwrap();
     assert!(finished.is_empty());
-    outgoing.acknowledged(BrokerIndex(2), 1, (third, false), &budget, now, &mut finished).unwrap();
+    outgoing
+        .acknowledged(
+            BrokerIndex(2),
+            ReceivedAck { incarnation: 1, through: third, gap: false },
+            &budget,
+            now,
+            &mut finished,
+        )
+        .unwrap();
     assert_eq!(finished, [Finished { to: 7, targets: 1 }]);
     assert!(outgoing.is_idle());
 }

@@ -141,7 +141,9 @@ impl View {
         let mut lost = Vec::new();
         self.0.retain(|subject, known| {
             let stays = !goes(subject, known);
-            lost.extend(Some(subject).filter(|_| !stays && known.present).cloned());
+            if !stays && known.present {
+                lost.push(subject.clone());
+            }
             stays
         });
         lost

@@ -62,7 +62,17 @@ impl Pulled {
         let new = Self::new(self.next_number(), self.account.take());
         let old = std::mem::replace(self, new);
         self.ended = old.ended;
-        self.ended.extend(old.staging.into_iter().chain([old.list]));
+        if let Some(staging) = old.staging {
+            self.ended.push(staging);
+        }
+        self.ended.push(old.list);
+    }
+
+    /// Gives up the list that is being received, if there is one.
+    fn end_staging(&mut self) {
+        if let Some(staging) = self.staging.take() {
+            self.ended.push(staging);
+        }
     }
 
     /// Returns a number for a new list. It was used before, but long ago, and not for the current list.
@@ -82,7 +92,7 @@ impl Pulled {
         self.next = 0;
         self.acked = 0;
         self.complete = false;
-        self.ended.extend(self.staging.take());
+        self.end_staging();
         self.asked = now;
         self.since = now;
         self.retry_ms = if self.retry_ms == 0 { INTEREST_RETRY_MS } else { self.retry_ms * 2 };
@@ -109,8 +119,9 @@ impl Pulled {
             taken.broken = true;
             return taken;
         }
+
         if update.start.is_some() {
-            self.ended.extend(self.staging.take());
+            self.end_staging();
         }
         if update.start == Some(Start::Anew) {
             self.complete = false;
@@ -123,33 +134,21 @@ impl Pulled {
         self.next = update.number + 1;
         self.since = now;
         self.renewing = false;
+
+        // A home waits until its subjects are known, so their change is acknowledged at once.
         let is_awaited = update.changes.iter().any(Change::is_of_home);
-        let more = update.changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
         taken.list = list.number;
-        let filters_max = if list.reserve(more) { filters_max } else { 0 };
-        for change in update.changes {
-            if change.add && list.len() >= filters_max {
-                taken.overfull = true;
-                break;
-            }
-            let Change { add, interest, members } = change;
-            let before = if add { list.insert(interest.clone(), members) } else { list.remove(&interest) };
-            if add && before == Some(members) {
-                continue;
-            }
-            // The table has a separate entry for each number of members.
-            taken.changes.extend(before.map(|members| Change { add: false, interest: interest.clone(), members }));
-            taken.changes.extend(add.then_some(Change { add, interest, members }));
-        }
-        // This always succeeds, since it reserves no more than before.
-        let _ = list.reserve(0);
+        apply(list, update.changes, filters_max, &mut taken);
+
         if let Some(sum) = update.complete {
             if list.sum() == sum {
                 self.complete = true;
                 self.retry_ms = 0;
-                let old = self.staging.take().map(|new| std::mem::replace(&mut self.list, new));
-                self.ended.extend(old);
+                if let Some(new) = self.staging.take() {
+                    let old = std::mem::replace(&mut self.list, new);
+                    self.ended.push(old);
+                }
             } else {
                 self.doubt();
                 taken.broken = true;
@@ -178,11 +177,12 @@ impl Pulled {
             return Some(self.answer());
         }
         let renews = self.complete && !self.renewing && now >= self.since.plus_millis(INTEREST_RENEW_MS);
-        renews.then(|| {
-            self.since = now;
-            self.renewing = true;
-            self.answer()
-        })
+        if !renews {
+            return None;
+        }
+        self.since = now;
+        self.renewing = true;
+        Some(self.answer())
     }
 
     /// Returns the request that ends the stream.
@@ -192,7 +192,7 @@ impl Pulled {
 
     /// Marks the list as incomplete, since changes may be missing. A new stream is due then.
     pub(crate) fn doubt(&mut self) {
-        self.ended.extend(self.staging.take());
+        self.end_staging();
         self.complete = false;
         self.renewing = false;
         // Messages of a stream that has ended are not acknowledged.
@@ -228,4 +228,30 @@ impl Pulled {
     pub(crate) const fn list(&self) -> &List {
         &self.list
     }
+}
+
+/// Applies changes to a list until it is full, and adds those that the table needs to `taken`.
+fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut Taken) {
+    let more_bytes = changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
+    // Without memory, only removals are taken.
+    let filters_max = if list.reserve(more_bytes) { filters_max } else { 0 };
+    for Change { add, interest, members } in changes {
+        if add && list.len() >= filters_max {
+            taken.overfull = true;
+            break;
+        }
+        let before = if add { list.insert(interest.clone(), members) } else { list.remove(&interest) };
+        if add && before == Some(members) {
+            continue;
+        }
+        // The table has a separate entry for each number of members.
+        if let Some(members) = before {
+            taken.changes.push(Change { add: false, interest: interest.clone(), members });
+        }
+        if add {
+            taken.changes.push(Change { add, interest, members });
+        }
+    }
+    // This always succeeds, since it reserves no more than before.
+    let _ = list.reserve(0);
 }

@@ -117,6 +117,7 @@ impl Stream {
         }
         let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.sent;
         if is_up_to_date && pull.have != sum {
+            // The receiver has every message, but another list. Only the whole list repairs that.
             self.restart(head);
         } else if is_up_to_date && is_renewal {
             // Sends one more message, which confirms the list.
@@ -214,9 +215,12 @@ impl Streams {
                 }
                 listings += 1;
             }
-            let update = std::iter::from_fn(|| next(stream, &self.log, self.first, head, local, now));
-            out.extend(update.take(INTEREST_UPDATES_AT_ONCE).map(|update| (*puller, update)));
+            for _ in 0..INTEREST_UPDATES_AT_ONCE {
+                let Some(update) = next(stream, &self.log, self.first, head, local, now) else { break };
+                out.push((*puller, update));
+            }
         }
+
         let sent_by_all = self.streams.values().map(|stream| stream.change).min().unwrap_or(head);
         while self.first < sent_by_all && !self.log.is_empty() {
             self.forget_first();

@@ -20,7 +20,9 @@ impl Topology {
                     && self.crypto.admits(key))
         };
         let invalid: Vec<_> = self.keys.iter().filter(|entry| !is_valid(entry)).map(|(broker, _)| *broker).collect();
-        invalid.into_iter().for_each(|broker| self.forget_broker(broker));
+        for broker in invalid {
+            self.forget_broker(broker);
+        }
         let latest = self.unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX);
         for edge in &mut self.edges {
             if edge.state.as_ref().is_some_and(|state| state.order().0 > latest) {
@@ -35,7 +37,11 @@ impl Topology {
     fn forget_broker(&mut self, broker: BrokerIndex) {
         self.keys.remove(&broker);
         self.forget_observer(broker);
-        self.edges.iter_mut().filter(|edge| edge.ends.contains(&broker)).for_each(|edge| edge.state = None);
+        for edge in &mut self.edges {
+            if edge.ends.contains(&broker) {
+                edge.state = None;
+            }
+        }
         self.changes.edges = true;
         self.changes.keys.insert(broker);
         // Neighbours may know by now what is true.

@@ -64,7 +64,8 @@ impl Guests {
         &mut self,
         config: &ClassConfig,
         tenant: TenantKey,
-        (class, frame): (Class, QueuedFrame),
+        class: Class,
+        frame: QueuedFrame,
         is_short: bool,
         now: Time,
     ) -> Pushed {

@@ -192,10 +192,12 @@ impl Hdwrr {
                 return pushed;
             }
         }
+
+        // A tenant within its part takes room from the longest queues. One above it can only displace its own frames.
         let mut excess = self.excess(frame.held());
         let mut own = Lost::default();
         if excess > 0 && !self.is_above_part(tenant, frame.held()) {
-            own = self.make_room(frame.held(), (tenant, class), drops);
+            own = self.make_room(frame.held(), tenant, class, drops);
             if self.excess(frame.held()) > 0 {
                 drops.add(Some(tenant), class, DropReason::LaneFull, own);
                 // The other lanes of the tenant may be empty now.
@@ -206,10 +208,12 @@ impl Hdwrr {
         }
         if !is_known {
             if excess > 0 {
+                // The tenant has no frames that could give way.
                 return Pushed::DroppedNewest;
             }
             self.admit(tenant);
         }
+
         let Some(flow) = self.flows.get_mut(&tenant) else { return Pushed::DroppedNewest };
         let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
         if class == Class::Live {
@@ -262,6 +266,8 @@ impl Hdwrr {
                 self.requeue(tenant);
                 continue;
             }
+
+            // At least one packet is taken. The part above the credit becomes a debt for the next turn.
             let credit = usize::try_from(flow.credit).unwrap_or(0).max(packet_bytes);
             let budget = if alone { slice_bytes_max } else { credit.min(slice_bytes_max) };
             let slice = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops);
@@ -274,8 +280,9 @@ impl Hdwrr {
             if flow.is_capped
                 && let Some(slice) = slice
             {
-                charge_caps(&mut self.paces, tenant, (slice.class, slice.bytes), now);
+                charge_caps(&mut self.paces, tenant, slice.class, slice.bytes, now);
             }
+
             // A tenant that is alone has no debt: a new tenant is served before it anyway.
             flow.credit = if alone { 0 } else { flow.credit.saturating_sub(spent) };
             let ends_turn = flow.credit <= 0 || flow.lanes.is_empty();
@@ -286,6 +293,7 @@ impl Hdwrr {
             if self.sums.active == 0 {
                 self.forget_all();
             }
+            // There is no slice if all frames have expired. Then the next tenant is tried.
             if let Some(slice) = slice {
                 self.charge(slice.bytes, now);
                 return Some(Slice { tenant, class: slice.class, bytes: slice.bytes });
@@ -435,16 +443,16 @@ impl Hdwrr {
         total * u128::from(part_sum) > self.config.held_bytes_max as u128 * u128::from(part)
     }
 
-    /// Drops frames of the longest queues until `held` more bytes fit. Returns the drops in the lane `own` if it is
-    /// lossy, and adds all others to `drops`.
-    fn make_room(&mut self, held: usize, own: (TenantKey, Class), drops: &mut Drops) -> Lost {
+    /// Drops frames of the longest queues until `held` more bytes fit. Returns the drops in the lane of the new frame
+    /// if it is lossy, and adds all others to `drops`.
+    fn make_room(&mut self, held: usize, own_tenant: TenantKey, own_class: Class, drops: &mut Drops) -> Lost {
         let mut own_lost = Lost::default();
         while self.excess(held) > 0
             && let Some(tenant) = self.sums.fattest.top()
             && let Some(flow) = self.flows.get_mut(&tenant)
             && let Some((class, lost)) = flow.lanes.drop_for_other_tenant()
         {
-            if (tenant, class) == own && !class.is_reliable() {
+            if tenant == own_tenant && class == own_class && !class.is_reliable() {
                 own_lost += lost;
             } else {
                 drops.add(Some(tenant), class, DropReason::LaneFull, lost);
@@ -462,7 +470,8 @@ impl Hdwrr {
 
     /// Returns the result for [`Flow::part`].
     fn part(&self, tenant: TenantKey) -> u32 {
-        self.weight(tenant) * if tenant.is_granted() { 1 } else { GRANTED_SHARE_DIVISOR }
+        let weight = self.weight(tenant);
+        if tenant.is_granted() { weight } else { weight * GRANTED_SHARE_DIVISOR }
     }
 
     fn admit(&mut self, tenant: TenantKey) {
@@ -568,16 +577,14 @@ impl Hdwrr {
 }
 
 /// Charges a slice to the caps of its queue. Granted messages count towards the caps of the whole tenant, too.
-fn charge_caps(
-    paces: &mut HashMap<TenantKey, Box<Pace>>,
-    tenant: TenantKey,
-    (class, bytes): (Class, usize),
-    now: Time,
-) {
-    for key in std::iter::once(tenant).chain(tenant.is_granted().then(|| tenant.own())) {
-        if let Some(pace) = paces.get_mut(&key) {
-            pace.charge(class, bytes, now);
-        }
+fn charge_caps(paces: &mut HashMap<TenantKey, Box<Pace>>, tenant: TenantKey, class: Class, bytes: usize, now: Time) {
+    if let Some(pace) = paces.get_mut(&tenant) {
+        pace.charge(class, bytes, now);
+    }
+    if tenant.is_granted()
+        && let Some(pace) = paces.get_mut(&tenant.own())
+    {
+        pace.charge(class, bytes, now);
     }
 }
 

@@ -248,7 +248,7 @@ impl SessionLanes {
         // Room is never reserved for observers.
         let frame = frame.admitted(false);
         self.is_short = self.room != usize::MAX && self.held() + frame.held() > self.room;
-        self.guests.push(&self.config, tenant, (class, frame), self.is_short, now)
+        self.guests.push(&self.config, tenant, class, frame, self.is_short, now)
     }
 
     /// Returns true while publishers of the session's own tenant must wait for its `live` lane.

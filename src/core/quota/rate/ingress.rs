@@ -70,7 +70,7 @@ pub(super) struct Demand {
     /// Wait that the session's own limits require, in microseconds.
     pub(super) own_micros: u64,
     /// Longest wait that the session accepts, in microseconds.
-    pub(super) patience_micros: u64,
+    pub(super) wait_micros_max: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,9 @@ impl Ingress {
             buckets.limits = limits;
             buckets.stale = true;
             if !limits.is_limited() {
-                (buckets.all, buckets.classes) = Default::default();
+                // Without limits no request comes that would adapt the buckets, and later limits must begin with full ones.
+                buckets.all = Dual::default();
+                buckets.classes = Default::default();
             }
             let changes = self.state.load(Ordering::Relaxed) & !LIMITED;
             self.state.store(changes.wrapping_add(CHANGE) | u32::from(limits.is_limited()), Ordering::Release);
@@ -129,7 +131,7 @@ impl Ingress {
         let by_all = buckets.all.wait_micros(request, leaves, now);
         let by_class = demand.class.of_mut(&mut buckets.classes).wait_micros(request, false, now);
         let wait = by_all.max(by_class).max(demand.own_micros);
-        if wait > demand.patience_micros {
+        if wait > demand.wait_micros_max {
             return Answer::Over(wait);
         }
         buckets.charge(demand.class, request, now);

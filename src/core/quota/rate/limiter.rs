@@ -135,7 +135,7 @@ impl RateLimiter {
             self.own.charge(tokens, now);
             return self.granted();
         }
-        let demand = Demand { class, tokens, waits, own_micros, patience_micros: 0 };
+        let demand = Demand { class, tokens, waits, own_micros, wait_micros_max: 0 };
         if waits { self.wait(demand, excess, now) } else { self.try_now(demand, now) }
     }
 
@@ -180,8 +180,8 @@ impl RateLimiter {
 
     fn wait(&mut self, demand: Demand, excess: Excess, now: Time) -> Result<(), Over> {
         let until = self.since.unwrap_or(now).plus_millis(RELIABLE_WAIT_MS_MAX);
-        let patience_micros = if excess == Excess::Acknowledges { u64::MAX } else { until.micros_since(now) };
-        match self.ask(Demand { patience_micros, ..demand }, now) {
+        let wait_micros_max = if excess == Excess::Acknowledges { u64::MAX } else { until.micros_since(now) };
+        match self.ask(Demand { wait_micros_max, ..demand }, now) {
             Answer::Granted(_) => self.granted(),
             Answer::Reserved(micros) => {
                 let until = now.plus_micros(micros);
@@ -189,7 +189,7 @@ impl RateLimiter {
                 self.reserved = Some(Reserved { class: demand.class, tokens: demand.tokens, until });
                 Err(Over::Wait(until))
             }
-            Answer::Over(_) if patience_micros > 0 && !self.in_vain => {
+            Answer::Over(_) if wait_micros_max > 0 && !self.in_vain => {
                 self.since.get_or_insert(now);
                 Err(Over::Wait(until))
             }

@@ -87,10 +87,12 @@ pub struct TenantLines {
 
 impl Default for TenantLines {
     fn default() -> Self {
-        let denials = LineLimit::new(DENY_LOGS_PER_SECOND);
-        let allowances = LineLimit::new(DENY_LOGS_PER_SECOND);
-        let connections = LineLimit::new(CONNECTION_LOGS_PER_SECOND);
-        Self { denials, allowances, connections, withheld: RareLine::default() }
+        Self {
+            denials: LineLimit::new(DENY_LOGS_PER_SECOND),
+            allowances: LineLimit::new(DENY_LOGS_PER_SECOND),
+            connections: LineLimit::new(CONNECTION_LOGS_PER_SECOND),
+            withheld: RareLine::default(),
+        }
     }
 }
 

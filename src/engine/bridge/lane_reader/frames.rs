@@ -30,7 +30,7 @@ impl Lane {
             self.allowed_at = Some(version);
         }
 
-// The order of the lane is kept: first the frame that has begun, then the waiting ones, then the new ones.
+        // The order of the lane is kept: first the frame that has begun, then the waiting ones, then the new ones.
         if !turn.arrivals.batch.work.is_spent()
             && let Some(owed) = self.owed.take()
         {
@@ -59,7 +59,7 @@ impl Lane {
             self.on_frame(&frame, turn)?;
         }
 
-// The rest is cut into frames now, because reading the stream must not wait for this lane.
+        // The rest is cut into frames now, because reading the stream must not wait for this lane.
         let mut dropped = 0;
         while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
             dropped += self.behind.keep(frame, self.class, incoming.is_scarce());
@@ -181,4 +181,3 @@ fn is_named_well(info: &wire::AnnounceSender) -> bool {
     let is_label = |text: &str| Label::parse(text).is_ok();
     is_label(&info.tenant) && [&info.region, &info.agent].into_iter().flatten().all(|text| is_label(text))
 }
-

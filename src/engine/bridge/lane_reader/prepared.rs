@@ -78,7 +78,7 @@ impl Lane {
             return None;
         }
 
-known.last_seq = relay.seq;
+        known.last_seq = relay.seq;
         *turn.number = turn.number.wrapping_add(1);
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);

@@ -146,7 +146,7 @@ impl Lane {
         };
         let tenant = permit.tenant().unwrap_or(tenant);
 
-// The search comes before any effect, because the whole frame is processed again if it needs another turn.
+        // The search comes before any effect, because the whole frame is processed again if it needs another turn.
         if self.class.is_reliable()
             && self.is_for(incoming.shared.own, frame)
             && self.find(tenant, raw, &mut batch.work).is_none()
@@ -155,7 +155,7 @@ impl Lane {
             return Ok(());
         }
 
-counters.relayed_in.add(1);
+        counters.relayed_in.add(1);
         if frame.hops >= HOPS_MAX {
             counters.dropped(DropReason::HopLimit, 1);
             return Ok(());
@@ -178,7 +178,7 @@ counters.relayed_in.add(1);
             return Ok(());
         }
 
-let message = message(tenant, self.class, raw, frame, sender, *incarnation);
+        let message = message(tenant, self.class, raw, frame, sender, *incarnation);
         let targets = self.dispatch(bytes, frame, &message, &source, turn)?;
         if let Some(known) = fields.sender.and_then(|handle| self.senders.get_mut(&handle)) {
             known.last_seq = known.last_seq.max(seq);
@@ -212,7 +212,7 @@ let message = message(tenant, self.class, raw, frame, sender, *incarnation);
             return None;
         }
 
-let known = self.senders.get_mut(&fields.sender?)?;
+        let known = self.senders.get_mut(&fields.sender?)?;
         let active = known.active.get_or_insert_with(|| ActiveSender {
             sender: Sender::remote(incoming.shared.numbers.sender(), origin, known.info.clone()),
             delivered: incoming.shared.delivered.of(tenant.key(), origin, incarnation, known.info.session),
@@ -247,7 +247,7 @@ let known = self.senders.get_mut(&fields.sender?)?;
         let routes = Arc::clone(message.tenant.table().routes());
         let targets = self.targets(incoming, frame, message, &routes)?;
 
-batch.begin();
+        batch.begin();
         let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();
         let mut here = None;
         for Addressed { broker, groups, step } in &targets {

@@ -8,7 +8,7 @@ use glocal_core::tenant::Tenant;
 use glocal_wire::control::{Control, Routed};
 
 use super::{BridgeFault, Incoming, Lane, Turn};
-use crate::deliver::routed::{Ends,RoutedControl, pass_on};
+use crate::deliver::routed::{Ends, RoutedControl, pass_on};
 use crate::deliver::{loss_report, reliable};
 use crate::driver::Command;
 
@@ -48,7 +48,8 @@ impl Lane {
                     return Ok(());
                 };
                 let batch = &mut arrivals.batch;
-                let Some(control) = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch) else {
+                let Some(control) = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch)
+                else {
                     return Ok(());
                 };
                 if tenant.key().is_granted() {

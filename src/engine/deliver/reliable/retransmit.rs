@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, Sending, Wanted, Way};
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted, Way};
 use glocal_core::home::HomeGroup;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
@@ -155,9 +155,8 @@ impl Retransmitter<'_> {
         // Copies for an earlier incarnation are taken back first, so that this acknowledgement cannot cover them.
         restarted(shared, tenant.key(), &flow, from, incarnation, 0);
         let mut finished = Vec::new();
-        let through = (body.through, body.gap);
-        let acknowledged =
-            flow.outgoing.lock().acknowledged(from, incarnation, through, &flow.budget, now, &mut finished);
+        let acknowledgement = ReceivedAck { incarnation, through: body.through, gap: body.gap };
+        let acknowledged = flow.outgoing.lock().acknowledged(from, acknowledgement, &flow.budget, now, &mut finished);
         match acknowledged {
             Ok(true) => flow.wake(),
             Ok(false) | Err(AckError::Stale) => {}

@@ -10,8 +10,8 @@ impl<M, R> Outgoing<M, R> {
     /// at which the first frame in the lane of a path was queued. Must be called before [`Self::due`].
     pub fn hold(&mut self, now: Time, since: impl Fn(Way) -> Option<Time>) {
         for target in self.targets.values_mut() {
-            let first = target.copies.front().filter(|_| target.sent > 0);
-            let Some((sent, way)) = first.and_then(|copy| copy.sent.zip(target.way)) else { continue };
+            let Some(sent) = target.first_in_flight().and_then(|copy| copy.sent) else { continue };
+            let Some(way) = target.way else { continue };
             // Lanes are first in, first out. A copy enters its lane a moment after it is sent.
             if since(way).is_some_and(|since| since <= sent.plus_millis(RELIABLE_TICK_MS)) {
                 target.progressed = now;

@@ -3,7 +3,8 @@
 
 use smallvec::SmallVec;
 
-use super::{Budget, Copied, Orphan, Outgoing, Window};
+use super::{Budget, Copied, Orphan, Outgoing};
+use crate::delivery::reliable::window::Window;
 use crate::limits::RELIABLE_GIVE_UP_MS;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
@@ -16,7 +17,9 @@ impl<M: Clone, R> Outgoing<M, R> {
         let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation < incarnation) else {
             return Vec::new();
         };
-        if std::mem::replace(&mut target.incarnation, incarnation) == 0 {
+        let was_unknown = target.incarnation == 0;
+        target.incarnation = incarnation;
+        if was_unknown {
             // Copies without an incarnation only made the target announce its own.
             target.rewind(0);
             return Vec::new();
@@ -76,6 +79,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         let message = self.unacknowledged.get(&seq)?;
         let receipt = message.receipt;
         let bytes = message.bytes;
+        // The copy stays until it is acknowledged, so the orphan needs its own share of the receipt.
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.copies = waiting.copies.saturating_add(1);
         }
@@ -99,7 +103,9 @@ impl<M: Clone, R> Outgoing<M, R> {
             target.gap_since = None;
             let Some(copy) = target.copies.remove(at) else { continue };
             target.bytes -= copy.bytes;
-            orphans.extend(self.orphan(copy, budget).map(|orphan| (broker, orphan)));
+            if let Some(orphan) = self.orphan(copy, budget) {
+                orphans.push((broker, orphan));
+            }
         }
         orphans
     }

@@ -9,7 +9,13 @@ fn acknowledgements_that_cannot_be_change_nothing() {
     let now = Time(5);
     let mut finished = Vec::new();
     let mut said = |outgoing: &mut Outgoing<u64, u64>, broker, incarnation, through| {
-        outgoing.acknowledged(BrokerIndex(broker), incarnation, (through, true), &budget, now, &mut finished)
+        outgoing.acknowledged(
+            BrokerIndex(broker),
+            ReceivedAck { incarnation, through, gap: true },
+            &budget,
+            now,
+            &mut finished,
+        )
     };
     assert_eq!(said(&mut outgoing, 0, 1, 1), Err(AckError::NoTarget));
     send(&mut outgoing, &[wanted(0, 0)], &budget, now);

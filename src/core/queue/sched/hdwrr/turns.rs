@@ -107,14 +107,18 @@ impl Hdwrr {
     /// Holds the tenant until [`Self::release`]. Has no effect without a gate.
     pub fn hold(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.remove(&tenant)) {
-            tenant.both().into_iter().for_each(|key| self.mark(key, |flow| flow.is_held = true));
+            for key in tenant.both() {
+                self.mark(key, |flow| flow.is_held = true);
+            }
         }
     }
 
     /// Lets the tenant take turns. If it has a backlog, it joins the tail of the round.
     pub fn release(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.insert(tenant)) {
-            tenant.both().into_iter().for_each(|key| self.mark(key, |flow| flow.is_held = false));
+            for key in tenant.both() {
+                self.mark(key, |flow| flow.is_held = false);
+            }
         }
     }
 
