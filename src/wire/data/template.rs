@@ -41,8 +41,9 @@ impl DataTemplate {
         let start = out.len();
         let bytes = self.head.len() + headers.len() + payload.len();
         debug_assert!(u16::try_from(headers.len()).is_ok() && u32::try_from(bytes).is_ok(), "checked on receipt");
-        #[expect(clippy::cast_possible_truncation, reason = "both are within their limits, see above")]
+        #[expect(clippy::cast_possible_truncation, reason = "within its limit, see above")]
         let len = (bytes - 4) as u32;
+        #[expect(clippy::cast_possible_truncation, reason = "within its limit, see above")]
         let headers_len = headers.len() as u16;
         out.reserve(bytes);
         out.extend_from_slice(&self.head);
