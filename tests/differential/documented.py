@@ -135,6 +135,10 @@ def avoid_update(run, changes):
 
 def avoid_expiry(run):
     avoid("waiting schedules", has_schedule(run))
+    refusing = {delivery.consumer for delivery in run.deliveries if delivery.is_refused}
+    names = [name for name, config in run.consumers.items() if config["ack_policy"] == "all" and name in refusing]
+    has_open = any(run.state["consumers"][name].get("num_ack_pending") for name in names)
+    avoid("expiry of an open message after a `-NAK`, with `ack_policy: all`", has_open)
 
 
 def avoid_schedule(run):
