@@ -55,7 +55,7 @@ async fn steady(
     let mut count = 0u32;
     let mut longest = Duration::ZERO;
     while !stop.load(Ordering::Relaxed) {
-        let class = if count % 2 == 0 { Class::Live } else { Class::Tele };
+        let class = if count.is_multiple_of(2) { Class::Live } else { Class::Tele };
         let began = Instant::now();
         publish(&client, class, name, count.to_le_bytes().to_vec()).await;
         assert_eq!(message(&mut reader).await.payload(), count.to_le_bytes(), "{name}");

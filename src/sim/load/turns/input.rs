@@ -165,7 +165,7 @@ impl Op {
                 '%' => text.push_str(&at.to_string()),
                 '#' => text.push_str(LONG),
                 '?' => {
-                    text.push_str(if bits % 2 == 0 { "a" } else { wild });
+                    text.push_str(if bits.is_multiple_of(2) { "a" } else { wild });
                     bits /= 2;
                 }
                 other => text.push(other),
