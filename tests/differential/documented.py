@@ -54,15 +54,15 @@ def explains(about, glocal, nats):
     return applies("numbers and texts of some errors", errors in OTHER_ERRORS)
 
 
+CONSUMER_ERRORS = (10012, 10026, 10084, 10099, 10100)
 # Kind of request, Glocal's error and that of nats-server.
 OTHER_ERRORS = {
     ("delete", 10043, 10057),
-    ("consumer", 10098, 10084),
     ("update", 10052, 10069),
     # These requests have two mistakes, and the servers check them in different orders.
     ("purge", 10110, 10003),
     ("purge", 10109, 10003),
-    *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in (10012, 10026, 10099, 10100)),
+    *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in CONSUMER_ERRORS),
     *(("publish", error, 10054) for error in (10060, 10070, 10071, 10111, 10188, 10189, 10190, 10212)),
 }
 
@@ -135,10 +135,6 @@ def avoid_update(run, changes):
 
 def avoid_expiry(run):
     avoid("waiting schedules", has_schedule(run))
-    refusing = {delivery.consumer for delivery in run.deliveries if delivery.is_refused}
-    names = [name for name, config in run.consumers.items() if config["ack_policy"] == "all" and name in refusing]
-    has_open = any(run.state["consumers"][name].get("num_ack_pending") for name in names)
-    avoid("expiry of an open message after a `-NAK`, with `ack_policy: all`", has_open)
 
 
 def avoid_schedule(run):
@@ -174,9 +170,10 @@ def avoid_answer(run, delivery, word):
         avoid(ENDS_LOWER, word.startswith("+TERM"))
         is_dead = is_last and delivery.is_refused
         avoid("`+ACK` of a dead message, with `ack_policy: all`", is_dead and word in SUCCESS)
-        later = [one for one in run.deliveries[run.deliveries.index(delivery) :] if one.consumer == delivery.consumer]
-        is_overtaken = any(one.is_acknowledged and one.seq < delivery.seq for one in later)
-        avoid("answer after the `+ACK` of a later redelivery, with `ack_policy: all`", is_overtaken)
+        # Afterwards, nats-server can close the higher sequences neither by an answer nor by a deletion.
+        earlier = [one for one in run.deliveries[: run.deliveries.index(delivery)] if one.consumer == delivery.consumer]
+        overtakes = word in SUCCESS and any(one.seq > delivery.seq for one in earlier)
+        avoid("`+ACK` of a redelivery below other open messages, with `ack_policy: all`", overtakes)
 
 
 def avoid_consumer(run, name, config):

@@ -42,7 +42,6 @@ class Delivery:
     replies: dict
     is_latest: bool = True
     precedes_restart: bool = False
-    is_acknowledged: bool = False
     is_refused: bool = False
 
 
@@ -263,7 +262,6 @@ class Run:
             return
         chosen = self.deliveries[max(0, len(self.deliveries) - 1 - back)]
         documented.avoid_answer(self, chosen, word)
-        chosen.is_acknowledged |= word in documented.SUCCESS
         chosen.is_refused |= word.startswith("-NAK")
         if word == "+NXT":
             self.answer_and_pull(chosen)
