@@ -109,6 +109,11 @@ def avoid_get(run, seq):
     avoid(TOO_LARGE, run.nats.get({"seq": seq}).get("size", 0) > 750_000)
 
 
+def avoid_get_by_time(run):
+    ends_with_gap = run.config["retention"] == "interest" and "messages" in run.state and not run.has(run.seq(0))
+    avoid("get by `start_time` after a message that no consumer wants", ends_with_gap)
+
+
 def avoid_purge(run, request):
     avoid("purge up to a missing sequence", "seq" in request and not run.has(request["seq"]))
     if "filter" in request:

@@ -204,6 +204,7 @@ class Run:
             which["seq"] = self.seq(back)
         if time_back is not None:
             documented.avoid_get(self, self.seq(time_back))
+            documented.avoid_get_by_time(self)
 
         def ask(side):
             request = dict(which)
