@@ -53,7 +53,7 @@ fn check_fails_for_each_file_that_the_broker_cannot_use() {
     }
     let state = dir.join("state");
     fs::create_dir(&state).unwrap();
-    fs::write(state.join("streams.redb"), "").unwrap();
+    fs::write(state.join("streams.redb"), "rows").unwrap();
     assert_eq!(complaints(&fabric, &[]), ["stream_key_file"], "a database without its key");
     fs::write(state.join("stream-key"), "5".repeat(64)).unwrap();
     fs::set_permissions(state.join("stream-key"), Permissions::from_mode(0o444)).unwrap();
