@@ -73,7 +73,8 @@ async fn a_killed_global_comes_back_and_interest_with_it() {
         later.push(anna.subscribe(&format!("later.{round}"), None).await.unwrap());
         a.knows_filters("tenantA", 1 + later.len()).await;
     }
-    alice.publish("news", "last").await.unwrap();
+    // Only a message of the same class proves that no earlier one is still on its way. On a busy machine, `live` may also expire.
+    alice.publish_with(Publish { class: Some(Class::Ctrl), ..Publish::new("news", "last") }).await.unwrap();
     assert_eq!(payload(&mut news).await, "last", "and no message came twice");
     assert!(news.try_next().is_none());
     assert_eq!(a.edge("global-region-a").ups.value(), 4);
