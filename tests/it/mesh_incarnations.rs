@@ -73,7 +73,7 @@ async fn a_killed_global_comes_back_and_interest_with_it() {
         later.push(anna.subscribe(&format!("later.{round}"), None).await.unwrap());
         a.knows_filters("tenantA", 1 + later.len()).await;
     }
-    // Only a message of the same class proves that no earlier one is still on its way. On a busy machine, `live` may also expire.
+    // Only a message of the same class proves that no earlier one is still on its way. And `live` is not sent again if a route is late.
     alice.publish_with(Publish { class: Some(Class::Ctrl), ..Publish::new("news", "last") }).await.unwrap();
     assert_eq!(payload(&mut news).await, "last", "and no message came twice");
     assert!(news.try_next().is_none());
