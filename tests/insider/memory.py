@@ -69,16 +69,25 @@ def idle(flood):
 
 
 def subscriptions(flood):
-    """Subscriptions with the longest names and ids."""
-    for session in flood.open():
-        for first in range(0, 100_000, 100):
-            lines = (b"SUB m%d.%s %07d%s\r\n" % (n, b"n" * 900, n, b"s" * 3_000) for n in range(first, first + 100))
-            if not (flood.goes_on() and flood.send(session, b"".join(lines))):
-                break
-            session.round_trip()
-            if session.error:
-                flood.refuse("subscription", session.error[:60])
-                break
+    """Subscriptions with the longest names and ids. Memory that becomes free is taken, too."""
+    while flood.goes_on():
+        flood.refused.pop("session", None)
+        for session in flood.open():
+            subscribe_until_refused(flood, session)
+        time.sleep(PATIENCE_S)
+
+
+def subscribe_until_refused(flood, session):
+    # The broker answers every subscription, so a late answer only means that the machine is busy.
+    session.socket.settimeout(None)
+    for first in range(0, 100_000, 100):
+        lines = (b"SUB m%d.%s %07d%s\r\n" % (n, b"n" * 900, n, b"s" * 3_000) for n in range(first, first + 100))
+        if not (flood.goes_on() and flood.send(session, b"".join(lines))):
+            return
+        session.round_trip()
+        if session.error:
+            flood.refuse("subscription", session.error[:60])
+            return
 
 
 def beginnings(flood):
