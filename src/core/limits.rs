@@ -333,6 +333,10 @@ pub const EDGES_MAX: usize = 100_000;
 pub const ROOTS_MAX: usize = 16;
 /// Maximum number of keys that may issue one broker's leaf, or agents of one tenant.
 pub const ISSUERS_MAX: usize = 1_024;
+/// Maximum number of extensions in one section. Each feature needs one type.
+pub const EXTENSIONS_MAX: usize = 64;
+/// Maximum number of a tenant's own CAs. A broker parses all of them for each new certificate that names the tenant.
+pub const OWN_CAS_MAX: usize = 16;
 /// Maximum number of regions in which one key may issue agents of one tenant.
 pub const ISSUER_REGIONS_MAX: usize = 10_000;
 /// Maximum number of superuser tenants of one fabric: each one sees everything, so a long list is a mistake.

@@ -10,9 +10,13 @@ use glocal_core::time::UnixTime;
 use glocal_pki::{Roots, Usage, VerifiedChain};
 use glocal_wire::bundle::Envelope;
 use rustls_pki_types::CertificateDer;
+use x509_parser::x509::X509Version;
 
-use crate::bundle;
 use crate::inspect::{date, hex, inspect};
+use crate::{bundle, pki};
+
+const VERSION_1: &str = "it has X.509 version 1, and version 3 is needed; give 'openssl x509 -req' an -extfile with \
+                         extendedKeyUsage=clientAuth";
 
 /// One step and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,11 +108,18 @@ fn decide(
     if let Ok(name) = &names {
         answer.pass("names", named(name));
     }
-    let verified = match glocal_pki::verify(listed.as_ref().unwrap_or(roots), presented, Usage::Client, now) {
+    let roots = listed.as_ref().unwrap_or(roots);
+    let verified = match &checked {
+        Ok(bundle) => glocal_pki::verify_client(roots, bundle, presented, now),
+        Err(_) => glocal_pki::verify(roots, presented, Usage::Client, now),
+    };
+    let verified = match verified {
         Ok(verified) => verified,
         Err(deny) => {
             let step = if names == Err(deny) { "names" } else { "chain" };
-            return answer.fail(step, glocal_pki::refusal_text(deny), Some(deny));
+            let hint = checked.ok().and_then(|bundle| own_ca_hint(presented, deny, &bundle, now));
+            let text = hint.unwrap_or_else(|| glocal_pki::refusal_text(deny).to_owned());
+            return answer.fail(step, text, Some(deny));
         }
     };
     let issuer = verified.issuer;
@@ -116,11 +127,48 @@ fn decide(
         0 => String::new(),
         count => format!("; {count} other certificate(s) in the file ignored"),
     };
-    answer.pass("chain", format!("leads to a trusted root; the key that signed it is {issuer}{ignored}"));
+    let end = if verified.is_by_own_ca() { "an own CA of its tenant" } else { "a trusted root" };
+    let path = format!("leads to {end}; the key that signed it is {issuer}{ignored}");
+    // The bridge port knows only the roots.
+    if verified.is_by_own_ca() && verified.leaf.node.is_some() {
+        return answer.fail("chain", format!("{path}. Such a CA cannot issue brokers"), Some(Deny::CertUntrusted));
+    }
+    answer.pass("chain", path);
     match checked {
         Ok(checked) => admission(answer, verified, &checked, now),
         Err(error) => answer.fail("bundle", error.to_string(), None),
     }
+}
+
+/// Explains the usual mistakes in certificates that a tenant's own CA has issued.
+fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, now: UnixTime) -> Option<String> {
+    let leaf = presented.first()?;
+    let name = leaf_name(leaf);
+    if deny == Deny::CertMalformed {
+        if pki::parse(leaf).ok()?.version() == X509Version::V1 {
+            return Some(VERSION_1.to_owned());
+        }
+        return name.ok()?.serial.is_empty().then(|| "its serial number is 0; issue it with another one".to_owned());
+    }
+    if deny == Deny::CertUsage && name == Err(Deny::CertUsage) {
+        return Some("it is the certificate of a CA; an agent needs one with basicConstraints=CA:FALSE".to_owned());
+    }
+    if deny != Deny::CertUntrusted {
+        return None;
+    }
+    let has_issued = |cas: Roots| glocal_pki::verify(&cas, presented, Usage::Client, now) != Err(Deny::CertUntrusted);
+    if let Some(section) = bundle.sections().find(|section| Roots::own_cas(section).is_some_and(has_issued)) {
+        return Some(format!(
+            "an own CA of tenant '{0}' has issued it, so its subject needs exactly one O={0}",
+            section.tenant
+        ));
+    }
+    let section = bundle.section(name.ok()?.tenant.as_str()).filter(|section| !section.own_cas().is_empty())?;
+    Some(format!(
+        "no path to the root or to an own CA of tenant '{}': another CA has issued it, it breaks a name constraint, or \
+         its signature is not one of RSA from 2048 bits, P-256, P-384, P-521 or Ed25519 with SHA-2",
+        section.tenant
+    ))
 }
 
 fn named(name: &LeafName) -> String {
@@ -140,6 +188,7 @@ fn named(name: &LeafName) -> String {
 
 /// Adds the steps that depend on the bundle.
 fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, now: UnixTime) -> Explanation {
+    let is_by_own_ca = verified.is_by_own_ca();
     let VerifiedChain { leaf: name, issuer, fingerprint, .. } = verified;
     let head = bundle.head();
     let fabric = &head.fabric;
@@ -159,6 +208,7 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
     let dates = format!("valid from {} to {}", date(name.not_before), date(name.not_after));
     let kind = if name.node.is_some() { "node" } else { "agent" };
     let region = name.region.as_ref().map_or("-", |r| r.as_str());
+    let rule = if is_by_own_ca { "; the plan must list this very CA in ca, and the OU in regions" } else { "" };
     let tenant = &name.tenant;
     let issued = date(name.not_before);
     // Each step has a text for a success and details for a failure.
@@ -168,7 +218,7 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
         (
             "binding",
             format!("the bundle lets this issuer issue {kind}s of tenant '{tenant}' in region '{region}'"),
-            format!("{kind} of tenant '{tenant}' in region '{region}', signed by {issuer}"),
+            format!("{kind} of tenant '{tenant}' in region '{region}', signed by {issuer}{rule}"),
         ),
         ("revocation", "not revoked".to_owned(), format!("serial {}, valid from {issued}", hex(&name.serial))),
     ];

@@ -456,7 +456,7 @@ where
     fn retain(&self) -> Result<(), End<M::End>> {
         let kept = self.context.trust().retain_client(self.chain.certificates(), crate::trust::unix_now());
         match kept {
-            Ok(principal) if principal == **self.machine.principal() => Ok(()),
+            Ok(principal) if principal.is_same_but_for_expiry(self.machine.principal()) => Ok(()),
             Ok(_) => Err(End::Ours(Deny::CertRevoked)),
             Err(reason) => Err(End::Ours(reason)),
         }

@@ -319,7 +319,7 @@ impl Trust {
             self.bundle.admit_anonymous(tenant.as_str(), connection, now)?;
             return Ok(Principal::anonymous(tenant).in_role(self.local_role(Role::Tenant)));
         }
-        let verified = self.verify(chain, Usage::Client, now)?;
+        let verified = self.cache.verify_client(&self.roots, &self.bundle, chain, now)?;
         let role = self.bundle.admit_client(&verified.leaf, verified.issuer, connection, now)?;
         Ok(self.principal(&verified, role))
     }
@@ -335,7 +335,7 @@ impl Trust {
         if role == Role::Tenant && is_unchecked { Role::Unchecked } else { role }
     }
 
-    /// Verifies a presented chain, leaf first, or returns the cached result.
+    /// Verifies a presented chain, leaf first, or returns the cached result. The own CAs of tenants do not count here.
     ///
     /// # Errors
     /// The reason why no path leads to a root, or why the leaf's name is invalid.

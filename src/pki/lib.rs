@@ -3,6 +3,7 @@
 //! [`verify`] checks that a chain leads to a root of the fabric, and reads the names of its leaf. [`verify_head`]
 //! checks that a root has certified the key that signed a bundle. Sizes are checked before parsing. Only certificates
 //! on the verified path count; all other ones are ignored. Nothing here does I/O; the time is an argument.
+//! [`verify_client`] also accepts the own CAs of a client's tenant.
 //! Admission is the next step and belongs to the bundle (`glocal_core::access::bundle`).
 
 use std::time::Duration;
@@ -19,8 +20,10 @@ use webpki::{
 };
 
 mod head;
+mod own_ca;
 
 pub use head::{BundleKey, HeadError, verify_head};
+pub use own_ca::verify_client;
 
 /// Role of the peer in the handshake. Its certificate must allow this role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +34,7 @@ pub enum Usage {
     Server,
 }
 
-/// Root certificates of the fabric. Never empty.
+/// Root certificates of the fabric, or the own CAs of one tenant. Never empty.
 #[derive(Clone, Debug)]
 pub struct Roots {
     roots: Vec<Root>,
@@ -99,17 +102,29 @@ pub struct VerifiedChain {
     pub issuer: KeyId,
     /// SHA-256 of the leaf.
     pub fingerprint: Fingerprint,
-    /// Key of the root at the end of the path.
-    root: KeyId,
+    anchor: Anchor,
     /// Latest start of validity on the path.
     not_before: UnixTime,
+}
+
+/// End of a verified path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Anchor {
+    /// The root with this key.
+    Root(KeyId),
+    /// One of the own CAs of the leaf's tenant. Contains the SHA-256 of all their certificates.
+    OwnCas([u8; 32]),
 }
 
 impl VerifiedChain {
     /// Returns true if the chain's root is one of `roots` and all certificates of the path are valid now.
     #[must_use]
     pub fn holds(&self, roots: &Roots, now: UnixTime) -> bool {
-        roots.keys().any(|key| key == self.root) && self.not_before <= now && now <= self.leaf.not_after
+        roots.keys().any(|key| self.anchor == Anchor::Root(key)) && self.is_valid_at(now)
+    }
+
+    fn is_valid_at(&self, now: UnixTime) -> bool {
+        self.not_before <= now && now <= self.leaf.not_after
     }
 }
 
@@ -127,7 +142,7 @@ pub fn verify(roots: &Roots, chain: &[CertificateDer<'_>], usage: Usage, now: Un
     Ok(VerifiedChain {
         issuer: path.issuer,
         fingerprint: fingerprint(path.leaf),
-        root: path.root,
+        anchor: Anchor::Root(path.root),
         not_before: path.not_before.max(leaf.not_before),
         leaf: LeafName { not_after: path.not_after.min(leaf.not_after), ..leaf },
     })

@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{Head, Section};
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
 use glocal_core::limits::{BUNDLE_BYTES_MAX, CERTIFICATE_BYTES_MAX, HEAD_BYTES_MAX, SECTION_BYTES_MAX, TENANTS_MAX};
-use glocal_core::name::NameError;
+use glocal_core::name::{NameError, TenantId};
 
 mod first_layout;
 mod form;
@@ -24,9 +24,6 @@ pub const BUNDLE_MAGIC: &[u8; 8] = b"GLOCALB1";
 
 /// [`BUNDLE_MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"GLOCALB";
-
-/// Highest encoding version of any part that this release reads.
-const NEWEST_FORM: u16 = first_layout::WITH_TERMS;
 
 /// Length of an Ed25519 signature, in bytes.
 pub const SIGNATURE_BYTES: usize = 64;
@@ -89,6 +86,14 @@ pub enum BundleCodecError {
         part: &'static str,
         /// Its version.
         format: NewerFormat,
+    },
+    /// A later release wrote a section with an extension that brokers must not ignore.
+    #[error("the section of '{tenant}' has the unknown critical extension {kind}; {UPGRADE_HINT}")]
+    UnknownExtension {
+        /// Tenant of the section.
+        tenant: TenantId,
+        /// Type of the extension.
+        kind: u16,
     },
     /// A part is larger than its limit.
     #[error("{part} of {bytes} bytes is too large")]
@@ -175,7 +180,7 @@ pub fn decode_head(bytes: &[u8]) -> Result<Head, BundleCodecError> {
     })
 }
 
-/// Encodes a section.
+/// Encodes a section: in form 1 if it has no extensions, otherwise in form 4.
 ///
 /// # Errors
 /// [`BundleCodecError::TooLarge`] above [`SECTION_BYTES_MAX`].
@@ -186,13 +191,17 @@ pub fn encode_section(section: &Section) -> Result<Vec<u8>, BundleCodecError> {
 /// Decodes a section. The caller must have compared the digest of the bytes with the head.
 ///
 /// # Errors
-/// [`BundleCodecError`] for malformed bytes.
+/// [`BundleCodecError`] for malformed bytes, or for an unknown critical extension.
 pub fn decode_section(bytes: &[u8]) -> Result<Section, BundleCodecError> {
     let config = limit::<{ SECTION_BYTES_MAX * MEMORY_FACTOR }>();
-    read(bytes, "section", SECTION_BYTES_MAX, config).or_else(|error| {
+    let section: Section = read(bytes, "section", SECTION_BYTES_MAX, config).or_else(|error| {
         let first_layout = read(bytes, "section", SECTION_BYTES_MAX, config);
         first_layout.map(|FirstSection(section)| section).map_err(|_| error)
-    })
+    })?;
+    match section.unknown_critical_type() {
+        Some(kind) => Err(BundleCodecError::UnknownExtension { tenant: section.tenant, kind }),
+        None => Ok(section),
+    }
 }
 
 impl Envelope {
@@ -294,8 +303,8 @@ fn read<T: Layout>(
     let value = value.map_err(|fault| match fault {
         Fault::Bytes(source) => malformed(part, source),
         Fault::Name(source) => BundleCodecError::Name { part, source },
-        Fault::Form(form) if form > NEWEST_FORM => {
-            BundleCodecError::Newer { part, format: NewerFormat { found: form.into(), known: NEWEST_FORM.into() } }
+        Fault::Form(form) if form > T::NEWEST => {
+            BundleCodecError::Newer { part, format: NewerFormat { found: form.into(), known: T::NEWEST.into() } }
         }
         Fault::Form(form) => BundleCodecError::UnknownForm { part, form },
     })?;

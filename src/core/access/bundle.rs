@@ -14,6 +14,7 @@ mod admission;
 mod checked;
 mod elsewhere;
 mod error;
+mod extensions;
 mod holding;
 mod older;
 mod resign;
@@ -31,6 +32,7 @@ pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
+pub use extensions::{Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
@@ -42,7 +44,8 @@ pub use versions::{is_operator_version, operator_version};
 /// SHA-256 of one section's bytes.
 pub type SectionDigest = [u8; 32];
 
-/// Id of a tenant's section. It is the same in every version, and looks random to brokers that do not hold the section.
+/// Id of a tenant's section. It is the same in every version with the same critical extensions, and looks random to brokers that
+/// do not hold the section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SectionId(pub [u8; 16]);
 
@@ -190,8 +193,8 @@ pub struct EdgeEntry {
 pub struct Section {
     /// The tenant.
     pub tenant: TenantId,
-    /// Random bytes, the same in every version. The first 16 are the section's id in the head. The rest is secret, so that tenant
-    /// names cannot be guessed by comparing digests.
+    /// Random bytes, the same in every version with the same critical extensions. The first 16 are the section's id in the head.
+    /// The rest is secret, so that tenant names cannot be guessed by comparing digests.
     pub nonce: [u8; 32],
     /// CAs that may issue this tenant's agents, with their regions.
     pub issuers: Vec<IssuerEntry>,
@@ -219,6 +222,8 @@ pub struct Section {
     pub administrators: Administrators,
     /// Home and quotas of the tenant's durable streams; `None` if it cannot have any.
     pub streams: Option<StreamTerms>,
+    /// Extensions, by type in strictly ascending order.
+    pub extensions: Vec<Extension>,
 }
 
 impl Section {
@@ -246,6 +251,7 @@ impl Section {
             owner_only_replies: false,
             administrators: Administrators { agents: Vec::new(), revision: 0 },
             streams: None,
+            extensions: Vec::new(),
         }
     }
 }

@@ -11,6 +11,8 @@ use crate::time::UnixTime;
 
 mod leaf;
 
+#[cfg(test)]
+pub(crate) use leaf::tests::some_certificate;
 pub use leaf::{CertificateFacts, LeafName, certificate_facts, leaf_name, put_leaf_first};
 
 /// SHA-256 of a DER SubjectPublicKeyInfo. Bundles identify issuers and keys by it.
@@ -182,6 +184,11 @@ impl Principal {
     /// Returns the time at which the leaf expires.
     pub const fn not_after(&self) -> Option<UnixTime> {
         self.not_after
+    }
+
+    /// Returns true if both are equal except for their expiry, which moves when the certificate of a CA is renewed.
+    pub fn is_same_but_for_expiry(&self, other: &Self) -> bool {
+        Self { not_after: other.not_after, ..self.clone() } == *other
     }
 
     /// Returns the `uid` of log lines: the first 16 hex digits of the leaf's fingerprint, or `-` without one.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use glocal_core::access::bundle::Bundle;
 use glocal_core::deny::Deny;
 use glocal_core::limits::CHAIN_CACHE_MAX;
 use glocal_core::time::UnixTime;
@@ -16,8 +17,8 @@ type ChainKey = ([u8; 32], Usage);
 /// Cache of verified chains.
 ///
 /// An entry does not mean that the bundle admits the chain, which is checked every time. An entry is used only while its
-/// root is trusted and its certificates are valid, so it can outlive a trust epoch. When half of the limit is reached,
-/// the older half is removed.
+/// root is trusted, or its tenant has the same own CAs, and its certificates are valid. So it can outlive a trust epoch. When
+/// half of the limit is reached, the older half is removed.
 #[derive(Debug, Default)]
 pub(super) struct ChainCache(Mutex<Generations>);
 
@@ -36,11 +37,33 @@ impl ChainCache {
         now: UnixTime,
     ) -> Result<Arc<VerifiedChain>, Deny> {
         let key = (chain_hash(chain), usage);
+        self.find_or(key, |known| known.holds(roots, now), || glocal_pki::verify(roots, chain, usage, now))
+    }
+
+    /// Like [`ChainCache::verify`], but also accepts the own CAs of the client's tenant.
+    pub(super) fn verify_client(
+        &self,
+        roots: &Roots,
+        bundle: &Bundle,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Arc<VerifiedChain>, Deny> {
+        let key = (chain_hash(chain), Usage::Client);
+        let holds = |known: &VerifiedChain| known.holds_for_client(roots, bundle, now);
+        self.find_or(key, holds, || glocal_pki::verify_client(roots, bundle, chain, now))
+    }
+
+    fn find_or(
+        &self,
+        key: ChainKey,
+        holds: impl FnOnce(&VerifiedChain) -> bool,
+        verify: impl FnOnce() -> Result<VerifiedChain, Deny>,
+    ) -> Result<Arc<VerifiedChain>, Deny> {
         let found = self.0.lock().find(&key);
-        if let Some(known) = found.filter(|known| known.holds(roots, now)) {
+        if let Some(known) = found.filter(|known| holds(known)) {
             return Ok(known);
         }
-        let verified = Arc::new(glocal_pki::verify(roots, chain, usage, now)?);
+        let verified = Arc::new(verify()?);
         self.0.lock().insert(key, verified.clone());
         Ok(verified)
     }

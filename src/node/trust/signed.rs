@@ -57,7 +57,8 @@ impl BundleFileError {
     pub(crate) const fn is_newer_format(&self) -> bool {
         matches!(
             self,
-            Self::Codec(BundleCodecError::Newer { .. }) | Self::Head(HeadError::Codec(BundleCodecError::Newer { .. }))
+            Self::Codec(BundleCodecError::Newer { .. } | BundleCodecError::UnknownExtension { .. })
+                | Self::Head(HeadError::Codec(BundleCodecError::Newer { .. }))
         )
     }
 }

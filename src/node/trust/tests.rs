@@ -11,6 +11,7 @@ mod bundles;
 mod credentials;
 mod fabric;
 mod handshakes;
+mod own_ca;
 
 fn plain() -> TrustOptions {
     TrustOptions::default()

@@ -108,6 +108,7 @@ impl ClientCertVerifier for PeerVerifier {
         !matches!(self.expected, Expected::Client) || self.trust.now().options.anonymous.is_none()
     }
 
+    /// Names no CA. A list would reveal the tenants' own CAs to strangers, and clients withhold a certificate whose CA it lacks.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -19,7 +19,7 @@ const PLAIN: u16 = 1;
 /// Form of sections that end with rate limits.
 const WITH_LIMITS: u16 = 2;
 /// Form of sections that end with rate limits, terms on edges and a memory limit.
-pub(super) const WITH_TERMS: u16 = 3;
+const WITH_TERMS: u16 = 3;
 
 /// A head in the first layout.
 pub(super) struct FirstHead(pub(super) Head);
@@ -69,6 +69,8 @@ impl bincode::Encode for FirstHead {
 }
 
 impl Layout for FirstHead {
+    const NEWEST: u16 = WITH_TERMS;
+
     fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
         if form != PLAIN {
             return Err(Fault::Form(form));
@@ -94,6 +96,8 @@ impl Layout for FirstHead {
 }
 
 impl Layout for FirstSection {
+    const NEWEST: u16 = WITH_TERMS;
+
     fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
         if !(PLAIN..=WITH_TERMS).contains(&form) {
             return Err(Fault::Form(form));

@@ -5,17 +5,19 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{
-    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Grant, Head, IssuerEntry, NodeEntry, Revocation,
-    Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm, TenantPart, TenantRequest,
+    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Grant, Head, IssuerEntry, NodeEntry,
+    Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm, TenantPart,
+    TenantRequest,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 
-/// Encoding version of the second layout. Any change of a body needs a new version. The next one is 4, because sections of the
-/// first layout have the versions 1 to 3.
-const FORM: u16 = 1;
+/// Encoding version of heads, requests, answers, and sections without extensions. Its bytes never change.
+const PLAIN: u16 = 1;
+/// Encoding version of sections that end with a list of extensions. Sections of the first layout have the versions 1 to 3.
+const EXTENDED: u16 = 4;
 
 /// Reason to refuse the bytes of a value.
 pub(super) enum Fault {
@@ -44,12 +46,49 @@ pub(super) trait Form: Sized {
 
 /// One way to read the bytes after an encoding version.
 pub(super) trait Layout: Sized {
+    /// Highest encoding version that this release reads. A higher one is from a later release.
+    const NEWEST: u16;
+
     fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault>;
 }
 
 impl<T: Form> Layout for T {
+    const NEWEST: u16 = EXTENDED - 1;
+
     fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
-        if form == FORM { T::read(from) } else { Err(Fault::Form(form)) }
+        if form == PLAIN { T::read(from) } else { Err(Fault::Form(form)) }
+    }
+}
+
+impl Layout for Section {
+    const NEWEST: u16 = EXTENDED;
+
+    fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
+        if form != PLAIN && form != EXTENDED {
+            return Err(Fault::Form(form));
+        }
+        let mut section = read_plain_section(from)?;
+        if form == EXTENDED {
+            section.extensions = Form::read(from)?;
+            // Each section has only one encoding.
+            if section.extensions.is_empty() {
+                return Err(DecodeError::Other("the list of extensions is empty").into());
+            }
+        }
+        Ok(section)
+    }
+}
+
+impl Encode for Versioned<&Section> {
+    fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        let section = self.0;
+        if section.extensions.is_empty() {
+            PLAIN.encode(to)?;
+            return write_plain_section(section, to);
+        }
+        EXTENDED.encode(to)?;
+        write_plain_section(section, to)?;
+        section.extensions.write(to)
     }
 }
 
@@ -58,7 +97,7 @@ pub(super) struct Versioned<T>(pub(super) T);
 
 impl<T: Form> Encode for Versioned<&T> {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
-        FORM.encode(to)?;
+        PLAIN.encode(to)?;
         self.0.write(to)
     }
 }
@@ -118,7 +157,25 @@ macro_rules! fields {
 }
 pub(super) use fields;
 
-plain!(bool, String, u8, u32, u64, i64, [u8; 16], [u8; 32], [u32; 4], [Option<u64>; 4]);
+/// Defines how the fields are written and read that a section has in both of its forms.
+macro_rules! plain_section {
+    ($($field:ident),*) => {
+        fn write_plain_section(section: &Section, to: &mut impl Encoder) -> Result<(), EncodeError> {
+            $(section.$field.write(to)?;)*
+            Ok(())
+        }
+
+        fn read_plain_section(from: &mut impl Decoder) -> Result<Section, Fault> {
+            Ok(Section { $($field: Form::read(from)?,)* extensions: Vec::new() })
+        }
+    };
+}
+
+plain_section! {
+    tenant, nonce, issuers, edges, grants, weight, sessions_max, limits, terms, memory_bytes, revocations, rules,
+    owner_only_replies, administrators, streams
+}
+plain!(bool, String, u8, u16, u32, u64, i64, [u8; 16], [u8; 32], [u32; 4], [Option<u64>; 4]);
 names!(HostPort: parse, Label: parse, NodeId: parse, RawFilter: parse, TenantId: parse_namespace);
 fields! {
     KeyId { 0 }
@@ -131,10 +188,7 @@ fields! {
     NodeEntry { node, tenant, issuers, clients }
     ClientAddresses { nats, nats_ws }
     EdgeEntry { name, a, b }
-    Section {
-        tenant, nonce, issuers, edges, grants, weight, sessions_max, limits, terms, memory_bytes, revocations, rules,
-        owner_only_replies, administrators, streams
-    }
+    Extension { kind, critical, bytes }
     Administrators { agents, revision }
     StreamTerms { home, generation, stream_bytes, streams_max, consumers_max }
     IssuerEntry { key, regions }

@@ -1,8 +1,8 @@
 use super::*;
 use crate::fixtures::{filter, label, node, tenant};
 use glocal_core::access::bundle::{
-    AgentRule, Bundle, EdgeEntry, EdgeTerms, Grant, IssuerEntry, NodeEntry, Revocation, SectionEntry, SectionId,
-    TenantAnswer, TenantChange, TenantPart, TenantRequest,
+    AgentRule, Bundle, EdgeEntry, EdgeTerms, Extension, Grant, IssuerEntry, NodeEntry, Revocation, SectionEntry,
+    SectionId, TenantAnswer, TenantChange, TenantPart, TenantRequest,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::HostPort;
@@ -235,7 +235,35 @@ fn newer_versions_are_refused_by_name() {
     };
     assert_eq!(Envelope::decode(b"GLOCALB2\0").unwrap_err().to_string(), refusal("bundle file", 2, 1));
     assert_eq!(decode_head(&[4]).unwrap_err().to_string(), refusal("head", 4, 3));
-    assert_eq!(decode_section(&[4, 0xff]).unwrap_err().to_string(), refusal("section", 4, 3));
+    assert_eq!(decode_section(&[5, 0xff]).unwrap_err().to_string(), refusal("section", 5, 4));
+}
+
+fn extended_section() -> Section {
+    let unknown = Extension { kind: 300, critical: false, bytes: vec![7] };
+    Section { extensions: vec![Extension::own_cas(&[[0x30, 0], [0x31, 0]]), unknown], ..full_section() }
+}
+
+#[test]
+fn form_4_is_form_1_and_the_extensions() {
+    let plain = encode_section(&full_section()).unwrap();
+    let extended = encode_section(&extended_section()).unwrap();
+    // form, the body of form 1, number of extensions, and for each: type, critical, bytes
+    assert_eq!(hex(&extended), format!("04 {} 02 01 01 0430003100 fb2c01 00 0107", hex(&plain[1..])).replace(' ', ""));
+    assert_eq!(decode_section(&extended).unwrap(), extended_section());
+    assert!((0..extended.len()).all(|n| decode_section(&extended[..n]).is_err()));
+    let empty_list = [&[4], &plain[1..], &[0]].concat();
+    assert!(matches!(decode_section(&empty_list), Err(BundleCodecError::Malformed { .. })));
+    let form_1_with_extensions = [&[1], &extended[1..]].concat();
+    assert!(matches!(decode_section(&form_1_with_extensions), Err(BundleCodecError::Trailing { .. })));
+}
+
+#[test]
+fn an_unknown_critical_extension_is_refused_by_name() {
+    let mut section = extended_section();
+    section.extensions[1].critical = true;
+    let error = decode_section(&encode_section(&section).unwrap()).unwrap_err();
+    let expected = format!("the section of 'acme' has the unknown critical extension 300; {UPGRADE_HINT}");
+    assert_eq!(error.to_string(), expected);
 }
 
 #[test]
@@ -252,6 +280,7 @@ proptest! {
         for mut bytes in [
             encode_head(&full_head()).unwrap(),
             encode_section(&full_section()).unwrap(),
+            encode_section(&extended_section()).unwrap(),
             envelope().encode().unwrap(),
         ] {
             let at = index.index(bytes.len());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use super::revocations::RevocationIndex;
-use super::{BundleError, EdgeEntry, Grant, Head, NodeEntry, Section, SectionDigest, TenantIdForm};
+use super::{BundleError, EdgeEntry, Grant, Head, NodeEntry, OWN_CAS, Section, SectionDigest, TenantIdForm};
 use crate::access::identity::KeyId;
 use crate::limits::{
     ADMINISTRATORS_MAX, AGENT_RULES_MAX, BUNDLE_GRACE_SECONDS, EDGES_MAX, GRANTS_MAX, ISSUER_REGIONS_MAX, ISSUERS_MAX,
@@ -94,7 +94,17 @@ impl Bundle {
             }
         }
         let mut tenants = index_sections(&head, &edges, sections)?;
+        let privileged: BTreeSet<_> = superusers.iter().chain(nodes.values().map(|node| &node.tenant)).collect();
+        let has_forbidden_ca =
+            |section: &Section| section.extension(OWN_CAS).is_some() && privileged.contains(&section.tenant);
+        if let Some(entry) = tenants.values().find(|entry| has_forbidden_ca(&entry.section)) {
+            return Err(BundleError::PrivilegedOwnCa(entry.section.tenant.clone()));
+        }
         for (digest, mut section) in earlier {
+            // The old section of a tenant that has become a superuser must not make superusers of its CA's agents.
+            if has_forbidden_ca(&section) {
+                continue;
+            }
             if !section.edges.iter().all(|edge| edges.contains_key(edge)) {
                 Arc::make_mut(&mut section).edges.retain(|edge| edges.contains_key(edge));
             }
@@ -334,6 +344,7 @@ fn index_section(
             return Err(BundleError::RepeatedGrant(tenant.clone(), grant.name.clone()));
         }
     }
+    section.check_extensions()?;
     let issuers = index_issuers(&section)?;
     let revocations = RevocationIndex::build(&section.revocations, || format!("'{tenant}'"))?;
     let edges = edges.into_iter().collect();

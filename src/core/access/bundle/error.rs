@@ -102,6 +102,18 @@ pub enum BundleError {
     /// A grant to the tenant itself.
     #[error("grant '{1}' of tenant '{0}' is to itself")]
     GrantToSelf(TenantId, Label),
+    /// The section's extensions are not strictly ascending.
+    #[error("the extensions of the section of '{0}' are not strictly ascending")]
+    ExtensionOrder(TenantId),
+    /// The section has a critical extension of a later release.
+    #[error("section of '{0}' has the unknown critical extension {1}")]
+    UnknownExtension(TenantId, u16),
+    /// The extension with the tenant's own CAs is not critical, or contains anything but certificates of CAs.
+    #[error("the own CAs of tenant '{0}' are malformed")]
+    OwnCas(TenantId),
+    /// A superuser tenant or the operator has an own CA.
+    #[error("tenant '{0}' is a superuser or the operator, so it cannot have its own CA")]
+    PrivilegedOwnCa(TenantId),
     /// A serial number that no certificate can have, so the revocation would have no effect.
     /// Contains `nodes`, or the tenant in quotes.
     #[error("a revoked serial number of {0} is empty, too long or has leading zeros")]

@@ -8,7 +8,7 @@
 //! - The head lists the digest: the section is unchanged.
 //! - It lists the id with another digest: the section has a successor. Until this arrives, the old one stays in force, for at
 //!   most [`BUNDLE_AWAIT_SECONDS_MAX`].
-//! - It does not list the id: the tenant was removed, and its section ends at once.
+//! - It does not list the id: the tenant was removed, or has other critical extensions now. Its section ends at once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -103,6 +103,32 @@ fn changes_end_with_the_administrators_or_the_tenant() {
 }
 
 #[test]
+fn changes_outlast_a_new_id_whose_head_comes_first() {
+    let mut changes = TenantChanges::default();
+    changes.follow(&bundle(2, &[changed(&administered())]));
+    let mut planned = administered();
+    planned.nonce[LINEAGE_BYTES] ^= 1;
+    let applied = bundle(STEP, &[planned.clone()]);
+    changes.follow(&Bundle::assemble(applied.head().clone(), Vec::<(_, Section)>::new()).unwrap());
+    changes.follow(&applied);
+    let [Restored { section, .. }] = &changes.restored(&applied)[..] else { panic!("one section") };
+    assert_eq!(*section, changed(&planned));
+}
+
+#[test]
+fn unknown_extensions_outlast_changes_of_administrators() {
+    let extensions = vec![Extension { kind: 999, critical: false, bytes: vec![1, 2] }];
+    let planned = Section { extensions: extensions.clone(), ..administered() };
+    assert_eq!(changed(&planned).extensions, extensions);
+
+    let mut changes = TenantChanges::default();
+    changes.follow(&bundle(2, &[changed(&administered())]));
+    let applied = bundle(STEP, &[planned]);
+    changes.follow(&applied);
+    assert_eq!(changes.restored(&applied)[0].section.extensions, extensions);
+}
+
+#[test]
 fn an_older_bundle_is_compared_by_its_contents() {
     let revokes = |revocations: &[Revocation]| Section { revocations: revocations.to_vec(), ..section("acme", &[]) };
     let in_force = bundle(5, &[revokes(&[revoking("alice", 7)])]);

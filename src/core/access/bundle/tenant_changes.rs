@@ -26,10 +26,12 @@ impl TenantChanges {
     /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or have no administrators.
     pub fn follow(&mut self, bundle: &Bundle) {
         if !self.0.is_empty() {
-            let listed: BTreeSet<_> = bundle.head().sections.iter().filter_map(|entry| entry.id).collect();
+            // A section with other critical extensions has another id, and may arrive after its head.
+            let ids = bundle.head().sections.iter().filter_map(|entry| entry.id);
+            let listed: BTreeSet<_> = ids.map(|id| id.lineage()).collect();
             self.0.retain(|tenant, known| match bundle.section(tenant.as_str()) {
                 Some(section) => !section.administrators.agents.is_empty(),
-                None => listed.contains(&known.id()),
+                None => listed.contains(&known.id().lineage()),
             });
         }
         for section in bundle.sections().filter(|section| section.administrators.revision > 0) {

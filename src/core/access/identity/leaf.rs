@@ -267,4 +267,4 @@ fn alternative_names<'c>(certificate: &'c X509Certificate<'_>) -> Result<&'c [Ge
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

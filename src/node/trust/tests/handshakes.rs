@@ -325,3 +325,33 @@ async fn clients_cannot_open_bridges() {
         (Ok(()), Ok(()))
     );
 }
+
+/// Client's choice of a certificate that, like those of Go and Java, withholds it unless the server names its CA or none.
+#[derive(Debug)]
+struct Choosy(Arc<rustls::sign::CertifiedKey>);
+
+impl rustls::client::ResolvesClientCert for Choosy {
+    fn resolve(&self, named_cas: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        named_cas.is_empty().then(|| Arc::clone(&self.0))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn the_request_for_a_certificate_names_no_ca() {
+    let fabric = Fabric::new();
+    let ca = own_ca::new_ca("acme CA");
+    let trust = Arc::new(own_ca::judges(&fabric, &[&ca]).trust);
+    let leaf = issue(&agent("acme", "region-a", "x"), &ca);
+    let key = rustls::sign::CertifiedKey::from_der(leaf.chain.clone(), leaf.key(), &provider()).unwrap();
+    let mut client = client_config(&fabric, None, ALPN_NATIVE);
+    client.client_auth_cert_resolver = Arc::new(Choosy(Arc::new(key)));
+    let client = Arc::new(client);
+    for server in [native_tcp_server_config(&live(&trust)), nats_server_config(&live(&trust))] {
+        let outcome = handshake(&client, &server.unwrap());
+        assert!(outcome.up(), "{:?}", outcome.server_error);
+    }
+}

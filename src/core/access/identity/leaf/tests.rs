@@ -72,6 +72,11 @@ fn certificate(rdns: &[Vec<u8>], extensions: &[Vec<u8>]) -> Vec<u8> {
     certificate_with(&[0, 0x99, 1], &rdns.concat(), extensions)
 }
 
+/// Encodes a certificate of a CA or of a leaf, for the tests of other modules.
+pub(crate) fn some_certificate(is_ca: bool) -> Vec<u8> {
+    certificate(&[text(CN, "x")], &[basic_constraints(is_ca)])
+}
+
 fn name_of(rdns: &[Vec<u8>]) -> Result<LeafName, Deny> {
     leaf_name(&certificate(rdns, &[]))
 }

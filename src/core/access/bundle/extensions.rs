@@ -1,0 +1,114 @@
+//! Extensions of a section, and the first of them: the tenant's own CAs.
+//!
+//! A broker refuses a section with a critical extension that it does not know. It keeps other unknown extensions, also when it signs.
+//!
+//! A broker that refuses a section would use the tenant's old one while it awaits a successor. So a section gets another id when its
+//! set of critical types changes, and the old section ends with the new head. Both ids have the same [`SectionId::lineage`].
+
+use x509_parser::asn1_rs::{Any, FromDer};
+
+use super::{BundleError, Section, SectionId};
+use crate::access::identity::certificate_facts;
+use crate::limits::{EXTENSIONS_MAX, OWN_CAS_MAX};
+
+/// Type of the critical extension with a tenant's own CAs. Its bytes are their certificates in DER, one after the other.
+pub const OWN_CAS: u16 = 1;
+
+/// Types of extensions that this release knows, in ascending order.
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS];
+
+/// Number of bytes at the start of a section's id that do not depend on its critical types.
+pub const LINEAGE_BYTES: usize = 8;
+
+/// Extension of a section.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extension {
+    /// Type. A section has each type at most once.
+    pub kind: u16,
+    /// True if a broker that does not know the type must refuse the section.
+    pub critical: bool,
+    /// Contents. The type defines their meaning.
+    pub bytes: Vec<u8>,
+}
+
+impl Extension {
+    /// Returns the extension with these certificates of CAs, in DER.
+    #[must_use]
+    pub fn own_cas(certificates: &[impl AsRef<[u8]>]) -> Self {
+        let bytes = certificates.iter().flat_map(AsRef::as_ref).copied().collect();
+        Self { kind: OWN_CAS, critical: true, bytes }
+    }
+}
+
+impl SectionId {
+    /// Returns the part of the id that stays when the section's critical types change.
+    #[must_use]
+    pub fn lineage(&self) -> [u8; LINEAGE_BYTES] {
+        self.0.first_chunk().copied().unwrap_or_default()
+    }
+}
+
+impl Section {
+    /// Returns the contents of the extension of this type.
+    #[must_use]
+    pub fn extension(&self, kind: u16) -> Option<&[u8]> {
+        let found = self.extensions.iter().find(|extension| extension.kind == kind)?;
+        Some(&found.bytes)
+    }
+
+    /// Returns the types that a broker must know to use this section, in ascending order.
+    #[must_use]
+    pub fn critical_types(&self) -> Vec<u16> {
+        self.extensions.iter().filter(|extension| extension.critical).map(|extension| extension.kind).collect()
+    }
+
+    /// Returns the first critical type that this release does not know.
+    #[must_use]
+    pub fn unknown_critical_type(&self) -> Option<u16> {
+        self.critical_types().into_iter().find(|kind| !KNOWN_EXTENSIONS.contains(kind))
+    }
+
+    /// Returns the certificates of the tenant's own CAs, in DER. [`Section::issuers`] has their keys and regions.
+    #[must_use]
+    pub fn own_cas(&self) -> Vec<&[u8]> {
+        self.extension(OWN_CAS).and_then(split_der).unwrap_or_default()
+    }
+
+    pub(super) fn check_extensions(&self) -> Result<(), BundleError> {
+        if self.extensions.len() > EXTENSIONS_MAX {
+            return Err(BundleError::TooMany("extensions", self.extensions.len()));
+        }
+        if !self.extensions.is_sorted_by(|a, b| a.kind < b.kind) {
+            return Err(BundleError::ExtensionOrder(self.tenant.clone()));
+        }
+        if let Some(kind) = self.unknown_critical_type() {
+            return Err(BundleError::UnknownExtension(self.tenant.clone(), kind));
+        }
+        self.check_own_cas()
+    }
+
+    fn check_own_cas(&self) -> Result<(), BundleError> {
+        let Some(extension) = self.extensions.iter().find(|extension| extension.kind == OWN_CAS) else { return Ok(()) };
+        let certificates = self.own_cas();
+        if certificates.len() > OWN_CAS_MAX {
+            return Err(BundleError::TooMany("own CAs", certificates.len()));
+        }
+        let is_ca = |der: &&[u8]| certificate_facts(der).is_ok_and(|facts| facts.authority);
+        let is_valid = extension.critical && !certificates.is_empty() && certificates.iter().all(is_ca);
+        if is_valid { Ok(()) } else { Err(BundleError::OwnCas(self.tenant.clone())) }
+    }
+}
+
+/// Splits a row of DER values. Returns `None` if a byte belongs to none of them.
+fn split_der(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut values = Vec::new();
+    while !bytes.is_empty() {
+        let (rest, _) = Any::from_der(bytes).ok()?;
+        values.push(bytes.get(..bytes.len() - rest.len())?);
+        bytes = rest;
+    }
+    Some(values)
+}
+
+#[cfg(test)]
+mod tests;

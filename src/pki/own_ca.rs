@@ -1,0 +1,85 @@
+//! Verification of clients, whose tenant may have its own CAs.
+//!
+//! No root of the fabric certifies such a CA, so [`verify`] refuses all its certificates, as brokers' and as anybody else's. Only
+//! [`verify_client`] knows it. That function reads the leaf's `O=`, and uses the CAs in the section of this one tenant.
+
+use glocal_core::access::bundle::{Bundle, OWN_CAS, Section};
+use glocal_core::access::identity::{KeyId, leaf_name};
+use glocal_core::deny::Deny;
+use glocal_core::time::UnixTime;
+use rustls_pki_types::CertificateDer;
+use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity, spki_for_anchor};
+
+use crate::{Anchor, Roots, Usage, VerifiedChain, sha256, verify};
+
+/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant.
+///
+/// # Errors
+/// Reason why no path leads to either, or why the names in the leaf are not valid.
+pub fn verify_client(
+    roots: &Roots,
+    bundle: &Bundle,
+    chain: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<VerifiedChain, Deny> {
+    verify(roots, chain, Usage::Client, now).or_else(|by_roots| match verify_by_own_ca(bundle, chain, now) {
+        // The other reason may be more exact, such as an expired region CA.
+        Err(Deny::CertUntrusted) => Err(by_roots),
+        by_own_ca => by_own_ca,
+    })
+}
+
+fn verify_by_own_ca(bundle: &Bundle, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<VerifiedChain, Deny> {
+    let claimed = chain.first().and_then(|leaf| leaf_name(leaf).ok()).ok_or(Deny::CertUntrusted)?;
+    let section = bundle.section(claimed.tenant.as_str()).ok_or(Deny::CertUntrusted)?;
+    let own_cas = Roots::own_cas(section).ok_or(Deny::CertUntrusted)?;
+    let anchor = anchor_of(section).ok_or(Deny::CertUntrusted)?;
+    let verified = verify(&own_cas, chain, Usage::Client, now)?;
+    // RFC 5280 section 4.1.2.2 forbids the serial number 0, and a bundle could not revoke it.
+    if verified.leaf.serial.is_empty() {
+        return Err(Deny::CertMalformed);
+    }
+    Ok(VerifiedChain { anchor, ..verified })
+}
+
+fn anchor_of(section: &Section) -> Option<Anchor> {
+    section.extension(OWN_CAS).map(|certificates| Anchor::OwnCas(sha256(certificates)))
+}
+
+impl Roots {
+    /// Returns the own CAs of a section's tenant, or `None` if it has none.
+    #[must_use]
+    pub fn own_cas(section: &Section) -> Option<Self> {
+        let certificates: Vec<_> = section.own_cas().into_iter().map(CertificateDer::from).collect();
+        Self::new(&certificates).ok()
+    }
+
+    /// Returns the key among these that has signed the bytes.
+    #[must_use]
+    pub fn signer_of(&self, bytes: &[u8], signature: &[u8]) -> Option<KeyId> {
+        let signer = self.roots.iter().find(|root| {
+            let spki = spki_for_anchor(&root.anchor);
+            let Ok(key) = RawPublicKeyEntity::try_from(&spki) else { return false };
+            ALL_VERIFICATION_ALGS.iter().any(|algorithm| key.verify_signature(*algorithm, bytes, signature).is_ok())
+        });
+        signer.map(|root| root.key)
+    }
+}
+
+impl VerifiedChain {
+    /// Returns true if the path ends at an own CA of the leaf's tenant.
+    #[must_use]
+    pub const fn is_by_own_ca(&self) -> bool {
+        matches!(self.anchor, Anchor::OwnCas(_))
+    }
+
+    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. Returns false after any change of the own CAs that it used.
+    #[must_use]
+    pub fn holds_for_client(&self, roots: &Roots, bundle: &Bundle, now: UnixTime) -> bool {
+        if !self.is_by_own_ca() {
+            return self.holds(roots, now);
+        }
+        let current = bundle.section(self.leaf.tenant.as_str()).and_then(anchor_of);
+        current == Some(self.anchor) && self.is_valid_at(now)
+    }
+}
