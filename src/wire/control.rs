@@ -31,6 +31,7 @@ pub use interest::{
 pub use bundle::{AllowedApplied, AllowedUpdate, BundleGet, BundleNotice, BundlePart, SectionOffer};
 pub use link::{LinkAgree, LinkDigest, LinkDown, LinkKey, LinkObserver, LinkPropose, LinkUp, PathProbeAck};
 
+use crate::data::LEN_BYTES;
 use crate::frame::CONTROL_HEAD_BYTES;
 use crate::{EncodeError, FrameError};
 
@@ -164,21 +165,32 @@ impl Control {
     /// [`EncodeError`] if a field is out of range or the body is too large. `out` is unchanged then.
     pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
         let kind = self.kind();
+        // The receiver runs the same check, and would treat a bad field as a violation of the protocol.
         ranges::check(self).map_err(|field| EncodeError::BadField { kind, field })?;
         let start = out.len();
-        out.put_slice(&[0, 0, 0, 0, kind, 0, 0, 0]);
-        let encoded = self.write(&mut Writer(out)).map_err(|_| EncodeError::Body);
-        let bytes = out.len() - start - CONTROL_HEAD_BYTES;
-        let len = u32::try_from(bytes + CONTROL_HEAD_BYTES - 4).ok().filter(|_| bytes <= CONTROL_BYTES_MAX);
-        match (encoded, len, out.get_mut(start..start + 4)) {
-            (Ok(()), Some(len), Some(slot)) => {
+        let written = self.write_frame(out);
+        if written.is_err() {
+            // Earlier frames in `out` are still sent, and half a frame behind them would break the stream.
+            out.truncate(start);
+        }
+        written
+    }
+
+    /// Appends head and body. After an error, a part of them is left in `out`.
+    fn write_frame(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
+        // The length is known only after the body is encoded, so it is filled in last.
+        let start = out.len();
+        out.put_slice(&[0, 0, 0, 0, self.kind(), 0, 0, 0]);
+        self.write(&mut Writer(out)).map_err(|_| EncodeError::Body)?;
+
+        let frame_bytes = out.len() - start;
+        let body_bytes = frame_bytes - CONTROL_HEAD_BYTES;
+        match (u32::try_from(frame_bytes - LEN_BYTES), out.get_mut(start..start + LEN_BYTES)) {
+            (Ok(len), Some(slot)) if body_bytes <= CONTROL_BYTES_MAX => {
                 slot.copy_from_slice(&len.to_le_bytes());
                 Ok(())
             }
-            (encoded, ..) => {
-                out.truncate(start);
-                encoded.and(Err(EncodeError::ControlTooLarge(bytes)))
-            }
+            _ => Err(EncodeError::ControlTooLarge(body_bytes)),
         }
     }
 
@@ -203,6 +215,7 @@ impl Control {
             return Err(FrameError::ControlTooLarge { bytes: body.len(), max });
         }
         let Some(control) = Self::read(kind, body, max)? else {
+            // A neighbour of a later release may send kinds that this one does not know.
             return if is_skippable(kind) { Ok(None) } else { Err(FrameError::UnknownKind(kind)) };
         };
         ranges::check(&control).map_err(|field| FrameError::BadField { kind, field })?;
@@ -213,6 +226,7 @@ impl Control {
 /// Decodes one body with the smallest fixed memory limit that covers `limit`. A forged length inside the body fails
 /// before memory is allocated for it.
 fn read_body<T: bincode::Decode<()>>(kind: u8, body: &[u8], limit: usize) -> Result<T, FrameError> {
+    // The limit of bincode is a constant of the type, so each limit needs a call of its own.
     let read = if limit <= CONTROL_BYTES_MAX_BEFORE_HELLO {
         bincode::decode_from_slice(body, config::standard().with_limit::<CONTROL_BYTES_MAX_BEFORE_HELLO>())
     } else {

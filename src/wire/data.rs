@@ -23,10 +23,16 @@ mod template;
 
 pub use template::{DataTemplate, PlainPublish, PlainRelay};
 
+/// Length of the field `len`, with which every frame begins. Its value does not count these bytes.
+pub(crate) const LEN_BYTES: usize = 4;
+/// Length of a sequence number.
+pub(crate) const SEQ_BYTES: usize = 8;
+/// Length of a time to live.
+const TTL_BYTES: usize = 4;
 /// Length of the fixed prefix, including the length field.
 pub const PREFIX_BYTES: usize = 16;
 /// Length of the prefix and both optional numbers.
-pub const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 8 + 4;
+pub const HEAD_BYTES_MAX: usize = PREFIX_BYTES + SEQ_BYTES + TTL_BYTES;
 /// Class byte of a publish in the session's default class.
 pub const CLASS_DEFAULT: u8 = 0xff;
 
@@ -95,9 +101,11 @@ impl Prefix {
     pub(crate) fn read(bytes: &[u8; PREFIX_BYTES]) -> Result<Self, FrameError> {
         let [l0, l1, l2, l3, kind, flags, class, hops, n0, n1, r0, r1, h0, h1, e0, e1] = *bytes;
         let kind = DataKind::from_code(kind).ok_or(FrameError::UnknownKind(kind))?;
+        // A flag adds a field, so the parts after an unknown one could not be found.
         if flags & !(FLAG_SEQ | FLAG_TTL) != 0 {
             return Err(FrameError::UnknownFlags(flags));
         }
+        // Only a publish may leave its class open: the session has a default, and the broker fills it in.
         let class = match Class::from_code(class) {
             None if class != CLASS_DEFAULT || kind != DataKind::Publish => return Err(FrameError::BadClass(class)),
             class => class,
@@ -105,11 +113,13 @@ impl Prefix {
         if hops != 0 && kind != DataKind::Relay {
             return Err(FrameError::BadHops);
         }
-        let frame_bytes = (u32::from_le_bytes([l0, l1, l2, l3]) as usize).saturating_add(4);
+        let frame_bytes = (u32::from_le_bytes([l0, l1, l2, l3]) as usize).saturating_add(LEN_BYTES);
         let name_bytes = part("name", [n0, n1], kind.name_bytes_max())?;
         let reply_bytes = part("reply", [r0, r1], QUALIFIED_BYTES_MAX)?;
         let headers_bytes = part("headers", [h0, h1], HEADERS_BYTES_MAX)?;
         let ext_bytes = part("ext", [e0, e1], EXT_BYTES_MAX)?;
+        // The payload has no length field: it is the rest of the frame. The sum cannot overflow, as each part has 16
+        // bits.
         let before_payload = head_bytes(flags) + ext_bytes + name_bytes + reply_bytes + headers_bytes;
         let payload_bytes = frame_bytes.checked_sub(before_payload).ok_or(FrameError::Truncated)?;
         Ok(Self {
@@ -133,7 +143,9 @@ impl Prefix {
 }
 
 const fn head_bytes(flags: u8) -> usize {
-    PREFIX_BYTES + if flags & FLAG_SEQ == 0 { 0 } else { 8 } + if flags & FLAG_TTL == 0 { 0 } else { 4 }
+    let seq_bytes = if flags & FLAG_SEQ == 0 { 0 } else { SEQ_BYTES };
+    let ttl_bytes = if flags & FLAG_TTL == 0 { 0 } else { TTL_BYTES };
+    PREFIX_BYTES + seq_bytes + ttl_bytes
 }
 
 #[inline]
@@ -189,13 +201,13 @@ impl<'a> DataFrame<'a> {
         let (_, mut rest) = frame.split_first_chunk::<PREFIX_BYTES>().ok_or(FrameError::Truncated)?;
         let mut seq = None;
         if prefix.flags & FLAG_SEQ != 0 {
-            let (number, after) = rest.split_first_chunk::<8>().ok_or(FrameError::Truncated)?;
+            let (number, after) = rest.split_first_chunk::<SEQ_BYTES>().ok_or(FrameError::Truncated)?;
             seq = Some(u64::from_le_bytes(*number));
             rest = after;
         }
         let mut ttl_ms = None;
         if prefix.flags & FLAG_TTL != 0 {
-            let (number, after) = rest.split_first_chunk::<4>().ok_or(FrameError::Truncated)?;
+            let (number, after) = rest.split_first_chunk::<TTL_BYTES>().ok_or(FrameError::Truncated)?;
             ttl_ms = Some(u32::from_le_bytes(*number));
             rest = after;
         }
@@ -327,7 +339,9 @@ impl DataHead {
     }
 
     const fn flags(&self) -> u8 {
-        (if self.seq.is_some() { FLAG_SEQ } else { 0 }) | (if self.ttl_ms.is_some() { FLAG_TTL } else { 0 })
+        let seq = if self.seq.is_some() { FLAG_SEQ } else { 0 };
+        let ttl = if self.ttl_ms.is_some() { FLAG_TTL } else { 0 };
+        seq | ttl
     }
 
     /// Appends prefix, numbers and extensions. Reserves memory for them and for `reserve` more bytes.
@@ -338,6 +352,7 @@ impl DataHead {
         tail: &TailLengths,
         reserve: usize,
     ) -> Result<(), EncodeError> {
+        // All checks come before the first write, so that an error leaves `out` unchanged.
         let class = match self.class {
             Some(class) => class.code(),
             None if self.kind == DataKind::Publish => CLASS_DEFAULT,
@@ -346,6 +361,7 @@ impl DataHead {
         if self.hops != 0 && self.kind != DataKind::Relay {
             return Err(EncodeError::BadHead);
         }
+        // Only debug builds check this, because it would parse the extensions of every frame once more.
         debug_assert!(ExtBlock::parse(self.kind, ext).is_ok(), "extensions that the receiver would refuse");
         let name = length("name", tail.name, self.kind.name_bytes_max())?;
         let reply = length("reply", tail.reply, QUALIFIED_BYTES_MAX)?;
@@ -354,7 +370,7 @@ impl DataHead {
         if tail.payload > MAX_PAYLOAD_BYTES_CEILING as usize {
             return Err(EncodeError::PartTooLong { part: "payload", bytes: tail.payload });
         }
-        let len = u32::try_from(self.frame_bytes(ext.len(), tail) - 4)
+        let len = u32::try_from(self.frame_bytes(ext.len(), tail) - LEN_BYTES)
             .map_err(|_| EncodeError::PartTooLong { part: "payload", bytes: tail.payload })?;
 
         let [l0, l1, l2, l3] = len.to_le_bytes();

@@ -4,16 +4,17 @@
 //! extension appears at most once, and only in its kinds of frames. A client therefore cannot set an origin, a target
 //! or a sender. Unknown types from [`SKIPPABLE_MIN`] on are skipped, lower ones are refused.
 
-use glocal_core::limits::{EXT_BYTES_MAX, NODE_ID_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
+use glocal_core::limits::{NODE_ID_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
 use glocal_core::name::RawName;
-use smallvec::SmallVec;
 
+mod builder;
 mod list;
 
+pub use builder::{ExtBuilder, TargetsBuilder};
 pub use list::{List, U32List, U64List};
 
+use crate::FrameError;
 use crate::data::DataKind;
-use crate::{EncodeError, FrameError};
 
 /// Target brokers. For each target, the queue groups in which it delivers to one member. RELAY only.
 pub const TARGETS: u8 = 1;
@@ -41,13 +42,16 @@ pub const GROUPS_ONLY: u8 = 11;
 /// Lowest type that receivers skip when they do not know it.
 pub const SKIPPABLE_MIN: u8 = 64;
 /// For each target (u64 each, in the order of the targets): the incarnation for which the message is meant, 0 if the
-/// origin does not know it. RELAY only.
+/// origin does not know it. A broker that has restarted thus never accepts copies for its earlier start. RELAY only.
 pub const INCARNATIONS: u8 = 65;
 /// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In RELAY it
 /// marks every answer of a home, and is empty if the answer has no subject of its own.
 pub const SHOWN: u8 = 66;
 
+/// Length of the type and the length before each value.
 const ENTRY_BYTES: usize = 3;
+/// Length of the handle and the number of groups before the groups of each target.
+const TARGET_HEAD_BYTES: usize = 5;
 
 /// Returns the extensions that a frame of `kind` may have, one bit per type.
 const fn allowed(kind: DataKind) -> u16 {
@@ -89,6 +93,8 @@ impl<'a> ExtBlock<'a> {
     fn parse_some(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
         let mut fields = ExtFields::default();
         let allowed = allowed(kind);
+        // One bit for each of the 256 types. Repeats of unknown types are refused too, so that no two releases can read
+        // different values from one frame.
         let mut seen = [0u64; 4];
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -101,6 +107,8 @@ impl<'a> ExtBlock<'a> {
                 }
                 *word |= bit;
             }
+            // `INCARNATIONS` and `SHOWN` are in the skippable range, so that releases without them still accept the
+            // frame.
             if ext == INCARNATIONS && kind == DataKind::Relay {
                 fields.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?);
             }
@@ -113,11 +121,13 @@ impl<'a> ExtBlock<'a> {
             if ext == 0 || ext > GROUPS_ONLY {
                 return Err(FrameError::UnknownExt(ext));
             }
+            // This check keeps a client from naming an origin, a target or a sender.
             if allowed & (1 << ext) == 0 {
                 return Err(FrameError::MisplacedExt(ext));
             }
             fields.set(ext, value)?;
         }
+        // Extensions may come in any order, so lists with an entry per target are compared only at the end.
         let targets = fields.targets.map_or(0, Targets::len);
         for (ext, len) in [(STEPS, fields.steps.map(List::len)), (INCARNATIONS, fields.incarnations.map(List::len))] {
             if len.is_some_and(|len| len != targets) {
@@ -201,6 +211,7 @@ impl<'a> ExtFields<'a> {
 fn shown(kind: DataKind, value: &[u8]) -> Result<&str, FrameError> {
     match (kind, value) {
         (DataKind::Publish, _) => Err(FrameError::MisplacedExt(SHOWN)),
+        // Between brokers the extension marks an answer of a home, even one without a subject.
         (DataKind::Relay, []) => Ok(""),
         _ => RawName::parse(value).map(RawName::as_str).map_err(|_| FrameError::BadExt(SHOWN)),
     }
@@ -245,7 +256,8 @@ impl<'a> Targets<'a> {
             if count > TARGETS_MAX {
                 return Err(FrameError::TooManyTargets);
             }
-            let (&[_, _, _, _, groups], tail) = rest.split_first_chunk::<5>().ok_or(FrameError::BadExt(TARGETS))?;
+            let (&[_, _, _, _, groups], tail) =
+                rest.split_first_chunk::<TARGET_HEAD_BYTES>().ok_or(FrameError::BadExt(TARGETS))?;
             rest = skip_groups(tail, groups).ok_or(FrameError::BadExt(TARGETS))?;
         }
         if count == 0 {
@@ -262,9 +274,10 @@ impl<'a> Targets<'a> {
 
     /// Iterates over the targets in order.
     pub fn iter(self) -> impl Iterator<Item = Target<'a>> + Clone {
+        // `parse` has checked these bytes, so only their end stops the iteration.
         let mut bytes = self.bytes;
         std::iter::from_fn(move || {
-            let (&[a, b, c, d, count], groups) = bytes.split_first_chunk::<5>()?;
+            let (&[a, b, c, d, count], groups) = bytes.split_first_chunk::<TARGET_HEAD_BYTES>()?;
             bytes = (0..count).try_fold(groups, |rest, _| take_group(rest).map(|(_, rest)| rest))?;
             let groups = Groups { bytes: groups.get(..groups.len() - bytes.len())? };
             Some(Target { handle: u32::from_le_bytes([a, b, c, d]), groups })
@@ -319,193 +332,6 @@ impl<'a> Groups<'a> {
             bytes = rest;
             std::str::from_utf8(name).ok()
         })
-    }
-}
-
-/// Encoder of extensions. [`ExtBuilder::clear`] makes it reusable for the next frame. [`ExtBuilder::bytes`] returns the
-/// first error, if any. It does not check if the extensions match the kind of frame: receivers do, and in debug builds
-/// the encoder.
-#[derive(Clone, Debug, Default)]
-pub struct ExtBuilder {
-    bytes: SmallVec<[u8; 128]>,
-    error: Option<EncodeError>,
-}
-
-impl ExtBuilder {
-    /// Makes a builder without extensions.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Removes all extensions and keeps the memory.
-    pub fn clear(&mut self) {
-        self.bytes.clear();
-        self.error = None;
-    }
-
-    /// Returns the encoded extensions.
-    ///
-    /// # Errors
-    /// [`EncodeError::PartTooLong`], [`EncodeError::TooManyTargets`] or [`EncodeError::BadExt`] from an earlier call.
-    pub fn bytes(&self) -> Result<&[u8], EncodeError> {
-        match &self.error {
-            Some(error) => Err(error.clone()),
-            None => Ok(&self.bytes),
-        }
-    }
-
-    /// Adds [`ORIGIN`].
-    pub fn origin(&mut self, handle: u32) -> &mut Self {
-        self.raw(ORIGIN, &handle.to_le_bytes())
-    }
-
-    /// Adds [`INCARNATION`].
-    pub fn incarnation(&mut self, incarnation: u64) -> &mut Self {
-        self.raw(INCARNATION, &incarnation.to_le_bytes())
-    }
-
-    /// Adds [`STEPS`].
-    pub fn steps(&mut self, steps: impl IntoIterator<Item = u32>) -> &mut Self {
-        self.list(STEPS, steps.into_iter().map(u32::to_le_bytes))
-    }
-
-    /// Adds [`INCARNATIONS`].
-    pub fn incarnations(&mut self, incarnations: impl IntoIterator<Item = u64>) -> &mut Self {
-        self.list(INCARNATIONS, incarnations.into_iter().map(u64::to_le_bytes))
-    }
-
-    /// Adds [`SENDER`].
-    pub fn sender(&mut self, handle: u32) -> &mut Self {
-        self.raw(SENDER, &handle.to_le_bytes())
-    }
-
-    /// Adds [`REPLY_TOKEN`].
-    pub fn reply_token(&mut self, token: u64) -> &mut Self {
-        self.raw(REPLY_TOKEN, &token.to_le_bytes())
-    }
-
-    /// Adds [`REDELIVERED`] if `redelivered` is true.
-    pub fn redelivered(&mut self, redelivered: bool) -> &mut Self {
-        if redelivered { self.raw(REDELIVERED, &[1]) } else { self }
-    }
-
-    /// Adds [`GROUPS_ONLY`] if `groups_only` is true.
-    pub fn groups_only(&mut self, groups_only: bool) -> &mut Self {
-        if groups_only { self.raw(GROUPS_ONLY, &[1]) } else { self }
-    }
-
-    /// Adds [`SHOWN`] if there is a subject.
-    #[inline]
-    pub fn shown(&mut self, subject: Option<&str>) -> &mut Self {
-        match subject {
-            Some(subject) => self.raw(SHOWN, subject.as_bytes()),
-            None => self,
-        }
-    }
-
-    /// Adds [`SEAL`].
-    pub fn seal(&mut self, seal: &[u8]) -> &mut Self {
-        self.raw(SEAL, seal)
-    }
-
-    /// Adds [`SUBS`].
-    pub fn subs(&mut self, subs: impl IntoIterator<Item = u32>) -> &mut Self {
-        self.list(SUBS, subs.into_iter().map(u32::to_le_bytes))
-    }
-
-    /// Adds [`SENDER_TEXT`].
-    pub fn sender_text(&mut self, text: &str) -> &mut Self {
-        self.raw(SENDER_TEXT, text.as_bytes())
-    }
-
-    /// Begins [`TARGETS`]. Dropping the returned value ends them.
-    pub fn targets(&mut self) -> TargetsBuilder<'_> {
-        let start = self.begin(TARGETS);
-        TargetsBuilder { ext: self, start, count: 0, groups_at: None }
-    }
-
-    /// Adds one extension of any type.
-    pub fn raw(&mut self, ext: u8, value: &[u8]) -> &mut Self {
-        let start = self.begin(ext);
-        self.bytes.extend_from_slice(value);
-        self.end(start);
-        self
-    }
-
-    fn list<const N: usize>(&mut self, ext: u8, items: impl Iterator<Item = [u8; N]>) -> &mut Self {
-        let start = self.begin(ext);
-        for item in items {
-            self.bytes.extend_from_slice(&item);
-        }
-        self.end(start);
-        self
-    }
-
-    fn begin(&mut self, ext: u8) -> usize {
-        self.bytes.extend_from_slice(&[ext, 0, 0]);
-        self.bytes.len()
-    }
-
-    /// Writes the length of the value that began at `start`.
-    fn end(&mut self, start: usize) {
-        let bytes = self.bytes.len();
-        let len = u16::try_from(bytes - start).ok().filter(|_| bytes <= EXT_BYTES_MAX);
-        match (len, self.bytes.get_mut(start - 2..start)) {
-            (Some(len), Some(slot)) => slot.copy_from_slice(&len.to_le_bytes()),
-            _ => self.fail(EncodeError::PartTooLong { part: "ext", bytes }),
-        }
-    }
-
-    fn fail(&mut self, error: EncodeError) {
-        self.error.get_or_insert(error);
-    }
-}
-
-/// Encoder of the targets in one extension block.
-#[derive(Debug)]
-pub struct TargetsBuilder<'a> {
-    ext: &'a mut ExtBuilder,
-    start: usize,
-    count: usize,
-    groups_at: Option<usize>,
-}
-
-impl TargetsBuilder<'_> {
-    /// Adds a target without queue groups.
-    pub fn target(&mut self, handle: u32) -> &mut Self {
-        self.count += 1;
-        if self.count > TARGETS_MAX {
-            self.ext.fail(EncodeError::TooManyTargets);
-            return self;
-        }
-        self.ext.bytes.extend_from_slice(&handle.to_le_bytes());
-        self.groups_at = Some(self.ext.bytes.len());
-        self.ext.bytes.push(0);
-        self
-    }
-
-    /// Adds a queue group to the last target.
-    pub fn group(&mut self, name: &str) -> &mut Self {
-        let len = u8::try_from(name.len()).ok().filter(|len| (1..=QUEUE_GROUP_BYTES_MAX).contains(&usize::from(*len)));
-        let count = self.groups_at.and_then(|at| self.ext.bytes.get_mut(at)).filter(|count| **count < u8::MAX);
-        if let (Some(len), Some(count)) = (len, count) {
-            *count += 1;
-            self.ext.bytes.push(len);
-            self.ext.bytes.extend_from_slice(name.as_bytes());
-        } else {
-            self.ext.fail(EncodeError::BadExt);
-        }
-        self
-    }
-}
-
-impl Drop for TargetsBuilder<'_> {
-    fn drop(&mut self) {
-        if self.count == 0 {
-            self.ext.fail(EncodeError::BadExt);
-        }
-        self.ext.end(self.start);
     }
 }
 

@@ -8,10 +8,13 @@ use glocal_core::limits::{CONTROL_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
 
 use crate::FrameError;
 use crate::control::is_control_kind;
-use crate::data::{DataFrame, PREFIX_BYTES, Prefix};
+use crate::data::{DataFrame, DataKind, LEN_BYTES, PREFIX_BYTES, Prefix, SEQ_BYTES};
 
 /// Length of a control frame's head: `len u32 · kind u8 · 0[3]`.
 pub const CONTROL_HEAD_BYTES: usize = 8;
+
+/// Lowest kind of a data frame. All lower kinds are control frames.
+const DATA_KIND_MIN: u8 = DataKind::Publish.code();
 
 /// Current limits of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,12 +76,12 @@ pub enum Next<'a> {
 #[inline]
 pub fn next_frame<'a>(buffer: &'a [u8], limits: &FrameLimits) -> Result<Next<'a>, FrameError> {
     match head(buffer, limits)? {
-        Head::Need(bytes) => Ok(Next::Need(bytes)),
-        Head::Control { kind, frame_bytes } => match buffer.get(CONTROL_HEAD_BYTES..frame_bytes) {
+        FrameHead::Need(bytes) => Ok(Next::Need(bytes)),
+        FrameHead::Control { kind, frame_bytes } => match buffer.get(CONTROL_HEAD_BYTES..frame_bytes) {
             Some(body) => Ok(Next::Control { kind, body, frame_bytes }),
             None => Ok(Next::Need(frame_bytes)),
         },
-        Head::Data(prefix) => match buffer.get(..prefix.frame_bytes) {
+        FrameHead::Data(prefix) => match buffer.get(..prefix.frame_bytes) {
             Some(bytes) => {
                 Ok(Next::Data { frame: DataFrame::from_parts(&prefix, bytes)?, frame_bytes: prefix.frame_bytes })
             }
@@ -94,19 +97,20 @@ pub fn next_frame<'a>(buffer: &'a [u8], limits: &FrameLimits) -> Result<Next<'a>
 /// [`FrameError`] as soon as the received bytes show it.
 pub fn peek(buffer: &[u8], limits: &FrameLimits) -> Result<usize, FrameError> {
     Ok(match head(buffer, limits)? {
-        Head::Need(bytes) => bytes,
-        Head::Control { frame_bytes, .. } => frame_bytes,
-        Head::Data(prefix) => prefix.frame_bytes,
+        FrameHead::Need(bytes) => bytes,
+        FrameHead::Control { frame_bytes, .. } => frame_bytes,
+        FrameHead::Data(prefix) => prefix.frame_bytes,
     })
 }
 
 /// Returns true if a complete frame is a data frame, false if it is a control frame.
 #[must_use]
 pub fn is_data(frame: &[u8]) -> bool {
-    frame.get(4).is_some_and(|kind| *kind >= 0x40)
+    frame.get(LEN_BYTES).is_some_and(|kind| *kind >= DATA_KIND_MIN)
 }
 
-enum Head {
+/// Result of reading the start of a frame.
+enum FrameHead {
     Need(usize),
     Control { kind: u8, frame_bytes: usize },
     Data(Prefix),
@@ -114,11 +118,12 @@ enum Head {
 
 /// Reads and checks the head of a frame.
 #[inline]
-fn head(buffer: &[u8], limits: &FrameLimits) -> Result<Head, FrameError> {
+fn head(buffer: &[u8], limits: &FrameLimits) -> Result<FrameHead, FrameError> {
+    // No frame is shorter than the head of a control frame, and both kinds begin with the length and the kind.
     let Some(&[l0, l1, l2, l3, kind, z0, z1, z2]) = buffer.first_chunk::<CONTROL_HEAD_BYTES>() else {
-        return Ok(Head::Need(CONTROL_HEAD_BYTES));
+        return Ok(FrameHead::Need(CONTROL_HEAD_BYTES));
     };
-    if kind >= 0x40 {
+    if kind >= DATA_KIND_MIN {
         return data_head(buffer, kind, limits);
     }
     if !is_control_kind(kind) {
@@ -127,31 +132,35 @@ fn head(buffer: &[u8], limits: &FrameLimits) -> Result<Head, FrameError> {
     if (z0 | z1 | z2) != 0 {
         return Err(FrameError::Reserved);
     }
-    let frame_bytes = (u32::from_le_bytes([l0, l1, l2, l3]) as usize).saturating_add(4);
+    let frame_bytes = (u32::from_le_bytes([l0, l1, l2, l3]) as usize).saturating_add(LEN_BYTES);
     let bytes = frame_bytes.checked_sub(CONTROL_HEAD_BYTES).ok_or(FrameError::Truncated)?;
+    // The announced size is refused at once, so that no caller buffers the body first.
     if bytes > limits.control_bytes_max {
         return Err(FrameError::ControlTooLarge { bytes, max: limits.control_bytes_max });
     }
-    Ok(Head::Control { kind, frame_bytes })
+    Ok(FrameHead::Control { kind, frame_bytes })
 }
 
 #[inline]
-fn data_head(buffer: &[u8], kind: u8, limits: &FrameLimits) -> Result<Head, FrameError> {
+fn data_head(buffer: &[u8], kind: u8, limits: &FrameLimits) -> Result<FrameHead, FrameError> {
+    // The kind is enough for this refusal, so it does not wait for the rest of the prefix.
     let Some(max) = limits.payload_bytes_max else {
-        return Err(crate::data::DataKind::from_code(kind)
-            .map_or(FrameError::UnknownKind(kind), |_| FrameError::UnexpectedData));
+        return Err(match DataKind::from_code(kind) {
+            Some(_) => FrameError::UnexpectedData,
+            None => FrameError::UnknownKind(kind),
+        });
     };
     let Some(bytes) = buffer.first_chunk::<PREFIX_BYTES>() else {
-        return Ok(Head::Need(PREFIX_BYTES));
+        return Ok(FrameHead::Need(PREFIX_BYTES));
     };
     let prefix = Prefix::read(bytes)?;
     if prefix.payload_bytes <= max {
-        return Ok(Head::Data(prefix));
+        return Ok(FrameHead::Data(prefix));
     }
     // The error contains the sequence number of the publish, so wait until it has arrived.
     let seq = buffer.get(PREFIX_BYTES..).and_then(|rest| rest.first_chunk()).map(|seq| u64::from_le_bytes(*seq));
     if prefix.has_seq() && seq.is_none() {
-        return Ok(Head::Need(PREFIX_BYTES + 8));
+        return Ok(FrameHead::Need(PREFIX_BYTES + SEQ_BYTES));
     }
     Err(FrameError::PayloadTooLarge {
         bytes: prefix.payload_bytes,

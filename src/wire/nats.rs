@@ -31,7 +31,7 @@ pub use info::ServerInfo;
 pub use line::PlainPub;
 pub use refusal::Refusal;
 
-use line::{Stop, Tokens};
+use line::{Tokens, Undecoded};
 
 /// Current limits of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ pub enum Next<T> {
 }
 
 /// An operation with its length, or the reason that there is none yet.
-type Decoded<T> = Result<(T, usize), Stop>;
+type Decoded<T> = Result<(T, usize), Undecoded>;
 
 impl<T> Next<T> {
     /// Inlined like all code before it, so that a publish is decoded without copies of its result.
@@ -134,8 +134,8 @@ impl<T> Next<T> {
     fn new(decoded: Decoded<T>) -> Result<Self, NatsError> {
         match decoded {
             Ok((op, bytes)) => Ok(Self::Op { op, bytes }),
-            Err(Stop::Need(bytes)) => Ok(Self::Need(bytes)),
-            Err(Stop::Refused(error)) => Err(error),
+            Err(Undecoded::Need(bytes)) => Ok(Self::Need(bytes)),
+            Err(Undecoded::Refused(error)) => Err(error),
         }
     }
 }
@@ -186,6 +186,8 @@ fn publish_name(buffer: &[u8]) -> Option<(Name, usize)> {
     const PUB: u32 = u32::from_le_bytes(*b"pub ") & 0x00ff_ffff;
     const HPUB: u32 = u32::from_le_bytes(*b"hpub");
     let &[a, b, c, d] = buffer.first_chunk::<4>()?;
+    // Setting this bit turns ASCII letters to lower case. It would also turn a zero into a space, so blanks are tested
+    // in the original bytes.
     let folded = u32::from_le_bytes([a, b, c, d]) | LOWER;
     if folded & 0x00ff_ffff == PUB && line::is_blank(d) {
         return Some((Name::Pub, 3));
@@ -200,7 +202,8 @@ fn any_op<'a>(buffer: &'a [u8], limits: &NatsLimits) -> Decoded<Op<'a>> {
         if limits.payload_bytes_max.is_none() {
             return Err(NatsError::BeforeConnect.into());
         }
-        if !line::is_blank(*buffer.get(name_bytes).ok_or(Stop::Need(name_bytes + 1))?) {
+        // `line::name` compares only the start, so `PUBLISH` would pass as `PUB`.
+        if !line::is_blank(*buffer.get(name_bytes).ok_or(Undecoded::Need(name_bytes + 1))?) {
             return Err(NatsError::UnknownOperation.into());
         }
     }
@@ -235,6 +238,7 @@ fn publish<'a>(name: Name, buffer: &'a [u8], tokens: &Tokens<'a>, line_bytes: us
         _ => return Err(NatsError::BadArguments(text).into()),
     };
     let (headers, payload, bytes) = line::message(text, buffer, line_bytes, [header_size, Some(size)], max)?;
+    // The flag spares the usual publish a second pass over its subjects.
     if tokens.has_control {
         checked("subject", subject, true, bytes)?;
         checked("reply subject", reply, true, bytes)?;
@@ -252,6 +256,7 @@ fn subscribe<'a>(tokens: &Tokens<'a>, bytes: usize) -> Result<Op<'a>, NatsError>
         [subject, queue, sid] => (subject, queue, sid),
         _ => return Err(NatsError::BadArguments("SUB")),
     };
+    // The id is repeated in each MSG, where a control character could end the line.
     if line::has_control(sid) {
         return Err(NatsError::BadArguments("SUB"));
     }
@@ -276,6 +281,7 @@ fn checked(part: &'static str, text: &[u8], publish: bool, skip_bytes: usize) ->
     }
     Ok(())
 }
+
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]

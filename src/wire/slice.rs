@@ -16,8 +16,10 @@ use crate::{EncodeError, FrameError};
 
 /// Length of a slice's header.
 pub const SLICE_HEADER_BYTES: usize = 12;
+/// Length of the class and the tenant's length, with which an open header begins.
+const OPEN_FIXED_BYTES: usize = 2;
 /// Maximum length of an open header.
-pub const OPEN_HEADER_BYTES_MAX: usize = 2 + LABEL_BYTES_MAX;
+pub const OPEN_HEADER_BYTES_MAX: usize = OPEN_FIXED_BYTES + LABEL_BYTES_MAX;
 
 const FLAG_OPEN: u8 = 1;
 const FLAG_RESET: u8 = 2;
@@ -115,7 +117,8 @@ impl SliceHeader {
     fn has_good_length(&self) -> bool {
         let shortest = match self.kind {
             SliceKind::Data => 1,
-            SliceKind::Open | SliceKind::OpenGranted => 3,
+            // A tenant id has at least one byte.
+            SliceKind::Open | SliceKind::OpenGranted => OPEN_FIXED_BYTES + 1,
             SliceKind::Reset => return self.len == 0,
             SliceKind::Probe => return self.len as usize == PROBE_BYTES,
         };
@@ -145,7 +148,7 @@ impl<'a> OpenHeader<'a> {
     /// # Errors
     /// [`FrameError::Truncated`], [`FrameError::BadClass`] or [`FrameError::BadLaneTenant`].
     pub fn decode(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), FrameError> {
-        let (&[class, len], rest) = bytes.split_first_chunk::<2>().ok_or(FrameError::Truncated)?;
+        let (&[class, len], rest) = bytes.split_first_chunk::<OPEN_FIXED_BYTES>().ok_or(FrameError::Truncated)?;
         let (tenant, rest) = rest.split_at_checked(usize::from(len)).ok_or(FrameError::Truncated)?;
         let class = Class::from_code(class).ok_or(FrameError::BadClass(class))?;
         let tenant = tenant_form(tenant).ok_or(FrameError::BadLaneTenant)?;
@@ -154,7 +157,7 @@ impl<'a> OpenHeader<'a> {
 
     /// Returns the length of the encoded open header.
     pub const fn encoded_bytes(&self) -> usize {
-        2 + self.tenant.len()
+        OPEN_FIXED_BYTES + self.tenant.len()
     }
 
     /// Appends the open header.
@@ -162,8 +165,8 @@ impl<'a> OpenHeader<'a> {
     /// # Errors
     /// [`EncodeError::BadSlice`] for a malformed tenant id.
     pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
-        let len = tenant_form(self.tenant.as_bytes()).and_then(|tenant| u8::try_from(tenant.len()).ok());
-        let len = len.ok_or(EncodeError::BadSlice)?;
+        let tenant = tenant_form(self.tenant.as_bytes()).ok_or(EncodeError::BadSlice)?;
+        let len = u8::try_from(tenant.len()).map_err(|_| EncodeError::BadSlice)?;
         out.extend_from_slice(&[self.class.code(), len]);
         out.extend_from_slice(self.tenant.as_bytes());
         Ok(())
@@ -266,6 +269,7 @@ impl SliceReader {
                     let Some(open_bytes) = self.fill_open(chunk, len)? else { return Ok(None) };
                     self.filled = 0;
                     self.state = State::after(lane, len - open_bytes);
+                    // The event borrows its tenant from the scratch space, which only the next call overwrites.
                     let bytes = self.scratch.get(..open_bytes).ok_or(FrameError::Truncated)?;
                     let (OpenHeader { class, tenant }, _) = OpenHeader::decode(bytes)?;
                     return Ok(Some(SliceEvent::Open { lane, class, tenant, is_granted }));
@@ -280,6 +284,7 @@ impl SliceReader {
                     if chunk.is_empty() {
                         return Ok(None);
                     }
+                    // Data is passed on as it arrives. Waiting for the whole slice would need a copy.
                     let bytes = chunk.split_to(left.min(chunk.len()));
                     self.state = State::after(lane, left - bytes.len());
                     return Ok(Some(SliceEvent::Data { lane, bytes }));
@@ -295,13 +300,17 @@ impl SliceReader {
 
     /// Collects `N` bytes in the scratch space.
     fn fill<const N: usize>(&mut self, chunk: &mut Bytes) -> Option<[u8; N]> {
-        self.fill_to(N, chunk).then(|| self.scratch.first_chunk::<N>().copied()).flatten()
+        if !self.fill_to(N, chunk) {
+            return None;
+        }
+        self.scratch.first_chunk::<N>().copied()
     }
 
     /// Collects a whole open header in the scratch space. Returns its length.
     fn fill_open(&mut self, chunk: &mut Bytes, slice_bytes: usize) -> Result<Option<usize>, FrameError> {
-        let Some([_, tenant_bytes]) = self.fill::<2>(chunk) else { return Ok(None) };
-        let open_bytes = 2 + usize::from(tenant_bytes);
+        let Some([_, tenant_bytes]) = self.fill::<OPEN_FIXED_BYTES>(chunk) else { return Ok(None) };
+        let open_bytes = OPEN_FIXED_BYTES + usize::from(tenant_bytes);
+        // The length is the peer's, so it must fit the scratch space and the slice before more bytes are collected.
         if open_bytes > OPEN_HEADER_BYTES_MAX {
             return Err(FrameError::BadLaneTenant);
         }
@@ -313,6 +322,7 @@ impl SliceReader {
 
     /// Moves bytes from the chunk until the scratch space has `wanted` bytes. Returns true if it has.
     fn fill_to(&mut self, wanted: usize, chunk: &mut Bytes) -> bool {
+        // More than `wanted` may be there: `fill_open` asks for its first bytes again with each chunk.
         let missing = wanted.saturating_sub(self.filled).min(chunk.len());
         if let Some(slot) = self.scratch.get_mut(self.filled..self.filled + missing) {
             chunk.copy_to_slice(slot);
@@ -360,6 +370,7 @@ impl LaneBuffer {
             }
         }
         loop {
+            // `peek` asks for the head first and then for the whole frame, so no byte of the next frame is copied.
             match peek(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
                 0 => return Ok(Some(std::mem::take(&mut self.partial).freeze())),
                 _ if chunk.is_empty() => return Ok(None),
@@ -375,6 +386,7 @@ impl LaneBuffer {
 
     /// Discards an incomplete frame after a reset. Returns its length.
     pub fn discard(&mut self) -> usize {
+        // `clear` would keep the memory, which is no longer counted after this call.
         std::mem::take(&mut self.partial).len()
     }
 }

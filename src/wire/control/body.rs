@@ -9,6 +9,7 @@ pub fn clip(bytes: &[u8], bytes_max: usize) -> String {
     // Three more bytes, so that a character across the limit is decoded completely and then removed.
     let head = bytes.get(..bytes_max.saturating_add(3)).unwrap_or(bytes);
     let mut text = String::from_utf8_lossy(head).into_owned();
+    // Each replacement character has three bytes, so the text may be much longer than its input.
     while text.len() > bytes_max {
         text.pop();
     }
@@ -196,7 +197,7 @@ pub struct AllowedSet {
 /// Notice that the sender knows the effective set and opens lanes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ready {
-    /// Number of tenants with a full list of interest to follow.
+    /// Number of tenants with a full list of interest to follow. With it, "in sync" needs no guess about time.
     pub tenants: u32,
 }
 

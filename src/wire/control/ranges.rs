@@ -40,6 +40,7 @@ pub(super) fn check(control: &Control) -> Checked {
             at_most("role", body.role.len(), ROLE_BYTES_MAX)?;
             identity(&body.tenant, &body.region, &body.agent, &body.uid)?;
             max_payload(body.max_payload)?;
+            // Clients append a token to the prefix, so it must end with a dot.
             ensure("inbox", body.inbox.len() <= INBOX_PREFIX_BYTES_MAX && body.inbox.ends_with('.'))
         }
         Control::Subscribe(body) => {
@@ -83,6 +84,7 @@ fn check_bridge(control: &Control) -> Checked {
         Control::AnnounceBroker(AnnounceBroker { node, .. }) | Control::LinkObserver(LinkObserver { node, .. }) => {
             at_most("node", node.len(), NODE_ID_BYTES_MAX)
         }
+        // The inner frame is checked by its target. Brokers on the path do not decode it.
         Control::Routed(body) => at_most("body", body.body.len(), ROUTED_BYTES_MAX),
         Control::TenantAttach(TenantAttach { edge, .. })
         | Control::LinkUp(LinkUp { edge, .. })
@@ -97,12 +99,14 @@ fn check_bridge(control: &Control) -> Checked {
             at_most("chain", body.chain.iter().map(Vec::len).sum(), 3 * CERTIFICATE_BYTES_MAX)?;
             at_most("signature", body.signature.len(), LEAF_SIGNATURE_BYTES_MAX)
         }
+        // A digest is either the root alone or complete, because buckets are compared by position.
         Control::LinkDigest(body) => ensure("buckets", body.buckets.is_empty() || body.buckets.len() == BUCKETS),
         Control::SectionOffer(SectionOffer { digests }) | Control::BundleGet(BundleGet { digests }) => {
             at_most("digests", digests.len(), BUNDLE_DIGESTS_MAX)
         }
         Control::BundlePart(body) => {
-            let [total, offset] = [body.total, body.offset].map(|n| usize::try_from(n).unwrap_or(usize::MAX));
+            let total = usize::try_from(body.total).unwrap_or(usize::MAX);
+            let offset = usize::try_from(body.offset).unwrap_or(usize::MAX);
             at_most("total", total, BUNDLE_TRANSFER_BYTES_MAX)?;
             at_most("bytes", body.bytes.len(), BUNDLE_PART_BYTES_MAX)?;
             at_most("bytes", offset.saturating_add(body.bytes.len()), total)
@@ -114,23 +118,21 @@ fn check_bridge(control: &Control) -> Checked {
 /// Checks fields of bodies about delivery and interest.
 fn check_lane(control: &Control) -> Checked {
     match control {
-        Control::Delivered(Delivered { class, .. }) | Control::Overflowed(Overflowed { class, .. }) => {
-            reliable(*class, true)
-        }
+        Control::Delivered(Delivered { class, .. }) | Control::Overflowed(Overflowed { class, .. }) => reliable(*class),
         Control::LossQuery(LossQuery { class, .. }) | Control::LossReport(LossReport { class, .. }) => {
-            reliable(*class, false)
+            unacknowledged(*class)
         }
         Control::Unserved(body) => {
-            reliable(body.class, false)?;
+            unacknowledged(body.class)?;
             at_most("groups", body.groups.len(), UNSERVED_GROUPS_MAX)?;
             at_most("groups", body.groups.iter().map(String::len).max().unwrap_or(0), QUEUE_GROUP_BYTES_MAX)
         }
         Control::Unsendable(body) => {
-            reliable(body.class, true)?;
+            reliable(body.class)?;
             at_most("target", body.target.len(), NODE_ID_BYTES_MAX)
         }
         Control::Memberless(body) => {
-            reliable(body.class, true)?;
+            reliable(body.class)?;
             ensure("group", (1..=QUEUE_GROUP_BYTES_MAX).contains(&body.group.len()))
         }
         Control::Undelivered(body) => {
@@ -140,11 +142,12 @@ fn check_lane(control: &Control) -> Checked {
         Control::InterestPull(body) => ensure("stream", body.stream > 0),
         Control::InterestUpdate(body) => {
             ensure("start", body.start <= 2)?;
-            body.changes.iter().try_for_each(|change| {
+            for change in &body.changes {
                 at_most("filter", change.filter.len(), RAW_BYTES_MAX)?;
                 ensure("classes", ClassSet::from_bits(change.classes).is_some())?;
-                at_most("queue", length(&change.queue), QUEUE_GROUP_BYTES_MAX)
-            })
+                at_most("queue", length(&change.queue), QUEUE_GROUP_BYTES_MAX)?;
+            }
+            Ok(())
         }
         _ => Ok(()),
     }
@@ -170,6 +173,10 @@ fn reason(code: &str, text: &str) -> Checked {
     at_most("text", text.len(), TEXT_BYTES_MAX)
 }
 
-fn reliable(class: u8, expected: bool) -> Checked {
-    ensure("class", Class::from_code(class).is_some_and(|class| class.is_reliable() == expected))
+fn reliable(class: u8) -> Checked {
+    ensure("class", Class::from_code(class).is_some_and(Class::is_reliable))
+}
+
+fn unacknowledged(class: u8) -> Checked {
+    ensure("class", Class::from_code(class).is_some_and(|class| !class.is_reliable()))
 }

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use glocal_core::name::Class;
 
-use super::{DataHead, DataKind, FLAG_SEQ, FLAG_TTL, PREFIX_BYTES, Prefix, TailLengths};
+use super::{DataHead, DataKind, FLAG_SEQ, FLAG_TTL, LEN_BYTES, PREFIX_BYTES, Prefix, SEQ_BYTES, TailLengths};
 use crate::EncodeError;
 use crate::frame::FrameLimits;
 
@@ -42,17 +42,18 @@ impl DataTemplate {
         let bytes = self.head.len() + headers.len() + payload.len();
         debug_assert!(u16::try_from(headers.len()).is_ok() && u32::try_from(bytes).is_ok(), "checked on receipt");
         #[expect(clippy::cast_possible_truncation, reason = "within its limit, see above")]
-        let len = (bytes - 4) as u32;
+        let len = (bytes - LEN_BYTES) as u32;
         #[expect(clippy::cast_possible_truncation, reason = "within its limit, see above")]
         let headers_len = headers.len() as u16;
         out.reserve(bytes);
         out.extend_from_slice(&self.head);
+        // The template was encoded without headers and payload, so the copy gets its lengths and its number now.
         let head = out.get_mut(start..).unwrap_or_default();
         if let Some((prefix, rest)) = head.split_first_chunk_mut::<PREFIX_BYTES>() {
-            prefix[..4].copy_from_slice(&len.to_le_bytes());
+            prefix[..LEN_BYTES].copy_from_slice(&len.to_le_bytes());
             prefix[HEADERS_LEN_AT..HEADERS_LEN_AT + 2].copy_from_slice(&headers_len.to_le_bytes());
             if prefix[FLAGS_AT] & FLAG_SEQ != 0
-                && let Some(number) = rest.first_chunk_mut::<8>()
+                && let Some(number) = rest.first_chunk_mut::<SEQ_BYTES>()
             {
                 *number = seq.to_le_bytes();
             }
@@ -96,10 +97,11 @@ impl<'a> PlainRelay<'a> {
         }
         let Prefix { frame_bytes, payload_bytes, headers_bytes, name_bytes, ext_bytes, .. } =
             Prefix::read(prefix).ok().filter(|prefix| limits.has_room_for(prefix.payload_bytes))?;
-        let (seq, rest) = rest.split_first_chunk::<8>()?;
+        let (seq, rest) = rest.split_first_chunk::<SEQ_BYTES>()?;
         let (middle, rest) = rest.split_at_checked(ext_bytes + name_bytes)?;
         let (headers, rest) = rest.split_at_checked(headers_bytes)?;
         let payload = rest.get(..payload_bytes)?;
+        // The lengths of the frame and of its headers are left out, because they vary between messages of one sender and name.
         let fixed = u64::from_le_bytes([kind, class, hops, n0, n1, e0, e1, 0]);
         Some(Self { fixed, middle, seq: u64::from_le_bytes(*seq), headers, payload, frame_bytes })
     }
@@ -127,6 +129,7 @@ impl<'a> PlainPublish<'a> {
     pub fn split(bytes: &'a [u8], limits: &FrameLimits) -> Option<Self> {
         let (prefix, rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
         let [_, _, _, _, _, flags, _, _, _, _, r0, r1, _, _, e0, e1] = *prefix;
+        // These bytes are tested first, so that other frames do not pay twice for the checks of the prefix.
         if flags | r0 | r1 | e0 | e1 != 0 {
             return None;
         }
@@ -158,40 +161,40 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn a_template_writes_the_same_bytes_as_the_encoder(
-                (seq, hops, relay) in (1..u64::MAX, 1..9u8, any::<bool>()),
-                name in "[a-z.]{1,40}",
-                headers in prop::collection::vec(any::<u8>(), 0..300),
-                payload in prop::collection::vec(any::<u8>(), 0..900),
-            ) {
-                let mut ext = ExtBuilder::new();
-                let head = if relay {
-                    ext = relay_ext();
-                    DataHead { hops, seq: Some(0), ..DataHead::new(DataKind::Relay, Some(Class::Live)) }
-                } else {
-                    ext.subs([7]).sender_text("r/a");
-                    DataHead::new(DataKind::Deliver, Some(Class::Tele))
-                };
-                let template = DataTemplate::new(head, ext.bytes().unwrap(), name.as_bytes()).unwrap();
-    let mut written = BytesMut::new();
-    let mut encoded = BytesMut::new();
-                let bytes = template.write_into(&mut written, seq, &headers, &payload);
-                let head = DataHead { seq: head.seq.map(|_| seq), ..head };
-                head.encode_into(&mut encoded, ext.bytes().unwrap(), name.as_bytes(), b"", &headers, &payload).unwrap();
-                prop_assert_eq!(&written, &encoded);
-                prop_assert_eq!(bytes, written.len());
-                let split = PlainRelay::split(&written, &LIMITS);
-                prop_assert_eq!(split.is_some(), relay);
-                if let Some(split) = split {
-                    let frame = DataFrame::decode(&written).unwrap();
-                    prop_assert_eq!((split.seq, split.frame_bytes), (seq, written.len()));
-                    prop_assert_eq!((split.headers, split.payload), (frame.headers, frame.payload));
-                    prop_assert_eq!(split.middle, [frame.ext.bytes(), frame.name].concat());
-                    prop_assert!((0..written.len()).all(|len| PlainRelay::split(&written[..len], &LIMITS).is_none()));
-                }
+        #[test]
+        fn a_template_writes_the_same_bytes_as_the_encoder(
+            (seq, hops, relay) in (1..u64::MAX, 1..9u8, any::<bool>()),
+            name in "[a-z.]{1,40}",
+            headers in prop::collection::vec(any::<u8>(), 0..300),
+            payload in prop::collection::vec(any::<u8>(), 0..900),
+        ) {
+            let mut ext = ExtBuilder::new();
+            let head = if relay {
+                ext = relay_ext();
+                DataHead { hops, seq: Some(0), ..DataHead::new(DataKind::Relay, Some(Class::Live)) }
+            } else {
+                ext.subs([7]).sender_text("r/a");
+                DataHead::new(DataKind::Deliver, Some(Class::Tele))
+            };
+            let template = DataTemplate::new(head, ext.bytes().unwrap(), name.as_bytes()).unwrap();
+            let mut written = BytesMut::new();
+            let mut encoded = BytesMut::new();
+            let bytes = template.write_into(&mut written, seq, &headers, &payload);
+            let head = DataHead { seq: head.seq.map(|_| seq), ..head };
+            head.encode_into(&mut encoded, ext.bytes().unwrap(), name.as_bytes(), b"", &headers, &payload).unwrap();
+            prop_assert_eq!(&written, &encoded);
+            prop_assert_eq!(bytes, written.len());
+            let split = PlainRelay::split(&written, &LIMITS);
+            prop_assert_eq!(split.is_some(), relay);
+            if let Some(split) = split {
+                let frame = DataFrame::decode(&written).unwrap();
+                prop_assert_eq!((split.seq, split.frame_bytes), (seq, written.len()));
+                prop_assert_eq!((split.headers, split.payload), (frame.headers, frame.payload));
+                prop_assert_eq!(split.middle, [frame.ext.bytes(), frame.name].concat());
+                prop_assert!((0..written.len()).all(|len| PlainRelay::split(&written[..len], &LIMITS).is_none()));
             }
         }
+    }
 
     #[test]
     fn publishes_are_split_if_they_are_plain() {

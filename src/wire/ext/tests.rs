@@ -1,6 +1,8 @@
+use glocal_core::limits::EXT_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::*;
+use crate::EncodeError;
 
 fn entry(ext: u8, value: &[u8]) -> Vec<u8> {
     let len = u16::try_from(value.len()).unwrap().to_le_bytes();

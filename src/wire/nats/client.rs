@@ -85,23 +85,31 @@ fn server_op<'a>(buffer: &'a [u8], limits: &ClientLimits) -> Decoded<ServerOp<'a
         Name::Err => ServerOp::Err(unquoted(line::trim(arguments))),
         Name::Ping => ServerOp::Ping,
         Name::Pong => ServerOp::Pong,
-        Name::Msg | Name::Hmsg => {
-            let (subject, sid, reply, header_size, size) = match (name, Tokens::split(arguments).as_slice()) {
-                (Name::Msg, &[subject, sid, size]) => (subject, sid, &b""[..], None, size),
-                (Name::Msg, &[subject, sid, reply, size]) => (subject, sid, reply, None, size),
-                (Name::Hmsg, &[subject, sid, header_size, size]) => (subject, sid, &b""[..], Some(header_size), size),
-                (Name::Hmsg, &[subject, sid, reply, header_size, size]) => {
-                    (subject, sid, reply, Some(header_size), size)
-                }
-                _ => return Err(NatsError::BadArguments("MSG").into()),
-            };
-            let sizes = [header_size, Some(size)];
-            let max = limits.payload_bytes_max;
-            let (headers, payload, bytes) = line::message("MSG", buffer, bytes, sizes, max)?;
-            return Ok((ServerOp::Msg { subject, sid, reply, headers, payload }, bytes));
-        }
+        Name::Msg | Name::Hmsg => return message(name, buffer, &Tokens::split(arguments), bytes, limits),
     };
     Ok((op, bytes))
+}
+
+/// Decodes a MSG or HMSG with a complete line.
+#[inline]
+fn message<'a>(
+    name: Name,
+    buffer: &'a [u8],
+    tokens: &Tokens<'a>,
+    line_bytes: usize,
+    limits: &ClientLimits,
+) -> Decoded<ServerOp<'a>> {
+    // Only the number of arguments tells if there is a reply subject.
+    let (subject, sid, reply, header_size, size) = match (name, tokens.as_slice()) {
+        (Name::Msg, &[subject, sid, size]) => (subject, sid, &b""[..], None, size),
+        (Name::Msg, &[subject, sid, reply, size]) => (subject, sid, reply, None, size),
+        (Name::Hmsg, &[subject, sid, header_size, size]) => (subject, sid, &b""[..], Some(header_size), size),
+        (Name::Hmsg, &[subject, sid, reply, header_size, size]) => (subject, sid, reply, Some(header_size), size),
+        _ => return Err(NatsError::BadArguments("MSG").into()),
+    };
+    let sizes = [header_size, Some(size)];
+    let (headers, payload, bytes) = line::message("MSG", buffer, line_bytes, sizes, limits.payload_bytes_max)?;
+    Ok((ServerOp::Msg { subject, sid, reply, headers, payload }, bytes))
 }
 
 fn unquoted(text: &[u8]) -> &[u8] {
@@ -159,6 +167,7 @@ fn publish_into(
     }
     let headers = headers.unwrap_or_default();
     out.extend_from_slice(b" ");
+    // The last size counts the headers, too.
     decimal_into(out, headers.len() + payload.len());
     for part in [b"\r\n", headers, payload, b"\r\n"] {
         out.extend_from_slice(part);
@@ -169,7 +178,10 @@ fn publish_into(
 /// Appends a name and its arguments. Only a reply subject and a queue group may be empty; they are left out then.
 fn arguments_into(out: &mut BytesMut, name: &[u8], parts: &[(&'static str, &[u8])]) -> Result<(), NatsEncodeError> {
     let is_given = |(part, text): &&(&str, &[u8])| !text.is_empty() || matches!(*part, "subject" | "sid");
-    parts.iter().filter(is_given).try_for_each(|(part, text)| argument(part, text))?;
+    // All arguments are checked before the first write, so that an error leaves `out` unchanged.
+    for (part, text) in parts.iter().filter(is_given) {
+        argument(part, text)?;
+    }
     out.extend_from_slice(name);
     for (_, text) in parts.iter().filter(is_given) {
         out.extend_from_slice(b" ");

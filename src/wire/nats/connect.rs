@@ -63,11 +63,13 @@ impl ConnectOptions {
     /// # Errors
     /// [`NatsError::BadConnect`], [`NatsError::ClientProtocol`] or [`NatsError::NoRespondersWithoutHeaders`].
     pub fn parse(json: &[u8]) -> Result<Self, NatsError> {
-        let Read { mut options, protocol } = serde_json::from_slice(json).map_err(|_| NatsError::BadConnect)?;
+        // The error of serde is dropped, because it can quote the input, and a CONNECT may hold a password.
+        let Unchecked { mut options, protocol } = serde_json::from_slice(json).map_err(|_| NatsError::BadConnect)?;
         options.protocol = match u8::try_from(protocol) {
             Ok(known) if protocol <= PROTOCOL => known,
             _ => return Err(NatsError::ClientProtocol(protocol)),
         };
+        // The notice is a status in a header block, which such a client could not read.
         if options.no_responders && !options.headers {
             return Err(NatsError::NoRespondersWithoutHeaders);
         }
@@ -76,27 +78,27 @@ impl ConnectOptions {
 }
 
 /// Decoded options before the check of the protocol version.
-struct Read {
+struct Unchecked {
     options: ConnectOptions,
     protocol: i64,
 }
 
-impl<'de> Deserialize<'de> for Read {
+impl<'de> Deserialize<'de> for Unchecked {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Reader)
+        deserializer.deserialize_map(OptionsVisitor)
     }
 }
 
-struct Reader;
+struct OptionsVisitor;
 
-impl<'de> Visitor<'de> for Reader {
-    type Value = Read;
+impl<'de> Visitor<'de> for OptionsVisitor {
+    type Value = Unchecked;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Read, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Unchecked, A::Error> {
         let mut options = ConnectOptions::default();
         let mut protocol = 0;
         while let Some(key) = map.next_key::<String>()? {
@@ -116,7 +118,7 @@ impl<'de> Visitor<'de> for Reader {
                 }
             }
         }
-        Ok(Read { options, protocol })
+        Ok(Unchecked { options, protocol })
     }
 }
 

@@ -66,6 +66,7 @@ impl MsgTemplate {
     /// the payload's size, CR LF, the payload and CR LF.
     #[inline]
     pub fn write_tail_into(&self, out: &mut BytesMut, tail: &[u8]) -> usize {
+        // Without its first letter, the line of HMSG is that of MSG.
         let line = self.line.get(1..).unwrap_or_default();
         out.reserve(line.len() + tail.len());
         out.extend_from_slice(line);
@@ -200,6 +201,7 @@ fn size_into(out: &mut BytesMut, number: usize) {
 #[inline]
 fn digits_of(mut number: usize, digits: &mut [u8]) -> usize {
     let mut begin = digits.len();
+    // The test comes after the first digit, so that zero is written as `0`.
     for slot in digits.iter_mut().rev() {
         #[expect(clippy::cast_possible_truncation, reason = "a digit is below ten")]
         let digit = (number % 10) as u8;

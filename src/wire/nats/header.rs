@@ -10,7 +10,8 @@ pub const CLASS_HEADER: &[u8] = b"Glocal-Class";
 /// first, and is directly followed by a colon. Spaces before the value are removed, those after it are kept.
 #[must_use]
 pub fn header_value<'a>(block: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    let mut rest = after_line(block)?.1;
+    // The first line has the version and the status, and is no header.
+    let (_, mut rest) = after_line(block)?;
     while !rest.is_empty() {
         let (line, after) = after_line(rest).unwrap_or((rest, &[]));
         if let Some(mut value) = line.strip_prefix(name).and_then(|line| line.strip_prefix(b":")) {
@@ -32,6 +33,7 @@ fn after_line(block: &[u8]) -> Option<(&[u8], &[u8])> {
         if let Some(after) = block.get(end..).and_then(|rest| rest.strip_prefix(b"\r\n")) {
             return block.get(..end).map(|line| (line, after));
         }
+        // A CR without LF is part of the line.
         from = end + 1;
     }
 }

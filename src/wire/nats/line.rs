@@ -17,21 +17,21 @@ pub(super) fn has_control(argument: &[u8]) -> bool {
     argument.iter().any(|byte| *byte < b' ')
 }
 
-/// Reason to stop before the end of an operation.
-pub(super) enum Stop {
+/// Reason why the buffer yields no operation.
+pub(super) enum Undecoded {
     /// The buffer must have at least this many bytes.
     Need(usize),
     Refused(NatsError),
 }
 
-impl From<NatsError> for Stop {
+impl From<NatsError> for Undecoded {
     fn from(error: NatsError) -> Self {
         Self::Refused(error)
     }
 }
 
 /// Returns the value and length of the name at the start of the buffer, in any case.
-pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, usize), Stop> {
+pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, usize), Undecoded> {
     let mut incomplete = false;
     for (name, value) in names {
         let arrived = buffer.get(..name.len()).unwrap_or(buffer);
@@ -42,21 +42,25 @@ pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, u
             incomplete = true;
         }
     }
-    Err(if incomplete { Stop::Need(buffer.len() + 1) } else { NatsError::UnknownOperation.into() })
+    // Bytes that begin no name are refused at once, without waiting for the end of their line.
+    Err(if incomplete { Undecoded::Need(buffer.len() + 1) } else { NatsError::UnknownOperation.into() })
 }
 
 /// Returns the arguments in the buffer's first line, and the length of the line with its end: LF or CR LF.
-pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8], usize), Stop> {
+pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8], usize), Undecoded> {
+    // The search ends where the longest line and its CR LF would end, so a line without an end is not buffered for
+    // ever.
     let longest = name_bytes.saturating_add(max).saturating_add(2);
     let window = buffer.get(..longest).unwrap_or(buffer);
     let Some(end) = window.iter().position(|byte| *byte == b'\n') else {
         if window.len() >= longest {
             return Err(NatsError::ControlLineTooLong { max }.into());
         }
-        return Err(Stop::Need(buffer.len() + 1));
+        return Err(Undecoded::Need(buffer.len() + 1));
     };
     let arguments = window.get(name_bytes..end).unwrap_or_default();
     let arguments = arguments.strip_suffix(b"\r").unwrap_or(arguments);
+    // A line that ends with LF alone fits the window with one byte too many.
     if arguments.len() > max {
         return Err(NatsError::ControlLineTooLong { max }.into());
     }
@@ -104,11 +108,12 @@ impl<'a> Tokens<'a> {
 pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tokens<'_>, usize)> {
     let mut all = Tokens { tokens: [&[]; ARGUMENTS], count: 0, has_control: false };
     let mut rest = buffer.get(name_bytes..)?;
-    let end = loop {
+    let (after, end_bytes) = loop {
         match rest.split_first()? {
             (b' ' | b'\t', after) => rest = after,
             (b'\n', after) => break (after, 1),
             (b'\r', after) => break (after.strip_prefix(b"\n")?, 2),
+            // The general path decides which error a control character causes.
             (0..=b' ', _) => return None,
             _ => {
                 let (token, after) = rest.split_at_checked(token_bytes(rest))?;
@@ -120,7 +125,6 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
             }
         }
     };
-    let (after, end_bytes) = end;
     let line_bytes = buffer.len() - after.len();
     (line_bytes <= name_bytes + max + end_bytes).then_some((all, line_bytes))
 }
@@ -159,6 +163,7 @@ impl<'a> PlainPub<'a> {
             size = size * 10 + usize::from(digit - b'0');
             digits += 1;
             rest = after;
+            // This limit also keeps `size` from overflowing.
             if digits > USUAL_DIGITS {
                 return None;
             }
@@ -167,6 +172,7 @@ impl<'a> PlainPub<'a> {
         let rest = rest.strip_prefix(b"\r\n")?;
         let is_usual = digits > 0 && !subject.is_empty() && subject.len() + USUAL_DIGITS + 2 <= line_max;
         let tail = tail.get(..tail.len() - rest.len())?;
+        // Subscribers get `tail` unchanged, and their size must be written as the encoder writes it.
         let has_zeros = digits > 1 && tail.first() == Some(&b'0');
         (is_usual && size <= payload_max && !has_zeros).then_some(Self {
             subject,
@@ -233,19 +239,21 @@ pub(super) fn message<'a>(
     line_bytes: usize,
     sizes: [Option<&[u8]>; 2],
     max: usize,
-) -> Result<(&'a [u8], &'a [u8], usize), Stop> {
+) -> Result<(&'a [u8], &'a [u8], usize), Undecoded> {
     let [header_bytes, total] = sizes.map(|digits| digits.map_or(Some(0), size));
     let (header_bytes, total) = header_bytes.zip(total).ok_or(NatsError::BadSize(name))?;
     if header_bytes > total {
         return Err(NatsError::HeadersTooLong { bytes: header_bytes, total }.into());
     }
+    // The announced size is refused before the payload is awaited, so that it is never buffered.
     if total > max {
         return Err(NatsError::PayloadTooLarge { bytes: total, max }.into());
     }
     let end = line_bytes.saturating_add(total);
     match buffer.get(end..) {
         Some([b'\r', b'\n', ..]) => {}
-        None | Some([] | [b'\r']) => return Err(Stop::Need(end.saturating_add(2))),
+        None | Some([] | [b'\r']) => return Err(Undecoded::Need(end.saturating_add(2))),
+        // The size was wrong, so the start of the next operation is unknown.
         Some(_) => return Err(NatsError::PayloadNotTerminated.into()),
     }
     let message = buffer.get(line_bytes..end).unwrap_or_default();

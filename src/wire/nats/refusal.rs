@@ -80,24 +80,20 @@ impl Refusal<'_> {
     pub fn encode_into(&self, out: &mut BytesMut) {
         out.extend_from_slice(b"-ERR '");
         out.extend_from_slice(self.text().as_bytes());
-        let (queue, reason) = match self {
+        match self {
             Self::Publish { subject, reason } => {
                 quoted_into(out, subject);
-                (&b""[..], *reason)
+                reason_into(out, reason);
             }
             Self::Subscription { subject, queue, reason } => {
                 quoted_into(out, subject);
-                (*queue, *reason)
+                if !queue.is_empty() {
+                    out.extend_from_slice(b" using queue ");
+                    quoted_into(out, queue);
+                }
+                reason_into(out, reason);
             }
-            _ => (&b""[..], ""),
-        };
-        if !queue.is_empty() {
-            out.extend_from_slice(b" using queue ");
-            quoted_into(out, queue);
-        }
-        if !reason.is_empty() {
-            out.extend_from_slice(b": ");
-            escaped_into(out, reason.as_bytes(), TEXT_BYTES_MAX, b'\'');
+            _ => {}
         }
         out.extend_from_slice(b"'\r\n");
     }
@@ -130,6 +126,13 @@ impl Refusal<'_> {
     }
 }
 
+fn reason_into(out: &mut BytesMut, reason: &str) {
+    if !reason.is_empty() {
+        out.extend_from_slice(b": ");
+        escaped_into(out, reason.as_bytes(), TEXT_BYTES_MAX, b'\'');
+    }
+}
+
 fn quoted_into(out: &mut BytesMut, name: &[u8]) {
     out.extend_from_slice(b"\"");
     escaped_into(out, name, QUALIFIED_BYTES_MAX, b'"');
@@ -139,6 +142,7 @@ fn quoted_into(out: &mut BytesMut, name: &[u8]) {
 /// Appends at most `max` bytes of `text`. The quote and the backslash get a backslash. Control characters and invalid
 /// UTF-8 become `\x` and two digits.
 fn escaped_into(out: &mut BytesMut, text: &[u8], max: usize, quote: u8) {
+    // A character that the cut splits is invalid UTF-8, and is escaped below.
     let cut = text.get(..max).unwrap_or(text);
     for chunk in cut.utf8_chunks() {
         for byte in chunk.valid().bytes() {
@@ -148,7 +152,9 @@ fn escaped_into(out: &mut BytesMut, text: &[u8], max: usize, quote: u8) {
                 _ => out.extend_from_slice(&[byte]),
             }
         }
-        chunk.invalid().iter().for_each(|byte| hex_into(out, *byte));
+        for byte in chunk.invalid() {
+            hex_into(out, *byte);
+        }
     }
 }
 
