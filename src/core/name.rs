@@ -75,6 +75,7 @@ pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
     if bytes.len() > crate::limits::RAW_BYTES_MAX {
         return Err(NameError::TooLong);
     }
+    // Starting after an imagined dot makes a leading dot an empty token.
     let mut previous = b'.';
     let mut tokens = 1usize;
     let mut ascii = true;
@@ -98,6 +99,7 @@ pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
         return Err(NameError::TooManyTokens);
     }
     let text = std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter)?;
+    // The loop has judged all of ASCII. Only other names pay for decoding their characters.
     if !ascii && text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(NameError::BadCharacter);
     }
@@ -107,6 +109,7 @@ pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
 /// Returns the text after the first token `T`, or `None` if the first token is another one.
 pub(crate) fn qualified_rest(bytes: &[u8]) -> Option<&[u8]> {
     match bytes {
+        // A lone `T` counts as qualified and incomplete, so that no raw name has this first token.
         [b'T'] => Some(&[]),
         [b'T', b'.', rest @ ..] => Some(rest),
         _ => None,

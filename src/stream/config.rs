@@ -20,6 +20,9 @@ use serde_json::Value;
 
 use crate::error::ApiError;
 
+/// Value of a limit in a configuration that means "none".
+const UNLIMITED: i64 = -1;
+
 /// Reads a JSON object. Unknown keys and nulls are ignored, and an empty body is an empty object.
 ///
 /// # Errors
@@ -68,7 +71,9 @@ pub(crate) fn literal(text: &str) -> Option<RawName<'_>> {
 
 /// Parses subjects of a configuration, none of which may overlap another one.
 fn parse_filters(texts: &[String], overlap: impl Fn() -> ApiError) -> Result<Vec<RawFilter>, ApiError> {
-    if texts.len() > CONFIG_FILTERS_MAX || texts.iter().any(|text| text.split('.').count() > STREAM_FILTER_TOKENS_MAX) {
+    // Each filter is compared with all others, so their number and length are limited first.
+    let is_too_deep = |text: &String| text.split('.').count() > STREAM_FILTER_TOKENS_MAX;
+    if texts.len() > CONFIG_FILTERS_MAX || texts.iter().any(is_too_deep) {
         return Err(ApiError::stream_config(format!(
             "a configuration has at most {CONFIG_FILTERS_MAX} subjects, with at most {STREAM_FILTER_TOKENS_MAX} tokens each"
         )));

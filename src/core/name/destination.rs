@@ -170,7 +170,7 @@ impl<'a> RawName<'a> {
         class == Class::Ctrl && self.tokens().next() == Some(ADVISORY_TOKEN)
     }
 
-    /// The region and agent of an agent inbox `inbox.<region>.<agent>[.…]`; `None` for any other name.
+    /// Returns the region and agent of an inbox `inbox.<region>.<agent>[.…]`, and `None` for any other name.
     pub(crate) fn inbox_owner(self) -> Option<(&'a str, &'a str)> {
         inbox_owner(self.0)
     }
@@ -188,8 +188,12 @@ pub(crate) fn flat_inbox(raw: &str) -> Option<String> {
 /// Returns the two tokens after `inbox`.
 pub(super) fn inbox_owner(text: &str) -> Option<(&str, &str)> {
     let mut tokens = text.split('.');
-    (tokens.next() == Some(INBOX_TOKEN)).then_some(())?;
-    Some((tokens.next()?, tokens.next()?))
+    if tokens.next() != Some(INBOX_TOKEN) {
+        return None;
+    }
+    let region = tokens.next()?;
+    let agent = tokens.next()?;
+    Some((region, agent))
 }
 
 /// Raw name that owns its text. It can be borrowed as a [`RawName`] without being parsed again.
@@ -252,15 +256,16 @@ impl<'a> Destination<'a> {
     }
 
     fn parse_rest(rest: &'a [u8]) -> Result<Self, NameError> {
+        // In ActiveMQ a comma joins destinations, so a name that begins with one tenant could go on to another.
         if rest.contains(&b',') && !off(Guard::Composite) {
             return Err(NameError::Composite);
         }
         let mut parts = rest.splitn(3, |b| *b == b'.');
-        let (tenant, class, raw) = match (parts.next(), parts.next(), parts.next()) {
-            (Some(tenant), Some(class), Some(raw)) => (tenant, class, raw),
-            _ => return Err(NameError::Incomplete),
+        let (Some(tenant), Some(class), Some(raw)) = (parts.next(), parts.next(), parts.next()) else {
+            return Err(NameError::Incomplete);
         };
         let tenant = std::str::from_utf8(tenant).map_err(|_| NameError::BadTenant)?;
+        // The id is only checked and stays borrowed, because a `TenantId` would allocate.
         TenantId::check_namespace(tenant)?;
         let class = std::str::from_utf8(class).ok().and_then(Class::from_name).ok_or(NameError::UnknownClass)?;
         Ok(Self { tenant, class, raw: RawName::parse(raw)?, qualified: true })

@@ -59,6 +59,7 @@ impl RawFilter {
     /// Returns true if this filter matches every name that `other` matches.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
+        // A `>` of the other filter may stand for several tokens, so a `*` does not cover it.
         self.fits(other.tokens(), |token| token != ">")
     }
 
@@ -69,6 +70,7 @@ impl RawFilter {
         let mut others = other.tokens();
         loop {
             match (mine.next(), others.next()) {
+                // A `>` needs at least one token, so `a.>` and `a` do not overlap.
                 (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
                 (Some(mine), Some(other)) if mine == "*" || other == "*" || mine == other => {}
                 _ => return false,
@@ -134,25 +136,14 @@ impl Filter {
         }
         let mut parts = rest.splitn(3, |b| *b == b'.');
         let (tenant, class, raw) = match (parts.next(), parts.next(), parts.next()) {
+            // An early `>` stands for all later parts: `T.>` is `T.*.*.>`, and `T.acme.>` is `T.acme.*.>`.
             (Some(b">"), None, None) => (&b"*"[..], &b"*"[..], &b">"[..]),
             (Some(tenant), Some(b">"), None) => (tenant, &b"*"[..], &b">"[..]),
             (Some(tenant), Some(class), Some(raw)) => (tenant, class, raw),
             _ => return Err(NameError::Incomplete),
         };
-        let tenant = match tenant {
-            b"*" => TenantPattern::Any,
-            id => TenantPattern::One(TenantId::parse_namespace(
-                std::str::from_utf8(id).map_err(|_| NameError::BadTenant)?,
-            )?),
-        };
-        let classes = match class {
-            b"*" => ClassSet::ALL,
-            name => std::str::from_utf8(name)
-                .ok()
-                .and_then(Class::from_name)
-                .map(ClassSet::one)
-                .ok_or(NameError::UnknownClass)?,
-        };
+        let tenant = parse_tenant(tenant)?;
+        let classes = parse_classes(class)?;
         Ok(Self { tenant, classes, raw: RawFilter::parse(raw)?, form: NameForm::Qualified })
     }
 
@@ -183,12 +174,29 @@ impl Filter {
     }
 }
 
+fn parse_tenant(token: &[u8]) -> Result<TenantPattern, NameError> {
+    if token == b"*" {
+        return Ok(TenantPattern::Any);
+    }
+    let id = std::str::from_utf8(token).map_err(|_| NameError::BadTenant)?;
+    TenantId::parse_namespace(id).map(TenantPattern::One)
+}
+
+fn parse_classes(token: &[u8]) -> Result<ClassSet, NameError> {
+    if token == b"*" {
+        return Ok(ClassSet::ALL);
+    }
+    let name = std::str::from_utf8(token).map_err(|_| NameError::UnknownClass)?;
+    Class::from_name(name).map(ClassSet::one).ok_or(NameError::UnknownClass)
+}
+
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.tenant {
             TenantPattern::One(id) => write!(f, "T.{id}.")?,
             TenantPattern::Any => f.write_str("T.*.")?,
         }
+        // The syntax has only one class or all of them.
         let mut classes = Class::ALL.into_iter().filter(|c| self.classes.contains(*c));
         match (classes.next(), classes.next()) {
             (Some(class), None) => write!(f, "{class}.{}", self.raw),

@@ -12,7 +12,9 @@ use crate::limits::HOST_BYTES_MAX;
 pub fn check_host(text: &str) -> Result<&str, NameError> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
-    let is_name = (1..=HOST_BYTES_MAX).contains(&text.len()) && text.bytes().all(good) && !text.starts_with('-');
+    let has_good_length = (1..=HOST_BYTES_MAX).contains(&text.len());
+    // An IPv4 address passes as a name. Names are tested with their brackets, which only IPv6 may have.
+    let is_name = has_good_length && text.bytes().all(good) && !text.starts_with('-');
     if is_name || bare.parse::<core::net::Ipv6Addr>().is_ok() { Ok(bare) } else { Err(NameError::BadHost) }
 }
 
@@ -39,11 +41,16 @@ impl HostPort {
     /// Same as [`Self::new`].
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let (host, port) = text.rsplit_once(':').ok_or(NameError::BadPort)?;
+        // Without brackets, the port could be the last group of an IPv6 address.
         if host.contains(':') && !host.starts_with('[') {
             return Err(NameError::BadHost);
         }
-        let port = port.parse().ok().filter(|_| port.bytes().all(|b| b.is_ascii_digit()));
-        Self::new(host, port.ok_or(NameError::BadPort)?)
+        // `parse` alone would accept a plus sign.
+        if !port.bytes().all(|b| b.is_ascii_digit()) {
+            return Err(NameError::BadPort);
+        }
+        let port = port.parse().map_err(|_| NameError::BadPort)?;
+        Self::new(host, port)
     }
 
     /// Returns a DNS name, an IPv4 address, or an IPv6 address without brackets.

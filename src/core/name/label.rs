@@ -128,6 +128,7 @@ impl NodeId {
 
 impl Ord for NodeId {
     fn cmp(&self, other: &Self) -> Ordering {
+        // A derived order would put `a/c` before `a-b/c`, but in the text `-` comes before `/`.
         fn text(id: &NodeId) -> impl Iterator<Item = u8> + '_ {
             id.region.as_str().bytes().chain(*b"/").chain(id.agent.as_str().bytes())
         }

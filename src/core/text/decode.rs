@@ -40,29 +40,35 @@ impl DecodeError {
 /// # Errors
 /// [`DecodeError`] for other encodings, and for binary or damaged files.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
+    // This test comes first, because the mark of little-endian UTF-32 begins with that of UTF-16.
     if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
         return Err(DecodeError::Utf32);
     }
     let decoded = match ByteOrder::of_mark(bytes).or_else(|| ByteOrder::guess(bytes)) {
-        Some(order) => {
-            let text = order.decode(bytes).map_err(|valid| DecodeError::Utf16(last_line(&plain_lines(&valid))))?;
-            if ends_with_utf8_settings(bytes) {
-                return Err(DecodeError::Utf16(last_line(&plain_lines(&text))));
-            }
-            Decoded { text, has_latin1: false }
-        }
+        Some(order) => utf16(order, bytes)?,
         None => utf8_or_latin1(bytes),
     };
     let text = plain_lines(&decoded.text);
+    // Any bytes are valid Latin-1, so only a zero gives a binary file away.
     if let Some((before, _)) = text.split_once('\0') {
         return Err(DecodeError::Zero(last_line(before)));
     }
     Ok(Decoded { text, ..decoded })
 }
 
+fn utf16(order: ByteOrder, bytes: &[u8]) -> Result<Decoded, DecodeError> {
+    let error_after = |valid: &str| DecodeError::Utf16(last_line(&plain_lines(valid)));
+    let text = order.decode(bytes).map_err(|valid| error_after(&valid))?;
+    if ends_with_utf8_settings(bytes) {
+        return Err(error_after(&text));
+    }
+    Ok(Decoded { text, has_latin1: false })
+}
+
 /// Returns true if settings in UTF-8 were appended to a file in UTF-16. They would be read as Chinese characters, and vanish if
 /// the last line is a comment.
 fn ends_with_utf8_settings(bytes: &[u8]) -> bool {
+    // Each ASCII character in UTF-16 has a zero byte, and text in UTF-8 has none.
     let tail = bytes.rsplit(|byte| *byte == 0).next().unwrap_or_default();
     std::str::from_utf8(tail).is_ok_and(|tail| tail.contains('\n') && tail.contains('='))
 }
@@ -127,10 +133,12 @@ impl ByteOrder {
 fn utf8_or_latin1(bytes: &[u8]) -> Decoded {
     let mut decoded = Decoded { text: String::with_capacity(bytes.len()), has_latin1: false };
     for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
+        // The mark goes first: in a line that is read as Latin-1, it would become three letters.
         let line = line.strip_prefix(UTF8_MARK).unwrap_or(line);
         if let Ok(line) = std::str::from_utf8(line) {
             decoded.text.push_str(line);
         } else {
+            // The bytes of Latin-1 are the first 256 code points.
             decoded.text.extend(line.iter().copied().map(char::from));
             decoded.has_latin1 = true;
         }

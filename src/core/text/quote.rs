@@ -45,6 +45,7 @@ fn escape(bytes: &[u8], kept: &[char]) -> String {
 pub fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
+        // Valid JSON has lower characters only as white space between values, where an escape is not allowed.
         if c >= ' ' && is_unprintable(c) {
             let _ = write!(text, "\\u{:04x}", u32::from(c));
         } else {
@@ -69,6 +70,7 @@ pub fn shell_word(bytes: impl AsRef<[u8]>) -> String {
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             if c == '\'' {
+                // Nothing can be escaped inside single quotes, so they are closed and opened again.
                 word.push_str(r"'\''");
             } else if c != '\n' && is_unprintable(c) {
                 push_printf(&mut word, c.encode_utf8(&mut [0; 4]).as_bytes());
@@ -88,6 +90,7 @@ pub fn shell_word(bytes: impl AsRef<[u8]>) -> String {
 fn push_printf(word: &mut String, bytes: &[u8]) {
     word.push_str("'\"$(printf '");
     for byte in bytes {
+        // POSIX gives `printf` octal escapes only.
         let _ = write!(word, "\\{byte:03o}");
     }
     word.push_str("')\"'");

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server};
-use super::{Retention, StreamConfig, invalid_json, is_default, is_name, literal, parse_filters};
+use super::{Retention, StreamConfig, UNLIMITED, invalid_json, is_default, is_name, literal, parse_filters};
 use crate::clock;
 use crate::error::ApiError;
 
@@ -181,6 +181,7 @@ impl ConsumerConfig {
             self.inactive_threshold = limits.inactive_threshold.unwrap_or(0);
         }
         self.fill()?;
+        // The checks see the defaults too, because those are stored like any other value.
         self.check_limits(stream)?;
         self.check(stream)?;
         Ok(self)
@@ -189,6 +190,7 @@ impl ConsumerConfig {
     fn fill(&mut self) -> Result<(), ApiError> {
         const ACK_WAIT_NS: u64 = 30_000_000_000;
         const EPHEMERAL_NS: u64 = 5_000_000_000;
+        // With a backoff, `ack_wait` only reports the length of the first lease.
         if let Some(first) = self.backoff.first() {
             self.ack_wait = *first;
         }
@@ -197,7 +199,7 @@ impl ConsumerConfig {
             self.ack_wait = ACK_WAIT_NS;
         }
         if self.max_deliver <= 0 {
-            self.max_deliver = -1;
+            self.max_deliver = UNLIMITED;
         }
         if self.max_waiting <= 0 {
             self.max_waiting = PULLS_WAITING_DEFAULT;
@@ -217,15 +219,18 @@ impl ConsumerConfig {
             self.max_ack_pending_per_subject = text.parse().map_err(|_| reason())?;
         }
         self.max_ack_pending_per_subject = self.max_ack_pending_per_subject.max(0);
+        // Nobody comes back for a consumer that is not durable, so it must end by itself.
         if self.durable_name.is_empty() && self.inactive_threshold == 0 {
             self.inactive_threshold = EPHEMERAL_NS;
         }
+        // A client that sends back an answer must get an equal configuration.
         self.metadata.retain(|key, _| !is_from_server(key));
         Ok(())
     }
 
     fn check(&self, stream: &StreamConfig) -> Result<(), ApiError> {
-        if !self.backoff.is_empty() && self.max_deliver != -1 && self.max_deliver < count(self.backoff.len()) {
+        let is_limited = self.max_deliver != UNLIMITED;
+        if is_limited && self.max_deliver < count(self.backoff.len()) {
             return Err(ApiError::backoff_too_long());
         }
         let refuse = |reason: &str| Err(ApiError::consumer_config(reason));
@@ -245,6 +250,7 @@ impl ConsumerConfig {
         {
             return refuse("'pause_until' is not a time in RFC 3339");
         }
+        // Only its own acknowledgement removes a job, so a consumer must neither skip jobs nor answer them in bulk.
         if stream.retention == Retention::WorkQueue {
             if self.ack_policy != AckPolicy::Explicit {
                 return Err(ApiError::queue_needs_acks());
@@ -304,6 +310,7 @@ impl ConsumerConfig {
             return Err(ApiError::two_filters());
         }
         let texts = match self.filter_subject.as_str() {
+            // `>` matches the whole stream, as no filter does.
             "" | ">" => self.filter_subjects.clone(),
             one => vec![one.to_owned()],
         };
@@ -330,6 +337,7 @@ impl ConsumerConfig {
 
     /// Returns the length of the lease after `deliveries` deliveries, in nanoseconds.
     pub(crate) fn lease_ns(&self, deliveries: u32) -> u64 {
+        // The last entry of the backoff holds for all later deliveries.
         let index = (deliveries.saturating_sub(1) as usize).min(self.backoff.len().saturating_sub(1));
         self.backoff.get(index).copied().unwrap_or(self.ack_wait)
     }
@@ -355,8 +363,8 @@ impl ConsumerConfig {
     /// Returns true if only the latest delivery of a message can acknowledge it. Order by subject needs that: a late
     /// acknowledgement would release the next message while another worker still has this one.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.per_subject().is_some()
-            || self.metadata.get(FENCED).is_some_and(|value| !["false", "0"].contains(&value.as_str()))
+        let is_on = |value: &String| !["false", "0"].contains(&value.as_str());
+        self.per_subject().is_some() || self.metadata.get(FENCED).is_some_and(is_on)
     }
 
     /// Returns true if the consumer is deleted when it is not used.

@@ -32,10 +32,20 @@ pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) ->
 
 /// Returns the used settings that the configuration `T` does not have.
 pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Vec<String> {
+    // A setting is known if it survives reading and writing, so no list of keys has to be kept.
     let known = T::deserialize(settings).and_then(serde_json::to_value).unwrap_or_default();
-    let is_empty = |value: &Value| value.as_object().is_some_and(Map::is_empty);
-    let unknown = settings.iter().filter(|(key, value)| is_used(value) && !is_empty(value) && known.get(key).is_none());
-    unknown.take(UNKNOWN_SETTINGS_MAX).map(|(key, _)| key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect()).collect()
+    let mut unknown = Vec::new();
+    for (key, value) in settings {
+        if unknown.len() == UNKNOWN_SETTINGS_MAX {
+            break;
+        }
+        let is_empty = value.as_object().is_some_and(Map::is_empty);
+        if is_used(value) && !is_empty && known.get(key).is_none() {
+            // The names go back in the answer, so their number and length are limited.
+            unknown.push(key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect());
+        }
+    }
+    unknown
 }
 
 /// Adds names to the metadata of the configuration in the information about a stream or consumer.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server};
-use super::{is_default, is_name, parse_filters, read_json};
+use super::{UNLIMITED, is_default, is_name, parse_filters, read_json};
 use crate::error::ApiError;
 
 /// Rule by which a stream deletes messages.
@@ -160,6 +160,7 @@ impl StreamConfig {
     /// # Errors
     /// The first setting that cannot be used.
     pub(crate) fn read(body: &[u8]) -> Result<(Self, Vec<RawFilter>), ApiError> {
+        // The body is read twice, because the typed configuration drops the keys that it does not know.
         let settings: Map<String, Value> = read_json(body)?;
         if let Some(key) = first_used(&settings, &UNSUPPORTED) {
             return Err(ApiError::stream_config(format!("the setting '{key}' is not supported")));
@@ -178,9 +179,10 @@ impl StreamConfig {
             &mut self.max_msgs_per_subject,
             &mut self.max_msg_size,
         ];
+        // Clients write "no limit" as 0 or as a negative number. One form keeps equal configurations equal.
         for limit in limits {
             if *limit <= 0 {
-                *limit = -1;
+                *limit = UNLIMITED;
             }
         }
         if self.subjects.is_empty() {
@@ -190,6 +192,7 @@ impl StreamConfig {
         if self.allow_msg_schedules {
             self.allow_rollup_hdrs = true;
         }
+        // Nothing may remove a message from a sealed stream, so every way to do so is turned off.
         if self.sealed {
             self.max_age = 0;
             self.discard = Discard::New;
@@ -199,6 +202,7 @@ impl StreamConfig {
         }
         self.num_replicas = self.num_replicas.max(1);
         if self.duplicate_window == 0 {
+            // The default must pass `check`, which allows no window above the maximum age.
             let longest = if self.max_age == 0 { u64::MAX } else { self.max_age };
             self.duplicate_window = DUPLICATE_WINDOW_NS_DEFAULT.min(longest);
         }
