@@ -76,15 +76,13 @@ impl Backlog {
         if items.end.is_some() {
             return Offer::Taken;
         }
-        let fits = items.messages.is_empty()
-            || items.messages.len() < self.limits.messages_max
-                && items.bytes + delivery.bytes() <= self.limits.bytes_max;
-        if fits {
-            let was_empty = items.messages.is_empty();
+        let was_empty = items.messages.is_empty();
+        if was_empty || self.has_room(&items, &delivery) {
             items.is_slow = false;
             items.bytes += delivery.bytes();
             items.messages.push_back(delivery);
             drop(items);
+            // The consumer waits only after it has found the buffer empty.
             if was_empty {
                 self.filled.notify_one();
             }
@@ -100,7 +98,8 @@ impl Backlog {
         if rule == Overflow::Wait && may_wait && !items.is_slow {
             return Offer::Full(delivery);
         }
-        let first = !std::mem::replace(&mut items.is_slow, true);
+        let first = !items.is_slow;
+        items.is_slow = true;
         if rule == Overflow::DropOldest {
             self.replace_oldest(&mut items, delivery);
         } else {
@@ -109,9 +108,13 @@ impl Backlog {
         Offer::Dropped { first }
     }
 
+    fn has_room(&self, items: &Items, delivery: &Delivery) -> bool {
+        items.messages.len() < self.limits.messages_max && items.bytes + delivery.bytes() <= self.limits.bytes_max
+    }
+
     fn replace_oldest(&self, items: &mut Items, delivery: Delivery) {
-        while items.messages.len() >= self.limits.messages_max || items.bytes + delivery.bytes() > self.limits.bytes_max
-        {
+        // A large message may displace several small ones, or all of them.
+        while !self.has_room(items, &delivery) {
             let Some(oldest) = items.messages.pop_front() else { break };
             items.bytes -= oldest.bytes();
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -131,6 +134,7 @@ impl Backlog {
             if let Some(next) = self.try_next() {
                 return next;
             }
+            // `notify_one` leaves a permit, so a message that arrives just before this wait is not missed.
             self.filled.notified().await;
         }
     }
@@ -152,6 +156,7 @@ impl Backlog {
     /// Ends the buffer: it accepts no more messages. The first reason is kept.
     pub(crate) fn end(&self, end: End) {
         lock(&self.items).end.get_or_insert(end);
+        // Both sides may be waiting: the consumer for a message, the reader for space.
         self.filled.notify_one();
         self.space.notify_one();
     }

@@ -6,14 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::limits::CLIENT_PINGS_MAX;
-use glocal_wire::EncodeError;
 use glocal_wire::control::{Control, Ping};
 use tokio::sync::{broadcast, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::supervise;
 use crate::error::{ConnectError, FlushError};
-use crate::establish::{establish, random};
+use crate::establish::establish;
 use crate::options::ConnectOptions;
 use crate::outbox::PushError;
 use crate::state::{Event, Inner, Session, Statistics};
@@ -42,11 +41,11 @@ impl Client {
     /// # Errors
     /// [`ConnectError`], which names the file or address; [`ConnectError::Exhausted`] if several addresses failed.
     pub async fn connect(options: ConnectOptions) -> Result<Self, ConnectError> {
-        let start = usize::try_from(random() >> 32).unwrap_or(0);
-        let established = establish(&options, start).await?;
+        let established = establish(&options).await?;
         let inner = Arc::new(Inner::new(options, established.session.clone()));
         inner.go_online(&established.session);
         let closing = inner.closing.clone();
+        // The task gets the state but no handle, so that dropping the last handle ends it.
         tokio::spawn(supervise(Arc::clone(&inner), established));
         Ok(Self(Arc::new(Handle { inner, closing })))
     }
@@ -98,23 +97,27 @@ impl Client {
         let pushed = inner.outbox.push(patience, |buffer| {
             let mut state = lock(&inner.state);
             if state.pings.len() >= CLIENT_PINGS_MAX {
-                // Removes abandoned pings.
+                // A caller that dropped its future has left its ping behind.
                 state.pings.retain(|_, waiter| !waiter.is_closed());
             }
             if state.pings.len() >= CLIENT_PINGS_MAX {
-                return Err(None);
+                return Err(FlushError::Timeout);
             }
-            ping.encode_into(buffer).map_err(Some)?;
-            state.pings.extend(waiter.take().map(|waiter| (token, waiter)));
+            ping.encode_into(buffer).map_err(|_| FlushError::Timeout)?;
+            if let Some(waiter) = waiter.take() {
+                state.pings.insert(token, waiter);
+            }
             Ok(())
         });
-        pushed.await.map_err(|error: PushError<Option<EncodeError>>| match error {
+        pushed.await.map_err(|error| match error {
             PushError::Closed => FlushError::Closed,
             PushError::Offline => FlushError::Disconnected,
-            PushError::Timeout | PushError::Encode(_) => FlushError::Timeout,
+            PushError::Timeout => FlushError::Timeout,
+            PushError::Encode(error) => error,
         })?;
         match tokio::time::timeout(patience, answer).await {
             Ok(Ok(())) => Ok(()),
+            // `go_offline` has dropped the waiter.
             Ok(Err(_)) => Err(FlushError::Disconnected),
             Err(_) => {
                 lock(&inner.state).pings.remove(&token);
@@ -129,6 +132,7 @@ impl Client {
     /// # Errors
     /// [`FlushError::Timeout`].
     pub async fn acknowledged(&self, patience: Duration) -> Result<(), FlushError> {
+        // Each unanswered publish holds a permit, so all permits are free only when all are answered.
         let all = self.inner().options.in_flight_max.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         let all = u32::try_from(all).unwrap_or(u32::MAX);
         match tokio::time::timeout(patience, self.inner().in_flight.acquire_many(all)).await {
@@ -144,6 +148,7 @@ impl Client {
     /// [`FlushError`]; the client is closed in any case.
     pub async fn drain(&self) -> Result<(), FlushError> {
         let inner = self.inner();
+        // The state is unlocked again before the send buffer is used, because of the lock order.
         let sids: Vec<u32> = {
             let state = lock(&inner.state);
             state.entries.values().filter(|entry| !entry.is_for_replies).map(|entry| entry.sid).collect()
@@ -151,6 +156,7 @@ impl Client {
         for sid in sids {
             crate::subscription::send_unsubscribe(inner, sid, None);
         }
+        // The pong follows all deliveries that the broker sent before it ended the subscriptions.
         let mut result = self.flush().await;
         if result.is_ok() {
             result = self.acknowledged(inner.options.timeouts.answer).await;

@@ -3,10 +3,10 @@
 //! The writer takes all buffered bytes and writes up to [`CLIENT_WRITE_BYTES`] at once. The reader decodes frames in
 //! place. An invalid frame ends the connection, never the program.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::{Buf as _, BytesMut};
 use glocal_core::limits::{CLIENT_DELIVER_WAIT_MS, CLIENT_WRITE_BYTES, CONTROL_BYTES_MAX};
@@ -20,7 +20,7 @@ use crate::backlog::{End, Offer};
 use crate::establish::{self, Established, establish};
 use crate::message::Delivery;
 use crate::outbox::Taken;
-use crate::state::{Entry, Event, Inner, count};
+use crate::state::{Entry, Event, Inner, UNLIMITED, count};
 use crate::sync::lock;
 use crate::transport::{Reader, Writer};
 
@@ -62,10 +62,9 @@ async fn redial(inner: &Inner) -> Option<Established> {
     let mut failures = 0u32;
     while policy.attempts_max.is_none_or(|max| failures < max) {
         let pause = establish::pause(failures, policy.pause_min, policy.pause_max, establish::random());
-        let start = usize::try_from(establish::random() >> 32).unwrap_or(0);
         let attempt = async {
             tokio::time::sleep(pause).await;
-            establish(&inner.options, start).await
+            establish(&inner.options).await
         };
         tokio::select! {
             () = inner.closing.cancelled() => return None,
@@ -83,18 +82,25 @@ async fn redial(inner: &Inner) -> Option<Established> {
 async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let Established { link, session, received } = established;
     let activity = AtomicU64::new(0);
+    // The writer has its own task, so that encrypting and writing do not hold up the reader.
     let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer));
     let reading = read_all(inner, link.reader, received, FrameLimits::open(session.max_payload), &activity);
     tokio::pin!(reading);
     let reason = tokio::select! {
         reason = &mut reading => reason,
         reason = probe(inner, &activity) => reason,
+        // A broker says why before it closes, and its reason is more useful than the failed write.
         written = &mut writer => match timeout(REASON_WAIT, &mut reading).await {
             Ok(reason) => reason,
-            Err(_) => written.ok().and_then(Result::err).map_or_else(|| "closed".to_owned(), |e| e.to_string()),
+            Err(_) => match written {
+                Ok(Err(error)) => error.to_string(),
+                Ok(Ok(())) | Err(_) => "closed".to_owned(),
+            },
         },
         () = inner.closing.cancelled() => {
             inner.outbox.close();
+            // Reading goes on, because closing a socket with unread bytes resets the connection, and the broker could
+            // lose the last publishes.
             let finished = async {
                 tokio::select! {
                     _ = &mut writer => { let _ = timeout(LINGER, &mut reading).await; }
@@ -111,6 +117,7 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
         let _ = writer.await;
     }
     let Some(quic) = link.quic else { return reason };
+    // This is asked first, because `close` consumes the link.
     let is_reset = quic.is_reset();
     quic.close().await;
     if is_reset { "the broker has restarted or given up the connection (stateless reset)".to_owned() } else { reason }
@@ -128,6 +135,7 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer) -> io::Result<()> {
                 }
                 writer.flush().await?;
                 chunk.clear();
+                // One large message must not leave its memory with the client for ever.
                 if chunk.capacity() > 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX {
                     chunk = BytesMut::new();
                 }
@@ -149,7 +157,8 @@ async fn read_all(
             Err(reason) => return reason,
         };
         // The buffer grows with the bytes received, not with the announced length.
-        buffer.reserve(missing.min(buffer.len().max(READ_BYTES)).max(READ_BYTES / 4));
+        let growth_max = buffer.len().max(READ_BYTES);
+        buffer.reserve(missing.clamp(READ_BYTES / 4, growth_max));
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return "the broker closed the connection".to_owned(),
             Ok(_) => activity.fetch_add(1, Ordering::Relaxed),
@@ -163,11 +172,10 @@ async fn take_frames(inner: &Inner, buffer: &mut BytesMut, limits: &FrameLimits)
     let mut used = 0;
     let missing = loop {
         let rest = buffer.get(used..).unwrap_or_default();
-        match next_frame(rest, limits).map_err(|error| format!("the broker broke the protocol: {error}"))? {
+        match next_frame(rest, limits).map_err(violation)? {
             Next::Need(bytes) => break bytes.saturating_sub(rest.len()),
             Next::Control { kind, body, frame_bytes } => {
-                let frame = Control::decode(kind, body, CONTROL_BYTES_MAX)
-                    .map_err(|error| format!("the broker broke the protocol: {error}"))?;
+                let frame = Control::decode(kind, body, CONTROL_BYTES_MAX).map_err(violation)?;
                 if let Some(frame) = frame {
                     on_control(inner, frame)?;
                 }
@@ -183,6 +191,11 @@ async fn take_frames(inner: &Inner, buffer: &mut BytesMut, limits: &FrameLimits)
     Ok(missing)
 }
 
+/// Returns the reason for ending a connection on which the broker has sent something invalid.
+fn violation(what: impl fmt::Display) -> String {
+    format!("the broker broke the protocol: {what}")
+}
+
 fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
     match frame {
         Control::Subscribed(body) => inner.subscribed(body.sid),
@@ -191,6 +204,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
         Control::NoResponders(body) => inner.no_responders(&body),
         Control::Ping(Ping { token }) => {
             let pong = Control::from(Pong { token });
+            // The reader must not wait for the send buffer: the broker may be waiting for this client to read.
             inner
                 .outbox
                 .push_now(|buffer| pong.encode_into(buffer))
@@ -208,7 +222,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
             grace: Duration::from_millis(u64::from(body.grace_ms)),
         }),
         Control::Error(body) => return Err(format!("the broker ended the session: {} ({})", body.text, body.code)),
-        other => return Err(format!("the broker broke the protocol: unexpected {}", other.name())),
+        other => return Err(violation(format_args!("unexpected {}", other.name()))),
     }
     Ok(())
 }
@@ -216,7 +230,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
 async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
     let subs = frame.ext.fields().subs;
     let (DataKind::Deliver, Some(subs), Some(delivery)) = (frame.kind, subs, Delivery::from_frame(frame)) else {
-        return Err("the broker broke the protocol: not a delivery".to_owned());
+        return Err(violation("not a delivery"));
     };
     count(&inner.counters.delivered);
     for sid in subs.iter() {
@@ -224,7 +238,10 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
         let Some(entry) = lock(&inner.state).entries.get(&sid).cloned() else { continue };
         if !entry.is_for_replies {
             deliver(inner, &entry, delivery.clone()).await;
-        } else if let Some(queue) = inner.request_of(frame.name)
+            continue;
+        }
+        // Replies never make the reader wait, and a reply to a request that has ended is discarded.
+        if let Some(queue) = inner.request_of(frame.name)
             && let Offer::Dropped { .. } = queue.offer(delivery.clone(), false)
         {
             count(&inner.counters.dropped);
@@ -235,8 +252,9 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
 
 async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
     count(&entry.received);
+    // The client applies the limit too, because deliveries may be under way before the broker learns of it.
     let wanted = entry.remaining.load(Ordering::Relaxed);
-    if wanted != u64::MAX {
+    if wanted != UNLIMITED {
         entry.remaining.store(wanted.saturating_sub(1), Ordering::Relaxed);
         if wanted == 0 {
             return;
@@ -244,6 +262,7 @@ async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
     }
     let mut offer = entry.queue.offer(delivery, true);
     if matches!(offer, Offer::Full(_)) {
+        // While the reader waits, no other subscription gets a message. The wait therefore has a limit.
         let deadline = Instant::now() + Duration::from_millis(CLIENT_DELIVER_WAIT_MS);
         while let Offer::Full(waiting) = offer {
             let in_time = timeout_at(deadline, entry.queue.space()).await.is_ok();

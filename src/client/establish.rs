@@ -26,14 +26,16 @@ pub(crate) struct Established {
     pub(crate) received: BytesMut,
 }
 
-/// Tries every address once, beginning with index `start`. An address whose name resolves slowly comes later.
-pub(crate) async fn establish(options: &ConnectOptions, start: usize) -> Result<Established, ConnectError> {
+/// Tries every address once, beginning with a random one. An address whose name resolves slowly comes later.
+pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, ConnectError> {
     if options.client_name.len() > CLIENT_NAME_BYTES_MAX {
         return Err(ConnectError::ClientName(CLIENT_NAME_BYTES_MAX));
     }
     let mut errors = Vec::new();
     let count = options.addresses.len();
-    let rotated = options.addresses.iter().cycle().skip(start.checked_rem(count).unwrap_or(0)).take(count);
+    // A random start spreads the clients over the brokers.
+    let start = usize::try_from(random() >> 32).unwrap_or(0).checked_rem(count).unwrap_or(0);
+    let rotated = options.addresses.iter().cycle().skip(start).take(count);
     let mut lookups = Lookups::new(rotated, options.timeouts.connect, by_system);
     for _ in 0..count {
         // Reads the files again for every address: they may have changed since the last attempt.
@@ -62,6 +64,7 @@ async fn attempt(
 ) -> Result<Established, ConnectError> {
     let Resolved { address, targets, took } = resolved;
     let timeout = options.timeouts.connect;
+    // The time limit of an address includes its lookup.
     let deadline = Instant::now() + timeout.saturating_sub(took);
     let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
     let mut link = timeout_at(deadline, transport::dial(address, targets, tls, timeout))
@@ -113,6 +116,7 @@ async fn exchange_hello(
             };
         }
         let failure = match link.reader.read_buf(&mut received).await {
+            // Without an alert to read, a failed write says more than the end of the stream.
             Ok(0) => written.err().unwrap_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof)),
             Ok(_) => continue,
             Err(error) => error,
@@ -151,7 +155,9 @@ pub(crate) fn random() -> u64 {
 
 /// Returns the pause before the next dial. It doubles from `min` to `max` and is shortened by up to half at random.
 pub(crate) fn pause(failures: u32, min: Duration, max: Duration, random: u64) -> Duration {
-    let full = min.saturating_mul(1u32.checked_shl(failures.min(31)).unwrap_or(u32::MAX)).min(max);
+    let factor = 1u32 << failures.min(31);
+    let full = min.saturating_mul(factor).min(max);
+    // Clients that lost one broker at the same moment must not all come back at once.
     let permille = u32::try_from(random % 501).unwrap_or(0);
     full - full * permille / 1000
 }

@@ -49,14 +49,15 @@ impl<'a> Lookups<'a> {
 
     /// Returns the result for the first address. If that takes longer than a head start, returns any result that is known earlier.
     pub(crate) async fn next(&mut self) -> Option<Result<Resolved<'a>, ConnectError>> {
-        let (result, place) = match timeout(Duration::from_millis(DIAL_HEAD_START_MS), self.0.first_mut()?).await {
+        let (result, index) = match timeout(Duration::from_millis(DIAL_HEAD_START_MS), self.0.first_mut()?).await {
             Ok(result) => (result, 0),
             Err(_) => {
-                let (result, place, _) = select_all(&mut self.0).await;
-                (result, place)
+                // The first poll starts a lookup, so the other names are asked for only now.
+                let (result, index, _) = select_all(&mut self.0).await;
+                (result, index)
             }
         };
-        drop(self.0.remove(place));
+        drop(self.0.remove(index));
         Some(result)
     }
 }

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use glocal_core::headers::Headers;
 use glocal_core::name::Class;
 use glocal_wire::data::DataFrame;
 
 use crate::Client;
 use crate::error::PublishError;
-use glocal_core::headers::Headers;
 
 /// A message to publish; see [`crate::Client::publish_with`].
 #[derive(Clone, Debug, Default)]

@@ -106,6 +106,7 @@ fn split_host(text: &str) -> Result<(&str, Option<&str>), AddressError> {
         };
     }
     match text.split_once(':') {
+        // An IPv6 address needs brackets, or its last group could be taken for the port.
         Some((_, port)) if port.contains(':') => Err(AddressError::Host),
         Some((host, port)) => Ok((host, Some(port))),
         None => Ok((text, None)),

@@ -86,6 +86,7 @@ impl Outbox {
         }
         let deadline = Instant::now() + patience;
         loop {
+            // `notify_waiters` leaves no permit, so the wait is registered before the buffer is tried.
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
@@ -122,6 +123,7 @@ impl Outbox {
         let was_empty = buffer.bytes.is_empty();
         let encoded = encode(&mut buffer.bytes);
         drop(buffer);
+        // The writer waits only after it has found the buffer empty.
         if was_empty && encoded.is_ok() {
             self.filled.notify_one();
         }
@@ -134,6 +136,7 @@ impl Outbox {
         if buffer.bytes.is_empty() {
             return if buffer.state == State::Open { Taken::Nothing } else { Taken::Close };
         }
+        // The two buffers take turns, so the bytes are not copied and the lock is short.
         std::mem::swap(&mut buffer.bytes, into);
         drop(buffer);
         self.changed.notify_waiters();
@@ -148,6 +151,7 @@ impl Outbox {
     /// Opens the buffer for a new connection. `first` is sent before all other frames.
     pub(crate) fn open(&self, first: BytesMut) {
         let mut buffer = lock(&self.buffer);
+        // A client that was closed during the dial stays closed.
         if buffer.state == State::Offline {
             buffer.bytes = first;
             buffer.state = State::Open;

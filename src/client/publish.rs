@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use glocal_core::name::{Class, Destination};
 use glocal_wire::EncodeError;
 use glocal_wire::data::{DataHead, DataKind};
-use tokio::sync::oneshot;
+use tokio::sync::{SemaphorePermit, oneshot};
 
 use crate::Client;
 use crate::error::{FlushError, PublishError};
@@ -74,7 +74,7 @@ impl Client {
                 .map_err(|_| PublishError::Closed)??;
             return Ok(Published::Acknowledged { targets });
         }
-        // The broker sends a refusal before the pong.
+        // Other classes have no acknowledgement. The broker sends a refusal before the pong, so a flush tells.
         let flushed = self.flush().await;
         match (answer.try_recv(), flushed) {
             (Ok(Err(error)), _) => Err(error),
@@ -131,33 +131,34 @@ impl<'a> Outgoing<'a> {
 
 /// Encodes a publish into the send buffer.
 pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<(), PublishError> {
+    // The limit is checked here, so that the caller learns of it at once and nothing is sent.
     let max = inner.max_payload.load(Ordering::Relaxed) as usize;
     if outgoing.payload.len() > max {
         return Err(PublishError::TooLarge { bytes: outgoing.payload.len(), max });
     }
     let patience = inner.options.timeouts.publish;
     let is_reliable = outgoing.is_reliable(inner);
-    let mut place = None;
+    let mut permit = None;
     if is_reliable {
         outgoing.number.get_or_insert_with(|| inner.number());
-        place = Some(match inner.in_flight.try_acquire() {
-            Ok(place) => place,
-            // The fast path needs no timer. The semaphore is never closed.
-            Err(_) => match tokio::time::timeout(patience, inner.in_flight.acquire()).await {
-                Ok(place) => place.map_err(|_| PublishError::Closed)?,
-                Err(_) => return Err(PublishError::Timeout),
-            },
-        });
+        // The fast path needs no timer.
+        permit = match inner.in_flight.try_acquire() {
+            Ok(permit) => Some(permit),
+            Err(_) => Some(wait_for_permit(inner, patience).await?),
+        };
     }
     let pushed = inner.outbox.push(patience, |buffer| {
         outgoing.encode(buffer)?;
         let waiter = outgoing.waiter.take();
-        if let Some(number) = outgoing.number.filter(|_| is_reliable || waiter.is_some()) {
+        // The publish is recorded while the buffer is locked, so its answer cannot arrive first.
+        if let Some(number) = outgoing.number
+            && (is_reliable || waiter.is_some())
+        {
             lock(&inner.state).pending.insert(number, Pending { waiter, is_reliable });
         }
-        if let Some(place) = place.take() {
+        if let Some(permit) = permit.take() {
             // The acknowledgement releases the permit.
-            place.forget();
+            permit.forget();
         }
         Ok(())
     });
@@ -169,4 +170,12 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
     })?;
     count(&inner.counters.published);
     Ok(())
+}
+
+/// Waits until the number of unacknowledged publishes is below its limit.
+async fn wait_for_permit(inner: &Inner, patience: Duration) -> Result<SemaphorePermit<'_>, PublishError> {
+    let acquired =
+        tokio::time::timeout(patience, inner.in_flight.acquire()).await.map_err(|_| PublishError::Timeout)?;
+    // The semaphore is never closed.
+    acquired.map_err(|_| PublishError::Closed)
 }

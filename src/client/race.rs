@@ -17,6 +17,7 @@ where
     if targets.is_empty() {
         return None;
     }
+    // The first attempt takes this permit. The others wait for one in their order, but only for their head start.
     let turns = Semaphore::new(1);
     let dial = &dial;
     let attempts = targets.iter().zip(0..).map(|(target, earlier)| {

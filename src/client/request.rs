@@ -77,11 +77,13 @@ impl Client {
             if state.requests.len() >= CLIENT_REQUESTS_MAX {
                 return Err(RequestError::TooMany);
             }
+            // The connection has changed since `mux`, so no subscription would receive the reply.
             if state.mux.as_ref() != Some(&prefix) {
                 return Err(RequestError::Disconnected);
             }
             state.requests.insert(number, Arc::clone(&queue));
         }
+        // The receiver exists before the request is sent, so that its drop removes the entry after any failure.
         let replies =
             Replies { queue, number, subject: publish.subject, deadline, remaining: replies_max, client: self.clone() };
         let headers = publish.headers.encode();
@@ -144,6 +146,7 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
         return Ok(prefix);
     }
     let _one_at_a_time = inner.mux_gate.lock().await;
+    // Another request may have subscribed while this one waited.
     if let Some(prefix) = standing() {
         return Ok(prefix);
     }
@@ -156,6 +159,7 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
     let subscribe = Subscribe { filter: format!("{prefix}*"), queue: None, buffering: None };
     let subscribed = subscribe_entry(inner, subscribe, true).await;
     let mut state = lock(&inner.state);
+    // The prefix belongs to the session for which it was made.
     if state.epoch != epoch {
         return Err(RequestError::Disconnected);
     }

@@ -130,6 +130,9 @@ pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
+/// Value of [`Entry::remaining`] for a subscription that does not end by itself.
+pub(crate) const UNLIMITED: u64 = u64::MAX;
+
 /// One subscription, shared by its handle and the connection task.
 pub(crate) struct Entry {
     pub(crate) sid: u32,
@@ -140,7 +143,7 @@ pub(crate) struct Entry {
     pub(crate) queue: Backlog,
     /// Messages received over the current connection. The broker counts them in the same way.
     pub(crate) received: AtomicU64,
-    /// Number of messages until the subscription ends; `u64::MAX` means no limit.
+    /// Number of messages until the subscription ends, or [`UNLIMITED`].
     pub(crate) remaining: AtomicU64,
     /// Receives the broker's first answer.
     pub(crate) answer: Mutex<Option<oneshot::Sender<Result<(), Denied>>>>,
@@ -154,8 +157,11 @@ impl Entry {
         control::Subscribe { sid: self.sid, filter, queue, local_only: self.is_for_replies }.into()
     }
 
-    fn answer(&self, answer: Result<(), Denied>) -> bool {
-        lock(&self.answer).take().is_some_and(|waiter| waiter.send(answer).is_ok())
+    fn answer(&self, answer: Result<(), Denied>) {
+        // Only the first answer has a waiter. Later ones follow a reconnect or a change of policy.
+        if let Some(waiter) = lock(&self.answer).take() {
+            let _ = waiter.send(answer);
+        }
     }
 }
 
@@ -247,6 +253,7 @@ impl Inner {
         state.is_online = true;
         state.epoch += 1;
         state.mux = None;
+        // The new session may have another inbox. The next request subscribes to it.
         state.entries.retain(|_, entry| !entry.is_for_replies);
         let mut entries: Vec<_> = state.entries.values().cloned().collect();
         drop(state);
@@ -259,17 +266,19 @@ impl Inner {
             }
             entry.received.store(0, Ordering::Relaxed);
             let remaining = entry.remaining.load(Ordering::Relaxed);
-            if remaining != u64::MAX {
+            if remaining != UNLIMITED {
                 let limit = Control::from(control::Unsubscribe { sid: entry.sid, max: Some(remaining) });
                 // Only frames with text can fail to encode. The client applies the limit itself, too.
                 let _ = limit.encode_into(&mut frames);
             }
         }
+        // The subscriptions go first, so that the broker has them before any publish of this connection.
         self.outbox.open(frames);
     }
 
     /// Ends a connection: reports the loss to all callers that wait for an answer.
     pub(crate) fn go_offline(&self) {
+        // The send buffer stops first, so that nothing is recorded after the lists below are emptied.
         self.outbox.go_offline();
         let mut state = lock(&self.state);
         state.is_online = false;
@@ -303,7 +312,9 @@ impl Inner {
         self.outbox.close();
         self.go_offline();
         let entries = std::mem::take(&mut lock(&self.state).entries);
-        entries.into_values().for_each(|entry| entry.queue.end(End::Closed));
+        for entry in entries.into_values() {
+            entry.queue.end(End::Closed);
+        }
         self.emit(Event::Closed);
         self.closed.cancel();
     }
@@ -330,6 +341,7 @@ impl Inner {
     }
 
     pub(crate) fn no_responders(&self, body: &control::NoResponders) {
+        // A notice without a sequence number still names the request by its reply subject.
         let number = match body.seq {
             0 => number_of(&body.reply),
             seq => Some(seq),
@@ -339,6 +351,7 @@ impl Inner {
             if let Some(queue) = queue {
                 queue.end(End::NoResponders);
             }
+            // The notice also answers the publish, which has reached no target.
             self.resolve(number, Ok(0));
         }
     }
@@ -367,6 +380,7 @@ impl Inner {
                     entry.queue.end(End::Denied(denied.clone()));
                 }
             }
+            // A publish without a number has no waiter, so only the event reports its refusal.
             Access::Write => {}
         }
         self.emit(Event::Denied(denied));

@@ -116,6 +116,7 @@ impl Streams {
             let page = answer.get_mut(key).and_then(Value::as_array_mut).ok_or(StreamError::Malformed)?;
             let is_empty = page.is_empty();
             items.append(page);
+            // An empty page ends the list too, so that a wrong total cannot keep this loop going.
             if is_empty || items.len() as u64 >= total {
                 return Ok(items);
             }
@@ -166,7 +167,7 @@ impl Streams {
             Acknowledgement::Terminate(reason) => format!("+TERM {reason}"),
         };
         let mut publish = control(pulled.message.reply().ok_or(StreamError::Malformed)?.to_owned(), body);
-        // The header is constant and valid.
+        // The header asks the home to say if the delivery is stale. It is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Tell", "stale");
         match self.client.request_with(publish, self.timeout).await?.status() {
             None => Ok(()),
@@ -198,7 +199,7 @@ impl Pull {
         }
         let message = self.replies.next().await?;
         // A publisher can put a status line into its message, so the reply subject decides.
-        if let Some((deliveries, seq)) = message.reply().and_then(lease) {
+        if let Some(Lease { deliveries, seq }) = message.reply().and_then(Lease::parse) {
             self.remaining -= 1;
             self.is_served = true;
             return Ok(Some(Pulled { message, seq, deliveries }));
@@ -206,6 +207,7 @@ impl Pull {
         self.remaining = 0;
         match message.status().ok_or(StreamError::Malformed)? {
             (404 | 408, _) => Ok(None),
+            // Before the first message this status is an error: the next message would never fit a pull.
             (409, "Message Size Exceeds MaxBytes" | "Batch Completed") if self.is_served => Ok(None),
             (code, text) => Err(StreamError::Status { code, text: text.to_owned() }),
         }
@@ -229,8 +231,18 @@ fn parse(message: &Message) -> Result<Value, StreamError> {
     Err(StreamError::Refused { err_code, description })
 }
 
-/// Returns both numbers of `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.…`.
-fn lease(reply: &str) -> Option<(u32, u64)> {
-    let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.').skip(2);
-    Some((tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?))
+/// Numbers in the reply subject of a delivery.
+struct Lease {
+    deliveries: u32,
+    seq: u64,
+}
+
+impl Lease {
+    /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.…`.
+    fn parse(reply: &str) -> Option<Self> {
+        let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.').skip(2);
+        let deliveries = tokens.next()?.parse().ok()?;
+        let seq = tokens.next()?.parse().ok()?;
+        Some(Self { deliveries, seq })
+    }
 }

@@ -14,7 +14,7 @@ use crate::error::{Denied, FlushError, SubscribeError};
 use crate::message::Message;
 use crate::options::Buffering;
 use crate::outbox::PushError;
-use crate::state::{Entry, Inner};
+use crate::state::{Entry, Inner, UNLIMITED};
 use crate::sync::lock;
 
 /// A subscription to make; see [`Client::subscribe_with`].
@@ -68,7 +68,7 @@ pub(crate) async fn subscribe_entry(
         is_for_replies,
         queue: Backlog::new(subscribe.buffering.unwrap_or_else(|| inner.options.buffering.clone())),
         received: AtomicU64::new(0),
-        remaining: AtomicU64::new(u64::MAX),
+        remaining: AtomicU64::new(UNLIMITED),
         answer: Mutex::new(Some(waiter)),
     });
     let frame = entry.frame();
@@ -100,6 +100,7 @@ pub(crate) async fn subscribe_entry(
     }
 }
 
+/// Removes a subscription on drop, unless the broker has confirmed it.
 struct Undo<'a> {
     inner: &'a Inner,
     sid: u32,
@@ -181,6 +182,7 @@ impl Subscription {
             return self.unsubscribe();
         }
         self.entry.remaining.store(max, Ordering::Relaxed);
+        // The broker counts from the start of the subscription on this connection.
         let in_all = max.saturating_add(self.entry.received.load(Ordering::Relaxed));
         send_unsubscribe(self.client.inner(), self.entry.sid, Some(in_all));
     }
@@ -197,6 +199,7 @@ impl Subscription {
     /// # Errors
     /// [`FlushError`]; the subscription has ended in any case.
     pub async fn drain(&self) -> Result<(), FlushError> {
+        // The entry stays until the pong, so that deliveries that are under way still find it.
         send_unsubscribe(self.client.inner(), self.entry.sid, None);
         let result = self.client.flush().await;
         lock(&self.client.inner().state).entries.remove(&self.entry.sid);

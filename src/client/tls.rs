@@ -58,8 +58,7 @@ pub(crate) fn config(options: &ConnectOptions) -> Result<TlsConfig, ConnectError
     let mut rustls = match &options.identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let mut chain = certificates("certificate", &identity.certificate)?;
-            put_leaf_first(&mut chain);
+            let chain = leaf_first(identity)?;
             let key = key(&identity.key)?;
             builder.with_client_auth_cert(chain, key).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => ConnectError::KeyMismatch {
@@ -90,6 +89,7 @@ impl ConnectOptions {
             let targets = crate::lookup::by_system(address).await.ok()?.targets;
             crate::transport::dial(address, targets, &tls, patience).await.ok()
         };
+        // The dial is expected to fail. Its result is what the verifier has noted.
         let _ = tokio::time::timeout(patience, dial).await;
         lock(&tls.verifier.outcome).for_other_hosts.take()
     }
@@ -97,9 +97,14 @@ impl ConnectOptions {
 
 /// Returns the certificate chain of an identity in DER, leaf first.
 pub(crate) fn chain(identity: &Identity) -> Result<Vec<Vec<u8>>, ConnectError> {
+    Ok(leaf_first(identity)?.iter().map(|der| der.to_vec()).collect())
+}
+
+fn leaf_first(identity: &Identity) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
+    // TLS wants the leaf first, but a file may have its certificates in another order.
     let mut chain = certificates("certificate", &identity.certificate)?;
     put_leaf_first(&mut chain);
-    Ok(chain.iter().map(|der| der.to_vec()).collect())
+    Ok(chain)
 }
 
 /// Signs bytes with the private key of an identity.
@@ -183,10 +188,12 @@ impl BrokerVerifier {
 
     fn verify(&self, chain: &[CertificateDer<'_>], host: &ServerName<'_>, now: i64) -> Result<NodeId, ServerError> {
         let verified = glocal_pki::verify(&self.roots, chain, Usage::Server, glocal_core::time::UnixTime(now));
-        let node = verified.map_err(ServerError::Certificate)?.leaf.node.ok_or(ServerError::NotABroker)?;
+        let verified = verified.map_err(ServerError::Certificate)?;
+        let node = verified.leaf.node.ok_or(ServerError::NotABroker)?;
         if let Some(expected) = self.expected.as_ref().filter(|expected| **expected != node) {
             return Err(ServerError::OtherBroker { expected: expected.to_string(), found: node.to_string() });
         }
+        // The host comes last, so that `Host` means that everything else about the certificate is right.
         if !chain.first().is_some_and(|leaf| glocal_pki::names_host(leaf, host)) {
             return Err(ServerError::Host(host.to_str().into_owned()));
         }
@@ -211,6 +218,7 @@ impl ServerCertVerifier for BrokerVerifier {
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
+                // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
                 let alert = match &refusal {
                     ServerError::Certificate(Deny::CertUntrusted) => CertificateError::UnknownIssuer,
                     ServerError::Certificate(Deny::CertExpired) => CertificateError::Expired,

@@ -114,7 +114,9 @@ async fn shake_hands(
         .connect(name, BufReader::with_capacity(READ_AHEAD_BYTES, tcp))
         .await
         .map_err(|error| refusal(address, tls, &error, None))?;
-    if stream.get_ref().1.alpn_protocol() != Some(ALPN) {
+    // A server without ALPN completes the handshake and names no protocol.
+    let (_, connection) = stream.get_ref();
+    if connection.alpn_protocol() != Some(ALPN) {
         return Err(ConnectError::RefusedProtocol { address: address.clone() });
     }
     let (reader, writer) = tokio::io::split(stream);
@@ -163,6 +165,7 @@ async fn dial_quic_one(
 }
 
 fn quic_transport() -> TransportConfig {
+    // A session is one stream that the client opens, so the broker may open none.
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -178,6 +181,7 @@ fn quic_transport() -> TransportConfig {
 
 /// Returns the reason for a failed read or write before the broker's welcome.
 pub(crate) fn refusal(address: &Address, tls: &TlsConfig, error: &io::Error, quic: Option<&QuicLink>) -> ConnectError {
+    // The error of a QUIC stream says only that the connection is lost. The connection knows why.
     if let Some(reason) = quic.and_then(|q| q.connection.close_reason()) {
         return quic_refusal(address, tls, &reason);
     }
