@@ -27,7 +27,7 @@ mod story;
 mod streams;
 mod traffic;
 
-use cast::Cast;
+use cast::{Cast, Traffic};
 use mesh::{Mesh, PATIENCE, class_sum, drops};
 use plan::{Fabric, GLOBAL, NODES};
 use story::{Story, short};
@@ -57,6 +57,16 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
+/// End of a demo that had no error of its own.
+enum Ending {
+    /// Every step had the expected result.
+    Good,
+    /// At least one step had another result.
+    Unexpected,
+    /// A signal arrived.
+    Interrupted,
+}
+
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { keep, json, dir } = args;
@@ -66,24 +76,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut hangup = signal(SignalKind::hangup())?;
         // On every exit, the mesh is dropped, which stops the brokers.
         tokio::select! {
-            good = play(&mut story, &folder, keep) => good.map(Some),
-            () = super::connect::interrupted() => Ok(None),
-            _ = hangup.recv() => Ok(None),
+            good = play(&mut story, &folder, keep) => Ok(if good? { Ending::Good } else { Ending::Unexpected }),
+            () = super::connect::interrupted() => Ok(Ending::Interrupted),
+            _ = hangup.recv() => Ok(Ending::Interrupted),
         }
     });
     match played {
-        Ok(Some(true)) => {
+        Ok(Ending::Good) => {
             if keep {
                 folder.stay();
             }
             Ok(ExitCode::SUCCESS)
         }
-        Ok(Some(false)) => {
+        Ok(Ending::Unexpected) => {
+            // The logs are the only evidence of what went wrong.
             let path = folder.stay();
             story.note(&format!("Certificates and logs are kept in '{}'.", path.display()))?;
             Ok(ExitCode::FAILURE)
         }
-        Ok(None) => Err(anyhow::anyhow!("interrupted; the brokers are stopped")),
+        Ok(Ending::Interrupted) => Err(anyhow::anyhow!("interrupted; the brokers are stopped")),
         // An incomplete demo proves nothing. A closed pipe is therefore an error here.
         Err(error) if error.is::<PipeClosed>() => Err(anyhow::anyhow!("standard output was closed before the end")),
         Err(error) => {
@@ -108,6 +119,7 @@ impl Folder {
         };
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
         let path = dir.canonicalize().with_context(|| format!("cannot find '{}'", dir.display()))?;
+        // Files of an earlier run would be taken for those of this one, such as its ready files.
         if std::fs::read_dir(&path)?.next().is_some() {
             return Err(usage(format!("'{}' is not empty", path.display()), "choose an empty or a new directory"));
         }
@@ -146,6 +158,8 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     attacks::run(story, &mesh, &fabric, &cast).await?;
     story.section("The counters of brokers and agents")?;
     let totals = books(story, &mesh, &cast).await?;
+    // Streams come after the comparison of the counters, because their workers use connections that the cast does not
+    // count.
     streams::run(story, &mesh, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;
@@ -224,18 +238,20 @@ impl Counted {
 /// Compares the counters of brokers and agents after the last message has arrived.
 async fn books(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let deadline = Instant::now() + PATIENCE;
-    let (counted, sent, received) = loop {
+    // The counters are read one after the other while the last messages may be under way, so they are read until they agree.
+    let (counted, traffic) = loop {
         let mut counted = Vec::new();
         for node in NODES {
             counted.push(Counted::ask(mesh, node).await?);
         }
-        let (sent, received) = cast.counted();
+        let traffic = cast.traffic();
         let sum = |of: fn(&Counted) -> u64| counted.iter().map(of).sum::<u64>();
-        let settled = sum(|c| c.delivered) == received && sum(|c| c.relayed_in) == sum(|c| c.relayed_out);
+        let settled = sum(|c| c.delivered) == traffic.received && sum(|c| c.relayed_in) == sum(|c| c.relayed_out);
         if settled || Instant::now() > deadline {
-            break (counted, sent, received);
+            break (counted, traffic);
         }
     };
+    let Traffic { sent, received } = traffic;
     for node in &counted {
         story.step(&format!("glocal status: {}", node.node), &node.line())?;
     }

@@ -23,6 +23,26 @@ Examples:
   glocal pki show certs/demo/agents/tenantA/carol@region-a.pem
   glocal pki verify --explain certs/demo/agents/tenantA/carol@region-a.pem";
 
+/// File of a fabric that commands find by themselves, near a file that the user has named.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Nearby {
+    /// Name in the directory of the named file.
+    name: &'static str,
+    /// Path in the directory that `glocal fabric apply` writes.
+    in_fabric: &'static str,
+    /// Name in messages.
+    what: &'static str,
+    /// Flag with which the user gives the file.
+    flag: &'static str,
+}
+
+/// Root certificate.
+pub(super) const ROOT: Nearby =
+    Nearby { name: "root.pem", in_fabric: "root/root.pem", what: "root certificate", flag: "--root" };
+/// Signed bundle.
+const BUNDLE: Nearby =
+    Nearby { name: "bundle.glocal", in_fabric: "bundle/bundle.glocal", what: "bundle", flag: "--bundle" };
+
 /// Arguments of `glocal pki`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = true)]
@@ -167,15 +187,17 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     let region = args.region.or(own_region).ok_or_else(|| {
         usage(format!("{}: does not name a region", certificate.display()), "give the region with --region")
     })?;
+    // `--dedicated` asks for a node's certificate, too. clap has made sure that it has no hosts.
     let is_node = args.node || args.dedicated;
     let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
-    let root = beside(&certificate, "root.pem", "root/root.pem");
+    let root = ROOT.near(&certificate);
     let bundle = args.bundle.or_else(|| {
-        let near = beside(&certificate, "bundle.glocal", "bundle/bundle.glocal");
+        let near = BUNDLE.near(&certificate);
         // Without the check, a damaged bundle is no obstacle.
         near.filter(|file| !args.no_check || bundle::read(file).is_ok())
     });
+    // The bundle is passed even without the check, because a revocation in it decides when the certificate begins.
     let trust = issue::Trust { bundle: bundle.as_deref(), root: root.as_deref().filter(|_| !args.no_check) };
     let issued = issue::issue(&certificate, &key, &request, &args.out, trust)?;
     if (root.is_none() || bundle.is_none()) && !args.no_check {
@@ -247,6 +269,7 @@ fn certificate_rows(certificate: &Certificate) -> Vec<(&'static str, String)> {
 
 fn kind(certificate: &Certificate) -> &'static str {
     match certificate.ca {
+        // The inner number is the limit of the path length.
         Some(Some(0)) => "CA that issues leaf certificates only",
         Some(_) => "CA",
         None if certificate.names.iter().any(|n| n.starts_with("URI:glocal://node/")) => "node",
@@ -275,9 +298,8 @@ fn certificate_document(certificate: &Certificate) -> Value {
 
 fn verify(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let presented = read_certificates(&args.file)?;
-    let root = find(args.root.as_deref(), &args.file, "root.pem", "root/root.pem", "root certificate", "--root")?;
-    let bundle_path =
-        find(args.bundle.as_deref(), &args.file, "bundle.glocal", "bundle/bundle.glocal", "bundle", "--bundle")?;
+    let root = ROOT.given_or_near(args.root.as_deref(), &args.file)?;
+    let bundle_path = BUNDLE.given_or_near(args.bundle.as_deref(), &args.file)?;
     let roots = issue::read_roots(&root)?;
     let envelope = bundle::read(&bundle_path)?;
     let answer = explain(&presented, &roots, &envelope, glocal_fabric::apply::now());
@@ -296,6 +318,7 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
         out.line(&format!("by root {} and bundle {}", root.display(), bundle_path.display()))?;
     }
     out.flush()?;
+    // A refusal is the answer to the question and no error, so only the exit code tells it apart.
     Ok(if answer.is_admitted() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -303,6 +326,7 @@ fn verdict(answer: &Explanation) -> String {
     match (&answer.principal, answer.steps.last()) {
         (Some(principal), _) => format!("admitted as {}: {principal}", principal.role()),
         (None, Some(step)) => {
+            // A step without a deny reason has found a fault of the bundle, not of the certificate.
             let code = step.deny.map_or("bundle", |deny| deny.code());
             format!("refused: {code}: {}", step.text)
         }
@@ -329,23 +353,27 @@ fn explanation_document(answer: &Explanation) -> Value {
     json!({"admitted": answer.is_admitted(), "principal": principal, "steps": steps})
 }
 
-fn find(given: Option<&Path>, file: &Path, name: &str, below: &str, what: &str, flag: &str) -> anyhow::Result<PathBuf> {
-    given
-        .map(Path::to_path_buf)
-        .or_else(|| beside(file, name, below))
-        .with_context(|| format!("no {what} is found near {}", file.display()))
-        .hint(format!("give it with {flag} FILE"))
-}
+impl Nearby {
+    fn given_or_near(self, given: Option<&Path>, file: &Path) -> anyhow::Result<PathBuf> {
+        if let Some(given) = given {
+            return Ok(given.to_owned());
+        }
+        self.near(file)
+            .with_context(|| format!("no {} is found near {}", self.what, file.display()))
+            .hint(format!("give it with {} FILE", self.flag))
+    }
 
-/// Returns a file `name` in the directory of `file`, or `below` in this directory or the three above it. This is the
-/// layout of an apply.
-pub(super) fn beside(file: &Path, name: &str, below: &str) -> Option<PathBuf> {
-    let file = std::path::absolute(file).ok()?;
-    let mut directories = file.ancestors().skip(1);
-    let own = directories.next()?;
-    std::iter::once(own.join(name))
-        .chain(std::iter::once(own).chain(directories.take(3)).map(|d| d.join(below)))
-        .find(|path| path.is_file())
+    /// Looks in the directory of `file`, and for the layout of a fabric in this directory and the three above it.
+    pub(super) fn near(self, file: &Path) -> Option<PathBuf> {
+        // A relative path has no ancestors above the working directory.
+        let file = std::path::absolute(file).ok()?;
+        let own = file.parent()?;
+        let beside = own.join(self.name);
+        if beside.is_file() {
+            return Some(beside);
+        }
+        own.ancestors().take(4).map(|directory| directory.join(self.in_fabric)).find(|path| path.is_file())
+    }
 }
 
 #[cfg(test)]

@@ -123,11 +123,11 @@ impl Field<'_> {
         let hello = raw::frames(&[bridge_hello()])?;
         let uid = &self.cast.player(ALICE)?.client.whoami().uid;
         let end =
-            raw::dial(self.fabric, (Scheme::Quic, self.mesh.ready(GLOBAL)?.bridge), ALPN_BRIDGE, alice(), &hello).await;
+            raw::dial(self.fabric, Scheme::Quic, self.mesh.ready(GLOBAL)?.bridge, ALPN_BRIDGE, alice(), &hello).await;
         let refused = self.handshake(GLOBAL, uid, end, Deny::ClientOnBridgePort).await;
         story.attack(" 3 alice's certificate on the bridge port, ALPN glocal-bridge/1", &refused)?;
         let client_port = self.mesh.ready(REGION_A)?.native_tcp;
-        let refused = match raw::dial(self.fabric, (Scheme::Tls, client_port), ALPN_BRIDGE, alice(), &hello).await? {
+        let refused = match raw::dial(self.fabric, Scheme::Tls, client_port, ALPN_BRIDGE, alice(), &hello).await? {
             End::Handshake { text, .. } if text.ends_with("NoApplicationProtocol") => {
                 Ok(format!("no handshake: {text}"))
             }
@@ -142,7 +142,7 @@ impl Field<'_> {
             story.attack(&format!(" 3 {what} on the client port"), &self.protocol_error(alice(), &sent).await)?;
         }
         let sent = after_hello("role=node; tenant=cresco-system", |_| Ok(()))?;
-        let end = raw::dial(self.fabric, (Scheme::Tls, client_port), ALPN_NATIVE, alice(), &sent).await;
+        let end = raw::dial(self.fabric, Scheme::Tls, client_port, ALPN_NATIVE, alice(), &sent).await;
         story.attack(
             " 3 a hello that says role=node, tenant=cresco-system",
             &still_tenant(end, "tenantA", Some("alice")),
@@ -153,7 +153,7 @@ impl Field<'_> {
     async fn protocol_error(&self, alice: Option<Identity>, sent: &[u8]) -> anyhow::Result<String> {
         let before = self.mesh.metric(REGION_A, "glocal_protocol_errors", "").await?;
         let at = self.mesh.ready(REGION_A)?.native_tcp;
-        match raw::dial(self.fabric, (Scheme::Tls, at), ALPN_NATIVE, alice, sent).await? {
+        match raw::dial(self.fabric, Scheme::Tls, at, ALPN_NATIVE, alice, sent).await? {
             End::Refused { code, text } if code == "unexpected-frame" => {
                 self.mesh.metric_above(REGION_A, "glocal_protocol_errors", "", before).await?;
                 let line = format!("DENY connection : {text} [{code}]");
@@ -167,14 +167,14 @@ impl Field<'_> {
         let hello = after_hello(SUPERUSER, |_| Ok(()))?;
         let ready = self.mesh.ready(REGION_A)?;
         let failed = "glocal_handshakes_failed";
-        for (what, at, alpn) in [
-            ("TLS/TCP", (Scheme::Tls, ready.native_tcp), ALPN_NATIVE),
-            ("QUIC", (Scheme::Quic, ready.native_quic), ALPN_NATIVE),
-            ("QUIC on the bridge port", (Scheme::Quic, ready.bridge), ALPN_BRIDGE),
+        for (what, scheme, at, alpn) in [
+            ("TLS/TCP", Scheme::Tls, ready.native_tcp, ALPN_NATIVE),
+            ("QUIC", Scheme::Quic, ready.native_quic, ALPN_NATIVE),
+            ("QUIC on the bridge port", Scheme::Quic, ready.bridge, ALPN_BRIDGE),
         ] {
             let refused = async {
                 let before = self.mesh.metric(REGION_A, failed, "").await?;
-                let end = raw::dial(self.fabric, at, alpn, None, &hello).await?;
+                let end = raw::dial(self.fabric, scheme, at, alpn, None, &hello).await?;
                 let End::Handshake { deny: Some(Deny::NoCertificate), text } = end else { return Err(unexpected(end)) };
                 self.mesh.metric_above(REGION_A, failed, "", before).await?;
                 Ok(deny_text(Deny::NoCertificate, &text))
@@ -205,7 +205,7 @@ impl Field<'_> {
             Ok(())
         })?;
         let at = self.mesh.ready(REGION_A)?.native_tcp;
-        let end = raw::dial(self.fabric, (Scheme::Tls, at), ALPN_NATIVE, raw::forged(&forged), &sent).await;
+        let end = raw::dial(self.fabric, Scheme::Tls, at, ALPN_NATIVE, raw::forged(&forged), &sent).await;
         let kept = match &end {
             Ok(End::Welcomed { denied, .. }) if denied != &["all-tenants"] => {
                 Err(anyhow::anyhow!("ALLOWED: it reads 'T.*.>' (refused: {denied:?})"))
@@ -231,7 +231,7 @@ impl Field<'_> {
         let node = self.ca_a.leaf_in(&tenant(OPERATOR)?, &b, &label("broker-b")?, Oddity::NodeName)?;
         let at = self.mesh.ready(GLOBAL)?.bridge;
         let hello = raw::frames(&[bridge_hello()])?;
-        let end = raw::dial(self.fabric, (Scheme::Quic, at), ALPN_BRIDGE, raw::forged(&node), &hello).await;
+        let end = raw::dial(self.fabric, Scheme::Quic, at, ALPN_BRIDGE, raw::forged(&node), &hello).await;
         let refused = self.handshake(GLOBAL, &uid(&node), end, Deny::IssuerBinding).await;
         story.attack(&format!("11 region-a's CA signs the broker {REGION_B}"), &refused)?;
         for (what, forged, node) in [
@@ -263,11 +263,11 @@ impl Field<'_> {
         let label = format!("reason=\"{}\"", reason.code());
         let before = self.mesh.metric(node, REFUSED, &label).await?;
         let end =
-            raw::dial(self.fabric, (Scheme::Quic, ready.native_quic), ALPN_NATIVE, raw::forged(forged), &hello).await;
+            raw::dial(self.fabric, Scheme::Quic, ready.native_quic, ALPN_NATIVE, raw::forged(forged), &hello).await;
         self.handshake(node, &uid, end, reason).await.context("over QUIC")?;
-        let end =
-            raw::dial(self.fabric, (Scheme::Tls, ready.native_tcp), ALPN_NATIVE, raw::forged(forged), &hello).await;
+        let end = raw::dial(self.fabric, Scheme::Tls, ready.native_tcp, ALPN_NATIVE, raw::forged(forged), &hello).await;
         let line = self.handshake(node, &uid, end, reason).await.context("over TLS/TCP")?;
+        // Both attempts must be counted, so the metric has to grow by two.
         self.mesh.metric_above(node, REFUSED, &label, before + 1).await?;
         Ok(line)
     }
@@ -278,6 +278,7 @@ impl Field<'_> {
             End::Handshake { text, .. } => text,
             other => return Err(unexpected(other)),
         };
+        // Several reasons share one TLS alert, so only the log tells which check has refused.
         let line = self.mesh.log_line(node, &["handshake refused", uid]).await?;
         let wanted = format!("reason=\"{}\"", reason.code());
         anyhow::ensure!(line.contains(&wanted), "refused for another reason: {line}");

@@ -34,6 +34,13 @@ pub(super) struct Cast {
     numbers: AtomicU64,
 }
 
+/// Numbers of messages of all agents.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Traffic {
+    pub(super) sent: u64,
+    pub(super) received: u64,
+}
+
 /// Returns the options for a client of `node`, without an identity.
 pub(super) fn options(mesh: &Mesh, fabric: &Fabric, node: &str, scheme: Scheme) -> anyhow::Result<ConnectOptions> {
     let ready = mesh.ready(node)?;
@@ -45,6 +52,7 @@ pub(super) fn options(mesh: &Mesh, fabric: &Fabric, node: &str, scheme: Scheme) 
     let mut options = ConnectOptions::new(vec![address], PemSource::File(fabric.root()));
     options.expected_node = Some(node.to_owned());
     options.client_name = concat!("glocal-demo/", env!("CARGO_PKG_VERSION")).to_owned();
+    // A lost connection is a failure that the demo must show.
     options.reconnect.enabled = false;
     options.echo = false;
     options.timeouts.answer = PATIENCE;
@@ -126,6 +134,7 @@ impl Cast {
         }
         for from in &cast.players {
             for to in &cast.players {
+                // No edge carries the tenant of cleo to her region, so this wait would never end.
                 let apart = from.agent == CLEO || to.agent == CLEO;
                 if from.agent != to.agent && from.agent.tenant == to.agent.tenant && !apart {
                     cast.reach(from, to).await?;
@@ -158,6 +167,7 @@ impl Cast {
     /// Waits until the broker of `from` knows a subscriber of `subject`.
     pub(super) async fn known(&self, from: &Player, subject: &str) -> anyhow::Result<()> {
         let deadline = Instant::now() + PATIENCE;
+        // The acknowledgement counts the targets, so it tells when the subscription is known.
         while from.send(Class::Ctrl, subject, "").await? != Some(1) {
             anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", PATIENCE.as_secs());
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -179,10 +189,15 @@ impl Cast {
         while seen.len() < Class::ALL.len() {
             let message = who.receive_any().await?;
             match who.number_of_mark(&message) {
-                Some(mark) if mark == number => drop(seen.insert(message.class().code())),
+                Some(mark) if mark == number => {
+                    seen.insert(message.class().code());
+                }
+                // A marker of an earlier check, which was meant for another agent of the tenant.
                 Some(_) => {}
                 // Continues to the markers, so that one unexpected message does not affect the following steps.
-                None => drop(foreign.get_or_insert(message)),
+                None => {
+                    foreign.get_or_insert(message);
+                }
             }
         }
         let Some(message) = foreign else { return Ok(()) };
@@ -192,9 +207,14 @@ impl Cast {
     }
 
     /// Returns the total numbers of sent and received messages.
-    pub(super) fn counted(&self) -> (u64, u64) {
-        let statistics = self.players.iter().map(|player| player.client.statistics());
-        statistics.fold((0, 0), |(sent, received), s| (sent + s.published, received + s.delivered))
+    pub(super) fn traffic(&self) -> Traffic {
+        let mut traffic = Traffic::default();
+        for player in &self.players {
+            let statistics = player.client.statistics();
+            traffic.sent += statistics.published;
+            traffic.received += statistics.delivered;
+        }
+        traffic
     }
 
     /// Closes all connections.

@@ -70,7 +70,12 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
 
 fn stop_script(dir: &Path, pids: &str, removes: bool) -> String {
     let variables = format!("\ndir={}\npids='{pids}'\n", word(dir));
-    STOP.replacen('\n', &variables, 1) + if removes { "rm -rf \"$dir\"\n" } else { "" }
+    // The variables go after the first line, which names the shell.
+    let mut script = STOP.replacen('\n', &variables, 1);
+    if removes {
+        script.push_str("rm -rf \"$dir\"\n");
+    }
+    script
 }
 
 fn word(path: &Path) -> String {

@@ -76,6 +76,7 @@ impl Mesh {
     pub(super) async fn start(dir: &Path, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut mesh = Self { processes: Vec::new(), keep: false };
         for node in NODES {
+            // The global broker gets its port from the system, so the others can be configured only when it is ready.
             if node != GLOBAL {
                 let global = mesh.await_ready(GLOBAL).await.with_context(|| format!("cannot start {GLOBAL}"))?;
                 fabric.point(node, global.bridge)?;
@@ -98,6 +99,7 @@ impl Mesh {
             if let Ok(text) = std::fs::read_to_string(&process.ready_file) {
                 return Ok(process.ready.insert(serde_json::from_str(&text).context("its ready file is malformed")?));
             }
+            // A broker that has ended will never be ready, and its last line says why.
             if let Some(status) = process.child.try_wait()? {
                 let log = std::fs::read_to_string(&process.log).unwrap_or_default();
                 anyhow::bail!("it ended with {status}: {}", log.lines().last().unwrap_or("no reason given"));
@@ -154,8 +156,13 @@ impl Mesh {
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
         let mut text = String::new();
         stream.read_to_string(&mut text).await?;
-        let lines = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
-        Ok(lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum())
+        let mut sum = 0;
+        for line in text.lines().filter(|line| line.starts_with(name) && line.contains(label)) {
+            if let Some((_, value)) = line.rsplit_once(' ') {
+                sum += value.parse::<u64>().unwrap_or(0);
+            }
+        }
+        Ok(sum)
     }
 
     /// Waits until a broker's metric exceeds `before`.

@@ -77,7 +77,8 @@ pub(super) fn frames(controls: &[Control]) -> anyhow::Result<BytesMut> {
 /// Connects and sends `sent`. Reads until the broker closes or answers the `Ping` at the end of `sent`.
 pub(super) async fn dial(
     fabric: &Fabric,
-    (scheme, at): (Scheme, SocketAddr),
+    scheme: Scheme,
+    at: SocketAddr,
     alpn: &[u8],
     identity: Option<Identity>,
     sent: &[u8],
@@ -118,6 +119,7 @@ async fn quic(config: rustls::ClientConfig, at: SocketAddr, sent: &[u8]) -> anyh
         Err(error) => return Ok(ended_quic(&error)),
     };
     Ok(match talked {
+        // A stream does not say why it has ended. The connection may.
         Ok(End::Closed(text)) => connection.close_reason().map_or(End::Closed(text), |e| ended_quic(&e)),
         Ok(end) => end,
         Err(_) => ended_quic(&connection.closed().await),
@@ -143,6 +145,7 @@ async fn converse(mut stream: impl AsyncRead + AsyncWrite + Unpin, sent: &[u8]) 
                 Control::BridgeError(e) => return Ok(End::Refused { code: e.code, text: e.text }),
                 Control::Goodbye(e) => return Ok(End::Refused { code: e.code, text: e.text }),
                 Control::Denied(body) => denied.push(body.code),
+                // The broker answers in order, so all refusals have arrived before the pong.
                 Control::Pong(_) => {
                     let welcome = welcome.ok_or_else(|| std::io::Error::other("a pong without a welcome"))?;
                     return Ok(End::Welcomed { welcome, denied });

@@ -55,12 +55,15 @@ impl Story {
     /// Prints one attack and its refusal. An error means that it was not refused for the expected reason.
     pub(super) fn attack(&mut self, what: &str, result: &anyhow::Result<String>) -> anyhow::Result<()> {
         self.attacks += 1;
-        self.repelled += usize::from(result.is_ok());
+        if result.is_ok() {
+            self.repelled += 1;
+        }
         self.line(what, result, true)
     }
 
     fn line(&mut self, what: &str, result: &anyhow::Result<String>, attack: bool) -> anyhow::Result<()> {
         self.lines += 1;
+        // An outcome may quote a log line or a broker, so it must not control the terminal.
         let (ok, outcome) = match result {
             Ok(outcome) => (true, escape(outcome.as_bytes())),
             Err(error) => (false, escape(format!("{error:#}").as_bytes())),

@@ -65,6 +65,7 @@ async fn put(streams: &Streams) -> anyhow::Result<String> {
 
 async fn nothing(streams: &Streams) -> anyhow::Result<String> {
     let job = streams.pull("invoices", "workers", 1, Duration::ZERO).await?.next().await?;
+    // An empty pull alone could mean that the jobs are leased. The last sequence shows that there never were any.
     let info = streams.api("STREAM.INFO.invoices", Value::Null).await?;
     ensure!(job.is_none() && info.pointer("/state/last_seq") == Some(&json!(0)), "SAW the jobs of tenantA");
     Ok("received nothing: its own queue is empty".to_owned())

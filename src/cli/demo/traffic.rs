@@ -69,12 +69,14 @@ async fn hello(cast: &Cast, from: Agent, to: Agent, class: Class) -> anyhow::Res
     let sent = Instant::now();
     let sending = cast.player(from)?.send(class, "demo.hello", &text);
     let receiving = cast.player(to)?.receive();
-    let (acknowledged, message) = tokio::join!(sending, async { receiving.await.map(|m| (m, sent.elapsed())) });
+    // The time is taken on arrival, so that it does not include the way of the acknowledgement.
+    let timed = async { receiving.await.map(|message| (message, sent.elapsed())) };
+    let (acknowledged, message) = tokio::join!(sending, timed);
     let acknowledged = acknowledged?;
     let (message, took) = message?;
     expect(&message, "demo.hello", &text, from)?;
     anyhow::ensure!(message.class() == class, "it arrived as {}", message.class().as_str());
-    let acknowledged = acknowledged.map_or("", |_| ", acknowledged");
+    let acknowledged = if acknowledged.is_some() { ", acknowledged" } else { "" };
     Ok(format!("{} got it after {}{acknowledged}", to.address(), short(took)))
 }
 
@@ -166,6 +168,7 @@ async fn superuser(cast: &Cast) -> anyhow::Result<String> {
         let wanted = format!("T.{}.live.seen.me", agent.tenant);
         let text = "for whoever may look";
         player.send(Class::Live, "seen.me", text).await?;
+        // The observer sees every message of the mesh, including the probes of `await_observer`.
         loop {
             let message = next(&mut all).await?;
             if message.subject() == wanted {
@@ -252,6 +255,7 @@ async fn doors(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()
 
 /// Returns the line of an attempt if no agent of either tenant has received its message.
 pub(super) async fn and_not_delivered(cast: &Cast, line: anyhow::Result<String>) -> anyhow::Result<String> {
+    // All agents are checked even after a failure, so that no stray message is left for a later step.
     let mut quiet = Ok(());
     for (who, marked_by) in [(BOB, BERTA), (BERTA, BOB), (ALICE, AMOS), (ANNA, AMOS)] {
         quiet = quiet.and(cast.received_nothing(who, marked_by).await);

@@ -20,7 +20,7 @@ use crate::cli::output::{self, Out};
 pub(super) fn show(path: &Path, root: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
     let file = bundle_file(path);
     let envelope = bundle::read(&file)?;
-    let root = root.map(Path::to_path_buf).or_else(|| crate::cli::pki::beside(&file, "root.pem", "root/root.pem"));
+    let root = root.map(Path::to_path_buf).or_else(|| crate::cli::pki::ROOT.near(&file));
     let now = now();
     let (contents, signature) = match &root {
         Some(root) => {
