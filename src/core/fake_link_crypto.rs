@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use glocal_core::hash::fnv1a;
 use glocal_core::mesh::topology::{LinkCrypto, LinkKey, PublicKey, Signature};
 use glocal_core::name::NodeId;
 
@@ -33,9 +34,10 @@ impl FakeLinkCrypto {
 
 /// Returns the FNV-1a hash of some bytes, and zeros.
 fn hash<const N: usize>(bytes: impl Iterator<Item = u8>) -> [u8; N] {
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, byte| (h ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     let mut out = [0; N];
-    out.iter_mut().zip(hash.to_le_bytes()).for_each(|(slot, byte)| *slot = byte);
+    for (slot, byte) in out.iter_mut().zip(fnv1a(bytes).to_le_bytes()) {
+        *slot = byte;
+    }
     out
 }
 

@@ -11,7 +11,7 @@
 //!
 //! | modules | contents |
 //! | --- | --- |
-//! | [`limits`], [`time`], [`guard`], [`text`], [`mod@format`] | constants, and values without dependencies |
+//! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
@@ -30,6 +30,7 @@ pub mod delivery;
 pub mod deny;
 pub mod format;
 pub mod guard;
+pub mod hash;
 pub mod headers;
 pub mod home;
 pub mod keys;

@@ -30,7 +30,7 @@ use leaf::Leaf;
 pub use leaf::RemoteInterest;
 use matching::Search;
 pub use matching::{Found, GroupMatch, Match, RemoteMembers, SessionTarget};
-use trie::{Place, Trie, Visitor};
+use trie::{Bookmark, Trie, Visitor};
 pub use withheld::{Withheld, Withholding};
 
 /// Immutable routing table.
@@ -157,8 +157,8 @@ impl Table {
         found: impl FnMut(&'t Arc<Subscription>) -> ControlFlow<()>,
     ) -> u32 {
         let mut search = OwnSearch { session, found, left: OWN_SEARCH_NODES_MAX };
-        // The place is not needed, because this search is never continued.
-        let _ = self.trie.search(name, false, Place::default(), &mut search);
+        // The bookmark is not needed, because this search is never continued.
+        let _ = self.trie.search(name, false, Bookmark::default(), &mut search);
         OWN_SEARCH_NODES_MAX - search.left
     }
 

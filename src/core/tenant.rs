@@ -123,6 +123,10 @@ impl Tenant {
     }
 
     /// Returns the handle for granted messages. Its key gives them lanes of their own on every edge.
+    ///
+    /// The handle has the same table, counters and memory. Whatever is stored by key is separate: queues of an edge,
+    /// lanes on the wire, acknowledged flows and loss reports. The first broker chooses the handle by the permit, and
+    /// the next ones by the flag of the lane.
     #[must_use]
     pub fn granted(self: &Arc<Self>) -> &Arc<Self> {
         if self.key.is_granted() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
-use glocal_stream::store::{CommitError, OwnError, ReadError};
+use glocal_stream::store::{CommitError, OwnError, ReadError, report};
 
 /// Reason why the store did not do its work.
 ///
@@ -83,10 +83,7 @@ pub enum StoreError {
 impl StoreError {
     /// Returns the text of the error and of its source, for an operator.
     pub fn report(&self) -> String {
-        match self.source() {
-            Some(source) => format!("{self}: {source}"),
-            None => self.to_string(),
-        }
+        report(self)
     }
 
     pub(crate) fn key(path: &Path, reason: &str) -> Self {
@@ -105,10 +102,10 @@ impl StoreError {
 impl From<StoreError> for OwnError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Key { .. } => Self::NoKey(error.report()),
+            StoreError::Key { .. } => Self::NoKey(Arc::new(error)),
             StoreError::Moved(reason) => Self::Moved(reason),
             StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Damaged(error.report()),
-            _ => Self::Unavailable(error.report()),
+            _ => Self::Unavailable(Arc::new(error)),
         }
     }
 }
@@ -119,7 +116,7 @@ impl From<StoreError> for ReadError {
             StoreError::Damaged(key) => Self::Damaged(key),
             StoreError::DamagedHead(_) => Self::Corrupted(error.report()),
             StoreError::Corrupted(cause) => Self::Corrupted(format!("{cause}; run 'glocal stream check'")),
-            _ => Self::Unavailable(error.report()),
+            _ => Self::Unavailable(Arc::new(error)),
         }
     }
 }
@@ -128,8 +125,8 @@ impl From<StoreError> for CommitError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Full => Self::Full,
-            StoreError::UnknownOutcome(cause) => Self::Unknown(cause.report()),
-            _ => Self::Refused(error.report()),
+            StoreError::UnknownOutcome(cause) => Self::Unknown(Arc::new(*cause)),
+            _ => Self::Refused(Arc::new(error)),
         }
     }
 }

@@ -142,7 +142,7 @@ impl Store for Local {
             TrySendError::Full(_) => StoreError::thread(TrySendError::Full(())),
             TrySendError::Disconnected(_) => StoreError::thread(TrySendError::Disconnected(())),
         })?;
-        outcome.await.map_err(|error| CommitError::Unknown(StoreError::thread(error).report()))?
+        outcome.await.map_err(|error| CommitError::Unknown(Arc::new(StoreError::thread(error))))?
     }
 }
 

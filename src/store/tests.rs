@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use glocal_core::name::TenantId;
 use glocal_stream::key::{Key, Kind};
-use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term};
+use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term, report};
 use tempfile::TempDir;
 
 pub(crate) use self::recorder::Recorder;
@@ -124,10 +124,7 @@ fn apply(model: &mut Model, changes: &TenantChanges) {
 #[track_caller]
 fn refused<T>(result: Result<T, impl std::error::Error>, reason: &str) {
     let error = result.err().expect("a refusal");
-    let text = match error.source() {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    };
+    let text = report(&error);
     assert!(text.contains(reason), "'{text}' does not say '{reason}'");
 }
 

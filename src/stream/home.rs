@@ -16,6 +16,7 @@ use glocal_core::limits::{
     COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
     COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
 };
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::RawFilter;
 use glocal_core::quota::memory::{Account, Reserved};
 use glocal_core::quota::turns::{Turns, Usage};
@@ -25,7 +26,7 @@ use crate::Now;
 use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
 pub use crate::keeper::{Lost, Totals};
-use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
+use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
 mod member;
 
@@ -223,14 +224,14 @@ impl Home {
     }
 
     /// Stops or resumes a tenant's deliveries to the pulls from one broker.
-    pub fn set_congested(&mut self, tenant: TenantKey, origin: u32, is_congested: bool) {
+    pub fn set_congested(&mut self, tenant: TenantKey, origin: BrokerIndex, is_congested: bool) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_congested(origin, is_congested);
         }
     }
 
     /// Ends a tenant's pulls from a broker that has lost its route or has restarted.
-    pub fn lose_origin(&mut self, tenant: TenantKey, origin: u32) {
+    pub fn lose_origin(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         if let Some(member) = self.member(tenant) {
             member.keeper.lose_origin(origin);
         }
@@ -251,7 +252,7 @@ impl Home {
                 if matches!(error, OwnError::Damaged(_)) && member.refusal.is_none() {
                     self.faults.damaged += 1;
                 }
-                self.refuse(tenant, error.to_string(), now);
+                self.refuse(tenant, report(&error), now);
             }
         }
     }
@@ -271,7 +272,7 @@ impl Home {
                     ReadError::Corrupted(_) if member.refusal.is_none() => self.faults.damaged += 1,
                     ReadError::Corrupted(_) | ReadError::Unavailable(_) => {}
                 }
-                self.refuse(tenant, error.to_string(), now);
+                self.refuse(tenant, report(&error), now);
             }
         }
     }
@@ -293,7 +294,7 @@ impl Home {
             send(&mut self.actions, tenant, answers);
         }
         if let Err(error) = result {
-            self.actions.push(Action::Report(None, error.to_string()));
+            self.actions.push(Action::Report(None, report(error)));
         }
     }
 

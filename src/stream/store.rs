@@ -1,6 +1,8 @@
 //! Interface of the databases that keep the rows of streams: one table `(tenant, key) → value`.
 
+use std::error::Error;
 use std::future::Future;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::name::TenantId;
@@ -101,15 +103,26 @@ pub struct TenantChanges {
     pub written: Vec<Row>,
 }
 
+/// Error of a store's own type. It is shared, because one failed commit is reported to all of its callers.
+pub type Source = Arc<dyn Error + Send + Sync>;
+
+/// Returns the text of an error and of its sources, for an operator.
+pub fn report(error: &dyn Error) -> String {
+    match error.source() {
+        Some(source) => format!("{error}: {}", report(source)),
+        None => error.to_string(),
+    }
+}
+
 /// Reason why a broker could not become the writer of a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum OwnError {
     /// Another live broker is the writer.
     #[error("the tenant is served by '{0}'")]
     Owned(String),
     /// The tenant's rows cannot be decrypted: the master key is missing, malformed, or another one.
-    #[error("{0}")]
-    NoKey(String),
+    #[error(transparent)]
+    NoKey(Source),
     /// The tenant's rows were closed for a move, or belong to another generation of its home.
     #[error("{0}")]
     Moved(String),
@@ -117,12 +130,12 @@ pub enum OwnError {
     #[error("{0}")]
     Damaged(String),
     /// The database does not answer.
-    #[error("the store is not available: {0}")]
-    Unavailable(String),
+    #[error("the store is not available")]
+    Unavailable(#[source] Source),
 }
 
 /// Reason why rows could not be read.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The value of a row does not decrypt.
     #[error("the row {0} is damaged; run 'glocal stream check'")]
@@ -131,12 +144,12 @@ pub enum ReadError {
     #[error("{0}")]
     Corrupted(String),
     /// The database does not answer.
-    #[error("the store is not available: {0}")]
-    Unavailable(String),
+    #[error("the store is not available")]
+    Unavailable(#[source] Source),
 }
 
 /// Reason why changes were not stored.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum CommitError {
     /// Certainly nothing was stored: the disk is full.
     #[error("the disk is full")]
@@ -145,9 +158,9 @@ pub enum CommitError {
     #[error("another term has begun for {} tenants", .0.len())]
     Deposed(Vec<TenantId>),
     /// Certainly nothing was stored, for another reason.
-    #[error("nothing was stored: {0}")]
-    Refused(String),
+    #[error("nothing was stored")]
+    Refused(#[source] Source),
     /// The changes may be stored or not. [`Store::own`] and a new read tell which.
-    #[error("it is unknown if the changes were stored: {0}")]
-    Unknown(String),
+    #[error("it is unknown if the changes were stored")]
+    Unknown(#[source] Source),
 }

@@ -3,6 +3,26 @@
 //!
 //! [`Naming::translate`] turns them into ordinary names before anything else looks at them. So policy decides about qualified
 //! names only, and every broker uses the same name for a message, in whatever mode it runs.
+//!
+//! Cresco's inbox of an agent is `<region>_<agent>`, and in namespaced fabrics `T.<tenant>.<region>_<agent>`. The
+//! regions for the mapping are those of the brokers in the bundle's head, which is the same at all brokers. Each
+//! subscription remembers its `NameForm`, so a client of a flat broker reads the name that another one wrote, byte for
+//! byte.
+//!
+//! | mode | a flat name is | other raw names are |
+//! | --- | --- | --- |
+//! | default | an ordinary raw name | of the caller's tenant |
+//! | flat | mapped | checked by Cresco's rules |
+//! | transition | mapped | of the caller's tenant |
+//! | strict | refused | of the caller's tenant |
+//!
+//! Cresco's rules allow `<tenant>`, `<tenant>.…`, inboxes of the own region and reply subjects. `T.<own tenant>.…` is
+//! allowed, too. A flat name `<tenant>.…` of another tenant belongs to that tenant if the caller has a right there,
+//! such as a grant. Otherwise the answer does not depend on whether the tenant exists.
+//!
+//! Shared names are in a tenant of their own, `tn-shared`, to which no certificate can belong. Only the names in
+//! `broker_shared_destinations` may be used there. They take only `live` and `tele`, because in the other classes a
+//! slow subscriber of one tenant could delay publishers of others.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -11,6 +11,17 @@ use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved};
 use crate::time::Time;
 
+/// Session that waits for answers of a home.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    /// Reply subject.
+    pub inbox: Arc<str>,
+    /// Broker of the session.
+    pub origin: BrokerIndex,
+    /// Token by which that broker finds the session.
+    pub token: u64,
+}
+
 /// Route of a reply to a remote requester.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyRoute {

@@ -4,11 +4,21 @@
 //! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its
 //! changes ([`stream`] at the origin, [`pulled`] at the requesting broker). All other brokers receive one bit per
 //! tenant and origin: whether it has any subscriber ([`presence`]).
+//!
+//! - The first subscriber is announced at once, and the loss of the last one after a second.
+//! - A pulled list is kept up to date until a minute after the tenant's last publisher has gone.
+//! - If a whole list is sent again, the old one stays in use until the new one is complete. Both are in the table, each
+//!   entry has the number of its list, and searches ignore all lists but the current one. So one list replaces the
+//!   other at once, however long they are. The old entries are removed later, a few in each turn.
+//! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
+//!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
+//!   publisher here.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::hash::fnv1a;
 use crate::home::HomeGroup;
 use crate::limits::INTEREST_RESERVED_BYTES;
 use crate::name::{ClassSet, QueueGroup, RawFilter};
@@ -40,10 +50,7 @@ impl Interest {
         let queue = self.queue.as_ref().map_or("", QueueGroup::as_str).bytes();
         let tail = [0xff, self.classes.bits(), u8::from(self.queue.is_some()), u8::from(self.observer)];
         let bytes = self.filter.as_str().bytes().chain(tail).chain(queue);
-        let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        });
-        mix(hash)
+        mix(fnv1a(bytes))
     }
 
     /// Returns the memory that the entry takes at a broker that has pulled it, in bytes.

@@ -2,7 +2,8 @@
 //!
 //! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their costs. Routes
 //! are computed once for each distinct set of usable edges, and shared by all tenants with that set. Every edge costs at least 1,
-//! so each hop is nearer to the target. There are no loops once all brokers know the same topology.
+//! so each hop is nearer to the target. There are no loops once all brokers know the same topology. Until then, the hop
+//! limit ends loops.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -202,6 +203,8 @@ impl Routes {
     }
 
     /// Returns true if a message from `origin` can arrive over `edge` without having passed this node.
+    ///
+    /// Only the bundle decides this, because the message may have used an edge that has failed since.
     #[must_use]
     pub fn is_behind(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
         contains(&self.behind.from, edge, origin)

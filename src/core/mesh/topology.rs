@@ -6,6 +6,10 @@
 //!
 //! Cost: a new state of one edge is one record, which each of the E edges carries at most once in each direction. So a change of
 //! an edge costs at most 2·E records, and the failure of a broker at most 2·E for each of its edges.
+//!
+//! The queue for a neighbour contains edges, not records, so a newer state replaces an older one that was not sent yet.
+//! The bundle limits the number of edges, and therefore the memory. This module defines the signed bytes and makes all
+//! decisions. The node does the cryptography, behind [`LinkCrypto`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -20,6 +20,9 @@
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
 //! ([`Reserved`]).
+//!
+//! A batch checks the remaining space once, and charges once for everything that it has queued. Once a second, the task
+//! of a blocked session drops the messages above the session's part.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::Table;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
-use super::trie::{Place, Visitor};
+use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
 use crate::access::bundle::Section;
 use crate::deny::Deny;
@@ -212,7 +212,7 @@ impl<K: Eq + Hash> Places<K> {
 /// State of a paused search: the matches so far, and the place to continue.
 #[derive(Debug)]
 pub struct Found {
-    place: Place,
+    bookmark: Bookmark,
     /// Last entry that was taken from the current leaf. Remote ones come after all local ones.
     after_local: Option<SubKey>,
     after_remote: Option<RemoteInterest>,
@@ -230,7 +230,7 @@ impl Found {
     #[must_use]
     pub fn new(routes: &Arc<Routes>) -> Self {
         Self {
-            place: Place::default(),
+            bookmark: Bookmark::default(),
             after_local: None,
             after_remote: None,
             matched: Match::new(Arc::clone(routes)),
@@ -302,12 +302,12 @@ impl<'t> Search<'t> {
     pub(super) fn run(mut self, named: bool) -> (Result<Match, Box<Found>>, u32) {
         let table = self.table;
         let raw = self.raw;
-        let place = self.found.place;
-        let ended = table.trie.search(raw, named, place, &mut self);
+        let bookmark = self.found.bookmark;
+        let ended = table.trie.search(raw, named, bookmark, &mut self);
         let left = self.left;
         match ended {
             ControlFlow::Continue(()) => (Ok(self.finish()), left),
-            ControlFlow::Break(place) => (Err(Box::new(Found { place, ..self.found })), left),
+            ControlFlow::Break(bookmark) => (Err(Box::new(Found { bookmark, ..self.found })), left),
         }
     }
 

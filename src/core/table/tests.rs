@@ -42,13 +42,13 @@ impl<'t> Visitor<'t> for Finds {
 
 fn found(trie: &Trie, name: &str, named: bool, nodes: usize) -> Vec<u32> {
     let mut brokers = Vec::new();
-    let mut place = Place::default();
+    let mut bookmark = Bookmark::default();
     loop {
         let mut finds = Finds { brokers, nodes };
-        let ended = trie.search(RawName::parse(name.as_bytes()).unwrap(), named, place, &mut finds);
+        let ended = trie.search(RawName::parse(name.as_bytes()).unwrap(), named, bookmark, &mut finds);
         brokers = finds.brokers;
         match ended {
-            ControlFlow::Break(next) => place = next,
+            ControlFlow::Break(next) => bookmark = next,
             ControlFlow::Continue(()) => break,
         }
     }

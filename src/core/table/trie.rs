@@ -8,7 +8,7 @@ use crate::name::RawFilter;
 
 mod search;
 
-pub(super) use search::{Place, Visitor};
+pub(super) use search::{Bookmark, Visitor};
 
 impl Key for RawFilter {
     fn text(&self) -> &[u8] {

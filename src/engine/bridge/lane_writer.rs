@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::count::Drop as DropReason;
+use glocal_core::hash::fnv1a;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
 use glocal_core::name::Class;
@@ -260,6 +261,6 @@ fn reset(lane: u32) -> Bytes {
 
 /// Returns the stream of a tenant's lanes: FNV-1a hash of the tenant id.
 fn stream_of(tenant: &str) -> usize {
-    let hash = tenant.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    let hash = fnv1a(tenant.bytes());
     usize::try_from(hash % BRIDGE_STREAMS as u64).unwrap_or(0)
 }

@@ -60,7 +60,7 @@ pub(crate) fn members<'f>(
 
 /// Reason why not all copies of a message are collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum Uncollected {
     /// A target has no room in a reliable class, or the tenant has no memory for the list of subscribers. Nothing was
     /// collected since the last pause.
     Full,
@@ -68,13 +68,13 @@ pub(crate) enum Stop {
     Paused,
 }
 
-impl From<Full> for Stop {
+impl From<Full> for Uncollected {
     fn from(Full: Full) -> Self {
         Self::Full
     }
 }
 
-impl From<Pause> for Stop {
+impl From<Pause> for Uncollected {
     fn from(pause: Pause) -> Self {
         match pause {
             Pause::Turn => Self::Paused,

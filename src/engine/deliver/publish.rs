@@ -26,7 +26,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::home::HomeCopy;
-use crate::deliver::local::Stop;
+use crate::deliver::local::Uncollected;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
@@ -120,7 +120,7 @@ pub(crate) struct Reached {
 /// Collects the copies of a message for the subscribers `found`, and for the `home`.
 ///
 /// # Errors
-/// [`Stop`].
+/// [`Uncollected`].
 pub(crate) fn publish(
     publisher: &Publisher<'_>,
     found: &Match,
@@ -129,7 +129,7 @@ pub(crate) fn publish(
     progress: &mut Progress,
     now: Time,
     batch: &mut Batch,
-) -> Result<Reached, Stop> {
+) -> Result<Reached, Uncollected> {
     if let Some(home) = home
         && !progress.is_at_home
     {
@@ -147,7 +147,7 @@ pub(crate) fn publish(
         }
         progress.begin_next_part();
         if batch.work.is_spent() {
-            return Err(Stop::Paused);
+            return Err(Uncollected::Paused);
         }
     }
 }
@@ -160,7 +160,7 @@ fn publish_part(
     progress: &mut Progress,
     now: Time,
     batch: &mut Batch,
-) -> Result<(), Stop> {
+) -> Result<(), Uncollected> {
     let shared = publisher.shared;
 
     // 1. Choose the receivers. After a pause the members stay the same, because room was reserved for them.

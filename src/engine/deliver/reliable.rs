@@ -18,7 +18,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Delivered, Overflowed, Unsendable};
 
 use crate::deliver::batch::{Batch, Refused};
-use crate::deliver::local::Stop;
+use crate::deliver::local::Uncollected;
 use crate::deliver::routed;
 use crate::message::encoder;
 use crate::shared::Shared;
@@ -96,8 +96,8 @@ fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, no
                     incoming.delivered(*origin, seq, *deliverer, &flow.budget, now);
                     is_due = true;
                 }
-                Err(Stop::Paused) => incoming.delivered_partly(*origin, *deliverer, now),
-                Err(Stop::Full) => break,
+                Err(Uncollected::Paused) => incoming.delivered_partly(*origin, *deliverer, now),
+                Err(Uncollected::Full) => break,
             }
             has_collected = true;
         }

@@ -5,6 +5,9 @@
 //!
 //! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name stays only
 //! if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman 2014).
+//!
+//! A decision holds for one generation of the tenant's whole table, not for a part of it. This is simpler, but costs
+//! busy tenants with many short-lived subscriptions some time.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;

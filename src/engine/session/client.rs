@@ -22,7 +22,7 @@ use glocal_core::time::Time;
 use hashbrown::HashSet;
 
 use crate::deliver::batch::{Batch, Prepared};
-use crate::deliver::local::Stop;
+use crate::deliver::local::Uncollected;
 use crate::deliver::publish::{Progress, Publisher, Reached, publish};
 use crate::deliver::reliable;
 use crate::driver::Command;
@@ -40,7 +40,7 @@ mod pulls;
 mod quota;
 
 use accepted::Accepted;
-use cache::{Route, Unrouted};
+use cache::{Resolution, Unresolved};
 pub(crate) use identity::Identity;
 use quota::PublishQuota;
 
@@ -131,7 +131,7 @@ pub(crate) struct Outgoing<'m> {
 
 impl<'m> Outgoing<'m> {
     /// Returns the message that goes to subscribers.
-    fn message(&self, route: &'m Route, sender: &'m Arc<Sender>, incarnation: u64, seq: u64) -> Message<'m> {
+    fn message(&self, resolution: &'m Resolution, sender: &'m Arc<Sender>, incarnation: u64, seq: u64) -> Message<'m> {
         Message {
             reply: self.reply,
             headers: self.headers,
@@ -139,7 +139,7 @@ impl<'m> Outgoing<'m> {
             ttl_ms: self.ttl_ms,
             seq,
             reply_token: (!self.reply.is_empty()).then_some(sender.info.session),
-            ..route.pattern(sender, incarnation)
+            ..resolution.pattern(sender, incarnation)
         }
     }
 }
@@ -185,7 +185,7 @@ pub(crate) struct Client {
     default_class: Class,
     seqs: [u64; 4],
     turn: u64,
-    cache: MatchCache<Route>,
+    cache: MatchCache<Resolution>,
     /// Time since which a publish waits for room.
     waiting: Option<Time>,
     /// True if the session must wait when its removed lists of subscribers are dropped.
@@ -286,7 +286,7 @@ impl Client {
         Ok(())
     }
 
-    /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached route and prepared
+    /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached resolution and prepared
     /// copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The rate limiter may already
     /// have charged or reserved the message.
     #[inline]
@@ -304,19 +304,19 @@ impl Client {
         if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
             return false;
         }
-        let Some((route, prepared)) = self.cache.prepared(shared, &self.sender, &self.session, class, name) else {
+        let Some((resolution, prepared)) = self.cache.prepared(shared, &self.sender, &self.session, class, name) else {
             return false;
         };
         if !Prepared::takes(body.payload) {
             return false;
         }
-        let tenant = &route.tenant;
-        let class = route.class;
+        let tenant = &resolution.tenant;
+        let class = resolution.class;
         let Body { headers, payload, .. } = body;
         let bytes = name.len() + headers.len() + payload.len();
         // Payment comes last, so that a message that takes the general path for another reason is not charged here.
         if self.announced_last != Some(tenant.key().own())
-            || tenant.replies().are_awaited(route.name.name().as_str(), now)
+            || tenant.replies().are_awaited(resolution.name.name().as_str(), now)
             || effects.batch.must_wait(&self.quota.tenant, now).is_some()
             || !self.quota.pay_at_once(class, bytes as u64, now)
         {
@@ -327,10 +327,10 @@ impl Client {
         effects.batch.work.add_bytes(bytes);
         self.turn = self.turn.wrapping_add(1);
         let seq = next_seq(&mut self.seqs, class);
-        let whole = || Message { headers, payload, seq, ..route.pattern(&self.sender, shared.incarnation()) };
+        let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
         let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
         self.accepted.add(tenant, class, payload.len(), is_wanted);
-        route.note_withheld(now);
+        resolution.note_withheld(now);
         if !effects.batch.finished.is_empty() {
             effects.end_finished();
         }
@@ -443,22 +443,22 @@ impl Client {
         // A publish that has begun continues with the same subscribers, even if the table or the policy has changed.
         let begun = self.begun.take();
         let held = if begun.is_some() { self.cache.entries.last() } else { None };
-        let (route, fresh) = match held {
-            Some(route) => (route, false),
+        let (resolution, fresh) = match held {
+            Some(resolution) => (resolution, false),
             None => {
-                match self.cache.route(shared, &identity.principal, class, outgoing.name, &mut effects.batch.work) {
+                match self.cache.resolve(shared, &identity.principal, class, outgoing.name, &mut effects.batch.work) {
                     Ok(found) => found,
-                    Err(Unrouted::Denied(reason)) => return Err(Unpublished::Denied(outgoing.name, reason)),
-                    Err(Unrouted::Unfound(pause)) => return Err(unfound(pause, now, effects)),
+                    Err(Unresolved::Denied(reason)) => return Err(Unpublished::Denied(outgoing.name, reason)),
+                    Err(Unresolved::Unfound(pause)) => return Err(unfound(pause, now, effects)),
                 }
             }
         };
         if fresh {
-            identity.log_allowance(Access::Write, outgoing.name, &route.rule, effects);
+            identity.log_allowance(Access::Write, outgoing.name, &resolution.rule, effects);
         }
 
-        let tenant = &route.tenant;
-        let class = route.class;
+        let tenant = &resolution.tenant;
+        let class = resolution.class;
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
@@ -470,29 +470,30 @@ impl Client {
                         return Err(Unpublished::Later);
                     }
                 }
-                check(identity, route, outgoing)?;
+                check(identity, resolution, outgoing)?;
                 self.turn = self.turn.wrapping_add(1);
                 let seq = next_seq(&mut self.seqs, class);
                 Progress::new(seq, self.turn)
             }
         };
 
-        let message = outgoing.message(route, &self.sender, shared.incarnation(), begun.seq);
-        let is_granted = matches!(route.rule, Rule::Grant(_));
+        let message = outgoing.message(resolution, &self.sender, shared.incarnation(), begun.seq);
+        let is_granted = matches!(resolution.rule, Rule::Grant(_));
         let publisher = Publisher { shared, session: &self.session, number: outgoing.number, is_granted };
-        let home = route.home.as_ref();
-        let reached = match publish(&publisher, &route.found, home, &message, &mut begun, now, &mut effects.batch) {
+        let home = resolution.home.as_ref();
+        let reached = match publish(&publisher, &resolution.found, home, &message, &mut begun, now, &mut effects.batch)
+        {
             Ok(reached) => reached,
-            Err(Stop::Paused) => {
+            Err(Uncollected::Paused) => {
                 self.begun = Some(begun);
                 return Err(effects.pause());
             }
             // Some receivers have the message already, so it can no longer be refused.
-            Err(Stop::Full) if begun.is_under_way() => {
+            Err(Uncollected::Full) if begun.is_under_way() => {
                 self.begun = Some(begun);
                 return Err(Unpublished::Wait(None));
             }
-            Err(Stop::Full) => return Err(full(&mut self.waiting, outgoing.name, now)),
+            Err(Uncollected::Full) => return Err(full(&mut self.waiting, outgoing.name, now)),
         };
 
         self.waiting = None;
@@ -500,9 +501,9 @@ impl Client {
             *seq += reached.further;
         }
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
-        route.note_withheld(now);
+        resolution.note_withheld(now);
         effects.end_finished();
-        let published = published(outgoing, route, reached);
+        let published = published(outgoing, resolution, reached);
         reliable::relieve(&mut effects.batch, shared, now);
         Ok(published)
     }
@@ -532,21 +533,21 @@ fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublishe
     if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
 }
 
-fn published(outgoing: &Outgoing<'_>, route: &Route, reached: Reached) -> Published {
-    if matches!(route.rule, Rule::Grant(_)) {
+fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached) -> Published {
+    if matches!(resolution.rule, Rule::Grant(_)) {
         // The sender must not learn how many subscribers another tenant has.
-        return Published { class: route.class, targets: 1, no_responders: false, pending: reached.pending };
+        return Published { class: resolution.class, targets: 1, no_responders: false, pending: reached.pending };
     }
     Published {
-        class: route.class,
+        class: resolution.class,
         targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
-        no_responders: !outgoing.reply.is_empty() && !reached.responders && route.found.in_sync,
+        no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
         pending: reached.pending,
     }
 }
 
 /// Checks the size of a message and its reply subject, which may be empty.
-fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Result<(), Unpublished<'m>> {
+fn check<'m>(identity: &Identity, resolution: &Resolution, outgoing: &Outgoing<'m>) -> Result<(), Unpublished<'m>> {
     let Identity { shared, principal, .. } = identity;
     let reply = outgoing.reply;
     // Messages of the broker itself pass no parser, and the next broker would close the bridge.
@@ -556,7 +557,7 @@ fn check<'m>(identity: &Identity, route: &Route, outgoing: &Outgoing<'m>) -> Res
     if reply.is_empty() {
         return Ok(());
     }
-    let checked = shared.policy().check_reply(principal, &route.tenant, &route.rule, route.class, reply);
+    let checked = shared.policy().check_reply(principal, &resolution.tenant, &resolution.rule, resolution.class, reply);
     checked.map_err(|reason| Unpublished::Denied(reply, reason))
 }
 

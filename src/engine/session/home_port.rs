@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::Address;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
@@ -31,7 +32,6 @@ use crate::driver::Command;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
-use crate::shared::home_queues::Address;
 
 /// Message of the home for one requester.
 #[derive(Clone, Debug)]

@@ -99,17 +99,22 @@ impl Puller {
     /// Notes a pull before it is sent, because a home on this broker may answer at once.
     pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, now: Time) {
         self.follow_home(now);
-        let window_bytes = self.window_bytes();
         let expires_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms));
         let overdue_at = expires_at.map(|time| time.plus_millis(PULL_OVERDUE_MS));
         let single = (pull.wanted == Amount::ONE).then_some(Single { expires_at, heartbeat_ns: pull.heartbeat_ns });
         let expected =
             Expected { consumer: pull.consumer.into(), rest: pull.wanted, overdue_at, era: Some(self.era), single };
+        self.record(inbox, expected, self.window_bytes());
+        inbox.clone_into(&mut self.inbox);
+    }
+
+    /// Adds a pull to those of its inbox, and plans a review for the time at which it is overdue.
+    fn record(&mut self, inbox: &str, expected: Expected, window_bytes: u64) {
+        let overdue_at = expected.overdue_at;
         self.pulls.lock().add(inbox, expected, window_bytes);
         if let Some(time) = overdue_at {
             self.review_at(time);
         }
-        inbox.clone_into(&mut self.inbox);
     }
 
     /// Returns the size of the deliveries that the home may have under way to this session.
@@ -224,10 +229,7 @@ impl Puller {
     fn repeat(&mut self, inbox: &str, lost: &Expected, body: &str, now: Time, batch: &mut Batch) {
         let window_bytes = self.window_bytes();
         let expected = Expected { rest: Amount::ONE, era: Some(self.era), ..lost.clone() };
-        self.pulls.lock().add(inbox, expected, window_bytes);
-        if let Some(time) = lost.overdue_at {
-            self.review_at(time);
-        }
+        self.record(inbox, expected, window_bytes);
         let subject = format!("{PULL_PREFIX}{}", lost.consumer);
         let headers = with_window(b"", window_bytes).unwrap_or_default();
         let pull = Note { subject: &subject, inbox, headers: &headers, payload: body.as_bytes() };

@@ -1,6 +1,9 @@
 //! State of acknowledged delivery: messages that wait for acknowledgements or for their turn.
 //!
 //! [`crate::deliver::reliable`] connects this state to the lanes and to other brokers.
+//!
+//! Each tenant has one `Flow` for each of the two classes. Its `Outgoing` half is for messages that entered at this
+//! broker, its `Incoming` half for messages of other origins. Each half has a lock of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -116,6 +119,8 @@ impl StoredMessage {
     }
 
     /// Returns the same message for another target than `tried`.
+    ///
+    /// It is marked `redelivered` even if the first member certainly did not get it. This is simpler and never wrong.
     pub(crate) fn redirected(&self, tried: BrokerIndex) -> Self {
         let mut redirected = Self { redelivered: true, groups_only: true, groups: Groups::new(), ..self.clone() };
         redirected.tried.push(tried);

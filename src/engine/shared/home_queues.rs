@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::Address;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     HOME_MESSAGE_OVERHEAD_BYTES, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
@@ -22,17 +23,6 @@ use hashbrown::HashMap;
 
 use super::caller::Caller;
 use crate::message::{Full, Message};
-
-/// Session that waits for answers of the home.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
-    /// Reply subject.
-    pub inbox: Arc<str>,
-    /// Broker of the session.
-    pub origin: BrokerIndex,
-    /// Token by which that broker finds the session.
-    pub token: u64,
-}
 
 /// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no session.
 pub(crate) const fn token(session: u64, incarnation: u64) -> u64 {

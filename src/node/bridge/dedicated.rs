@@ -6,6 +6,11 @@
 //!
 //! [`TenantConnections`] belongs to the task of the bridge, and admits connections. Each connection has a task of its
 //! own, which runs only after it was admitted.
+//!
+//! The edge carries the tenants that both ends allow and that have a connection. Messages of other tenants do not wait:
+//! they use another path if there is one. Control treats a connection that comes or goes like a tenant that is added to
+//! or removed from a live bridge. Routing changes before a connection begins, and again after it has ended. Only then
+//! may the next one begin. Only at the start of a bridge are lanes kept for a tenant without a connection.
 
 mod attach;
 mod codes;

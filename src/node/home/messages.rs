@@ -9,9 +9,8 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_engine::session::home_port;
 use glocal_engine::session::home_port::Report;
 use glocal_engine::shared::caller::Caller;
-use glocal_engine::shared::home_queues;
 use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
-use glocal_stream::keeper::{Address, Answer, Operation, Rights, Target};
+use glocal_stream::keeper::{Answer, Operation, Rights, Target};
 
 use super::{Done, Task};
 use crate::context::Context;
@@ -63,7 +62,7 @@ impl Task {
                 let rights =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
                 let origin = reply.as_ref().map(|to| to.origin);
-                let operation = Operation { subject, headers, payload, reply: reply.map(address), rights };
+                let operation = Operation { subject, headers, payload, reply, rights };
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
                     && operation.is_pull()
@@ -72,7 +71,7 @@ impl Task {
                 }
                 self.home.offer(tenant, operation);
             }
-            Arrival::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
+            Arrival::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),
         }
     }
 
@@ -93,7 +92,6 @@ impl Task {
             match answer {
                 Answer { awaits_interest: true, .. } if served.port.hold(&answer.payload) => served.held.push(answer),
                 Answer { target: Target::Requester { to, shown }, reply, headers, payload, is_delivery, .. } => {
-                    let to = home_queues::Address { inbox: to.inbox, origin: BrokerIndex(to.origin), token: to.token };
                     let answer = home_port::Answer { to, shown, reply, headers, payload, is_delivery };
                     served.port.send(shared, answer, now, &mut self.batch);
                 }
@@ -136,16 +134,12 @@ impl Task {
         }
         for report in served.port.take_reports() {
             match report {
-                Report::Undelivered(to, reply) => self.home.undelivered(tenant, &address(to), &reply),
-                Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin.0, is_congested),
-                Report::Lost(origin) => self.home.lose_origin(tenant, origin.0),
+                Report::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),
+                Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin, is_congested),
+                Report::Lost(origin) => self.home.lose_origin(tenant, origin),
             }
         }
     }
-}
-
-fn address(home_queues::Address { inbox, origin, token }: home_queues::Address) -> Address {
-    Address { inbox, origin: origin.0, token }
 }
 
 /// Rights of the sender of one message. Each refusal is counted and logged.

@@ -4,6 +4,10 @@
 //! disabled, because a ticket would outlive a revocation. Windows, streams and migration of QUIC are always set
 //! explicitly. Clients may migrate, because address translators can change their address. Bridges are dialled again
 //! instead.
+//!
+//! Clients over QUIC may change their address, brokers may not. A client behind address translation would otherwise be
+//! silent for half a minute after its mapping is lost. A bridge is dialled again within the time of a failover, and
+//! cannot be moved without a handshake.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
@@ -13,7 +14,7 @@ use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
 use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
 use glocal_stream::key::Key;
-use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term};
+use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Source, Term};
 use serde_json::{Value, json};
 
 use crate::random::Random;
@@ -22,6 +23,10 @@ mod cycles;
 mod guarantees;
 
 const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20 };
+
+fn fault(text: &str) -> Source {
+    Arc::new(std::io::Error::other(text.to_owned()))
+}
 
 /// Event in the store, or arrival of its result at the home.
 enum Event {
@@ -129,7 +134,7 @@ impl World {
     fn operation(&mut self, subject: &str, header: &str, payload: &str) -> Operation {
         self.numbers += 1;
         let headers = if header.is_empty() { String::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n") };
-        let reply = Some(Address { inbox: "_INBOX.a".into(), origin: 0, token: self.numbers });
+        let reply = Some(Address { inbox: "_INBOX.a".into(), origin: BrokerIndex(0), token: self.numbers });
         let payload = payload.to_owned().into();
         Operation { subject: subject.into(), headers: headers.into(), payload, reply, rights: Arc::new(Owner) }
     }
@@ -199,13 +204,13 @@ impl World {
             Action::Commit(changes) if self.random.chance(self.faults) => {
                 let error = match self.random.below(5) {
                     0 => CommitError::Full,
-                    1 => CommitError::Refused(String::new()),
+                    1 => CommitError::Refused(fault("simulated")),
                     2 => CommitError::Deposed(Vec::new()),
                     _ => {
                         // The commit may arrive after the next term has begun.
                         let millis = self.random.below(120) as u64;
                         self.later(now.plus_millis(millis), Event::Apply(changes));
-                        CommitError::Unknown(String::new())
+                        CommitError::Unknown(fault("simulated"))
                     }
                 };
                 self.later(now, Event::Stored(Err(error)));
@@ -229,7 +234,7 @@ impl World {
         let fails = self.random.chance(self.faults / 3);
         match event {
             Event::Own(tenant) if fails || self.keyless == Some(tenant) => {
-                self.home.owned(tenant, Err(OwnError::NoKey("no key".to_owned())), now);
+                self.home.owned(tenant, Err(OwnError::NoKey(fault("no key"))), now);
             }
             Event::Own(tenant) => {
                 let term = self.terms.entry(tenant).and_modify(|term| *term += 1).or_default();
@@ -237,7 +242,7 @@ impl World {
             }
             Event::Read(tenant, range) => {
                 let result =
-                    if fails { Err(ReadError::Unavailable(String::new())) } else { Ok(self.read(tenant, range)) };
+                    if fails { Err(ReadError::Unavailable(fault("simulated"))) } else { Ok(self.read(tenant, range)) };
                 self.later(now.time, Event::Rows(tenant, result));
             }
             Event::Rows(tenant, result) => self.home.read(tenant, result, now),

@@ -63,7 +63,8 @@ async fn refuses_old_terms(store: impl Store) {
     let rows = [row(1, "one")];
     assert!(new > old);
     let result = store.commit(&[writes("a", old, &rows), writes("b", b, &rows), writes("c", Term(0), &rows)]).await;
-    assert_eq!(result, Err(CommitError::Deposed(vec![tenant("a"), tenant("c")])));
+    let Err(CommitError::Deposed(deposed)) = result else { panic!("{result:?}") };
+    assert_eq!(deposed, [tenant("a"), tenant("c")]);
     assert_eq!(read(&store, "b", &[KeyRange::ALL], 1).await, [], "all or nothing");
     store.commit(&[writes("a", new, &rows), writes("b", b, &rows)]).await.unwrap();
     assert_eq!(read(&store, "b", &[KeyRange::ALL], 1).await, rows);

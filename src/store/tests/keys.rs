@@ -77,7 +77,9 @@ fn a_key_that_disappears_stops_only_new_tenants() {
     site.fill("a", 1);
     let changes = ["a", "b"].map(|name| writes(name, site.store.own(&tenant(name)).unwrap(), &[row(1, "x")]));
     fs::remove_file(site.key_file()).unwrap();
-    assert_eq!(site.store.commit(&changes), Err(CommitError::Deposed(vec![tenant("b")])));
+    let result = site.store.commit(&changes);
+    let Err(CommitError::Deposed(deposed)) = result else { panic!("{result:?}") };
+    assert_eq!(deposed, [tenant("b")]);
     refused(site.store.own(&tenant("b")), "is missing");
     site.store.commit(&changes[..1]).unwrap();
 }

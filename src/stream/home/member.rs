@@ -236,7 +236,10 @@ impl Member {
         if !repeats {
             // After an unknown outcome, a refusal could be wrong. The senders get no answer.
             if !matches!(error, CommitError::Unknown(_)) {
-                let reason = if *error == CommitError::Full { ApiError::no_storage() } else { ApiError::unavailable() };
+                let reason = match error {
+                    CommitError::Full => ApiError::no_storage(),
+                    _ => ApiError::unavailable(),
+                };
                 for operation in operations.iter().filter(|operation| operation.can_be_refused()) {
                     if let Some(refusal) = self.give_up(operation, &reason) {
                         answers.push(refusal);

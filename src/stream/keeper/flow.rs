@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX};
 use glocal_core::limits::WINDOW_IDLE_MS;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
 use super::pull::{Pull, TIMEOUT};
@@ -15,7 +16,7 @@ use super::{Address, Keeper, Operation, Owner};
 /// Session of a client, as in its [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Session {
-    origin: u32,
+    origin: BrokerIndex,
     token: u64,
 }
 
@@ -40,11 +41,11 @@ struct UnderWay {
 pub(super) struct Flow {
     sessions: BTreeMap<Session, UnderWay>,
     /// Brokers that cannot take deliveries now.
-    congested: BTreeSet<u32>,
+    congested: BTreeSet<BrokerIndex>,
     /// Requesters that have gone. Their pulls end without a status.
     gone: BTreeSet<Address>,
     /// Brokers that have lost their route or have restarted.
-    lost: BTreeSet<u32>,
+    lost: BTreeSet<BrokerIndex>,
     /// Sessions that have read nothing of a full window for a long time.
     stalled: BTreeSet<Session>,
 }
@@ -117,7 +118,7 @@ impl Keeper {
     }
 
     /// Stops or resumes deliveries to a broker.
-    pub(crate) fn set_congested(&mut self, origin: u32, is_congested: bool) {
+    pub(crate) fn set_congested(&mut self, origin: BrokerIndex, is_congested: bool) {
         if is_congested {
             self.flow.congested.insert(origin);
         } else if self.flow.congested.remove(&origin) {
@@ -126,7 +127,7 @@ impl Keeper {
     }
 
     /// Makes the next step end the pulls from a lost broker. Their statuses arrive only if the broker is back soon.
-    pub(crate) fn lose_origin(&mut self, origin: u32) {
+    pub(crate) fn lose_origin(&mut self, origin: BrokerIndex) {
         self.flow.lost.insert(origin);
     }
 

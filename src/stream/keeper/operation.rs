@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, PULL_PREFIX};
 use glocal_core::name::{RawFilter, RawName};
 
@@ -17,17 +18,6 @@ pub trait Rights: Send + Sync {
 
     /// Returns true if the agent may write a name.
     fn may_write(&self, name: RawName<'_>) -> bool;
-}
-
-/// Requester of an answer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
-    /// Reply subject.
-    pub inbox: Arc<str>,
-    /// Broker at which the request entered. Only the caller knows its meaning.
-    pub origin: u32,
-    /// Token by which this broker recognises the requester.
-    pub token: u64,
 }
 
 /// Message for the home of a tenant: a publish, a request of the JetStream API, or an acknowledgement.

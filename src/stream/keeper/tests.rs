@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
@@ -129,7 +130,7 @@ impl Home {
 
     /// Carries out an operation with all its commits, and the work that follows.
     pub(super) fn send(&mut self, subject: &str, headers: impl AsRef<[u8]>, payload: &str) -> Vec<Answer> {
-        let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: 1, token: 2 });
+        let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 });
         let headers = Bytes::copy_from_slice(headers.as_ref());
         let payload = Bytes::from(payload.to_owned());
         let rights = Arc::clone(&self.rights);

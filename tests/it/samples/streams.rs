@@ -8,6 +8,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName, TenantId};
 use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
@@ -119,7 +120,7 @@ impl Site {
             subject: subject.into(),
             headers: Bytes::from(headers.to_owned()),
             payload: Bytes::from(payload.to_owned()),
-            reply: Some(Address { inbox: "_INBOX.sample".into(), origin: 0, token: 0 }),
+            reply: Some(Address { inbox: "_INBOX.sample".into(), origin: BrokerIndex(0), token: 0 }),
             rights: Arc::new(Everything),
         };
         self.home.offer(TENANT, operation);

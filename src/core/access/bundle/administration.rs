@@ -6,6 +6,7 @@
 //!
 //! A change names the digest of the section that it replaces. Each change gives the section another revision, so this digest was in
 //! force only once. A request therefore takes effect at most once, and never undoes the change of another administrator.
+//! By the same revision, `glocal fabric apply` recognises that it must keep the tenant's rules.
 
 use super::{AgentRule, Bundle, BundleError, Grant, Revocation, Section, SectionDigest};
 use crate::access::identity::{Principal, Role};

@@ -18,7 +18,7 @@ use crate::time::Time;
 
 /// Position of a message in the sequence of its origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Position {
     /// Broker at which the message entered.
     pub origin: BrokerIndex,
     /// Incarnation of that broker.
@@ -112,46 +112,46 @@ impl<M> Incoming<M> {
     /// earlier one are moved to `ended`.
     pub fn offer(
         &mut self,
-        place: &Place,
+        position: &Position,
         deliverer: Deliverer,
         budget: &Budget,
         now: Time,
         ended: &mut Vec<M>,
     ) -> Verdict {
-        if place.seq == 0 || place.seq == u64::MAX || u64::from(place.back) >= place.seq {
+        if position.seq == 0 || position.seq == u64::MAX || u64::from(position.back) >= position.seq {
             return Verdict::Malformed;
         }
-        if !self.flows.contains_key(&place.origin) && self.flows.len() >= RELIABLE_FLOWS_MAX {
+        if !self.flows.contains_key(&position.origin) && self.flows.len() >= RELIABLE_FLOWS_MAX {
             self.sweep(now);
             if self.flows.len() >= RELIABLE_FLOWS_MAX {
                 return Verdict::TooMany;
             }
         }
 
-        let flow = self.flows.entry(place.origin).or_insert_with(|| Flow::new(place.incarnation, now));
-        if place.incarnation < flow.incarnation {
+        let flow = self.flows.entry(position.origin).or_insert_with(|| Flow::new(position.incarnation, now));
+        if position.incarnation < flow.incarnation {
             return Verdict::Stale;
         }
-        if place.incarnation > flow.incarnation {
+        if position.incarnation > flow.incarnation {
             flow.drop_early(budget, ended);
-            *flow = Flow::new(place.incarnation, now);
+            *flow = Flow::new(position.incarnation, now);
         }
         flow.last_message = now;
 
-        if let Some(early) = flow.early.get_mut(&place.seq) {
-            early.relax(place.back);
+        if let Some(early) = flow.early.get_mut(&position.seq) {
+            early.relax(position.back);
             return Verdict::Repeat;
         }
-        if place.seq <= flow.delivered {
+        if position.seq <= flow.delivered {
             return Verdict::Repeat;
         }
-        if flow.is_free(deliverer, now) && flow.is_turn(place.seq, place.back) {
+        if flow.is_free(deliverer, now) && flow.is_turn(position.seq, position.back) {
             return Verdict::Deliver;
         }
 
         // The limit in bytes does not apply to the first message, which may be larger.
-        let fits = flow.early.is_empty() || flow.early_bytes + place.bytes <= RELIABLE_EARLY_BYTES_MAX;
-        if fits && flow.early.len() < RELIABLE_EARLY_MESSAGES_MAX && budget.fits(place.bytes) {
+        let fits = flow.early.is_empty() || flow.early_bytes + position.bytes <= RELIABLE_EARLY_BYTES_MAX;
+        if fits && flow.early.len() < RELIABLE_EARLY_MESSAGES_MAX && budget.fits(position.bytes) {
             Verdict::Early
         } else {
             Verdict::Full
@@ -159,12 +159,12 @@ impl<M> Incoming<M> {
     }
 
     /// Keeps a message that is out of order, or that finds no room in a lane. [`Self::offer`] must have allowed it.
-    pub fn keep(&mut self, place: &Place, message: M, budget: &Budget) {
-        let Some(flow) = self.flows.get_mut(&place.origin) else { return };
-        budget.take(place.bytes);
-        flow.early_bytes += place.bytes;
-        let early = Early { back: place.back, bytes: place.bytes, message };
-        if let Some(replaced) = flow.early.insert(place.seq, early) {
+    pub fn keep(&mut self, position: &Position, message: M, budget: &Budget) {
+        let Some(flow) = self.flows.get_mut(&position.origin) else { return };
+        budget.take(position.bytes);
+        flow.early_bytes += position.bytes;
+        let early = Early { back: position.back, bytes: position.bytes, message };
+        if let Some(replaced) = flow.early.insert(position.seq, early) {
             flow.early_bytes -= replaced.bytes;
             budget.give(replaced.bytes);
         }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use smallvec::SmallVec;
 
 use super::Budget;
-use super::incoming::{Deliverer, Incoming, Place, Verdict};
+use super::incoming::{Deliverer, Incoming, Position, Verdict};
 use super::outgoing::{AckError, Finished, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted, Way};
 use crate::limits::{
     MEMORY_STEP_BYTES, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX, RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS,
@@ -90,14 +90,14 @@ impl Far {
             // The copy is meant for another incarnation. The target only answers with its own.
             return self.acks.push((self.incarnation, 0, false));
         }
-        let place = Place { origin: ORIGIN, incarnation: 1, seq, back: step.back, bytes: BYTES };
+        let position = Position { origin: ORIGIN, incarnation: 1, seq, back: step.back, bytes: BYTES };
         let deliverer = Deliverer(by as u64);
-        match self.incoming.offer(&place, deliverer, &self.budget, now, &mut Vec::new()) {
+        match self.incoming.offer(&position, deliverer, &self.budget, now, &mut Vec::new()) {
             Verdict::Deliver => {
                 self.incoming.delivered(ORIGIN, seq, deliverer, &self.budget, now);
                 self.unflushed[by].push(seq);
             }
-            Verdict::Early => self.incoming.keep(&place, seq, &self.budget),
+            Verdict::Early => self.incoming.keep(&position, seq, &self.budget),
             Verdict::Repeat => {}
             other => panic!("{other:?}"),
         }
@@ -669,19 +669,19 @@ fn early_messages_of_an_ended_incarnation_are_not_kept() {
     let mut incoming = Incoming::<u64>::default();
     let budget = budget();
     let now = Time(5);
-    let place = |incarnation, seq, back| Place { origin: BrokerIndex(1), incarnation, seq, back, bytes: BYTES };
-    let offer = |incoming: &mut Incoming<u64>, place: &Place| {
-        let verdict = incoming.offer(place, Deliverer(1), &budget, now, &mut Vec::new());
+    let position = |incarnation, seq, back| Position { origin: BrokerIndex(1), incarnation, seq, back, bytes: BYTES };
+    let offer = |incoming: &mut Incoming<u64>, position: &Position| {
+        let verdict = incoming.offer(position, Deliverer(1), &budget, now, &mut Vec::new());
         if verdict == Verdict::Early {
-            incoming.keep(place, 7, &budget);
+            incoming.keep(position, 7, &budget);
         }
         verdict
     };
-    assert_eq!(offer(&mut incoming, &place(1, 3, 1)), Verdict::Early);
+    assert_eq!(offer(&mut incoming, &position(1, 3, 1)), Verdict::Early);
     assert_eq!((incoming.is_idle(), budget.used()), (false, BYTES));
     assert_eq!(incoming.restarted(BrokerIndex(1), 1, &budget), [], "it lives on");
     assert_eq!(incoming.restarted(BrokerIndex(1), 2, &budget), [7]);
     assert_eq!((incoming.is_idle(), budget.used()), (true, 0));
-    assert_eq!(offer(&mut incoming, &place(1, 4, 1)), Verdict::Stale, "a straggler");
-    assert_eq!(offer(&mut incoming, &place(2, 1, 0)), Verdict::Deliver);
+    assert_eq!(offer(&mut incoming, &position(1, 4, 1)), Verdict::Stale, "a straggler");
+    assert_eq!(offer(&mut incoming, &position(2, 1, 0)), Verdict::Deliver);
 }

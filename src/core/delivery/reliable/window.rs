@@ -1,4 +1,8 @@
 //! Congestion window of one target, in bytes (RFC 5681), and its retransmission time-out (RFC 6298).
+//!
+//! There is one window for each origin, target, tenant and class. It doubles at first, then grows slowly, and is halved
+//! after a loss. It stops growing when round trips show a queue, so that it does not fill the lanes on its path. The
+//! sizes and times are in [`crate::limits`].
 
 use crate::limits::{
     RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX, RELIABLE_TIMEOUT_MS_MIN,

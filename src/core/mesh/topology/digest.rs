@@ -3,6 +3,7 @@
 //! They find differences between honest brokers. A broker with a false digest harms only itself.
 
 use super::{FabricEdge, Item, LinkState, Topology};
+use crate::hash::fnv1a;
 
 /// Number of buckets in a digest.
 pub const BUCKETS: usize = 64;
@@ -67,7 +68,7 @@ fn bucket(name: &str) -> usize {
 /// FNV-1a over a name and numbers, mixed so that the exclusive or of several hashes identifies their set.
 pub(crate) fn hash(name: &str, numbers: &[u64]) -> u64 {
     let bytes = name.bytes().chain([0]).chain(numbers.iter().flat_map(|number| number.to_le_bytes()));
-    mix(bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, byte| (h ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)))
+    mix(fnv1a(bytes))
 }
 
 /// The finalizer of SplitMix64.

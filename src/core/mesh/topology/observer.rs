@@ -2,6 +2,10 @@
 //!
 //! Each broker signs its own record. A broker with a publisher of a tenant pulls the interest of all observing brokers
 //! that it reaches for this tenant. Details of the observed tenants travel in their own lanes only.
+//!
+//! A superuser's filter over all tenants is one record on the superuser's broker (`Interests::observe`). An observer
+//! that does not answer delays only the first publish, and gets no messages. If a tenant has no publisher at a broker,
+//! its advisories from this broker do not reach observers at other brokers.
 
 use super::record::{begin, field};
 use super::{Consent, Item, LinkError, Topology};

@@ -16,9 +16,9 @@ pub(in crate::table) trait Visitor<'t> {
     fn leaf(&mut self, leaf: &'t Leaf) -> ControlFlow<()>;
 }
 
-/// Place where a search has paused.
+/// Point at which a search has paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::table) enum Place {
+pub(in crate::table) enum Bookmark {
     /// At the filter without wildcards, which comes first.
     #[default]
     Literal,
@@ -45,21 +45,21 @@ struct Search<'v, V> {
 }
 
 impl Trie {
-    /// Calls the visitor for each filter that matches `name`, starting at `place`. With `named`, filters that begin with a
+    /// Calls the visitor for each filter that matches `name`, starting at `bookmark`. With `named`, filters that begin with a
     /// wildcard are skipped. Returns the place where the visitor has stopped the search, if it did.
     pub(in crate::table) fn search<'t, V: Visitor<'t>>(
         &'t self,
         name: RawName<'_>,
         named: bool,
-        place: Place,
+        bookmark: Bookmark,
         visitor: &mut V,
-    ) -> ControlFlow<Place> {
-        let back = match place {
-            Place::Node(way) => Some(way),
-            Place::Literal => {
+    ) -> ControlFlow<Bookmark> {
+        let back = match bookmark {
+            Bookmark::Node(way) => Some(way),
+            Bookmark::Literal => {
                 let literal = self.literals.get(name.as_str().as_bytes());
                 if literal.is_some_and(|leaf| visitor.leaf(leaf).is_break()) {
-                    return ControlFlow::Break(Place::Literal);
+                    return ControlFlow::Break(Bookmark::Literal);
                 }
                 None
             }
@@ -70,7 +70,7 @@ impl Trie {
 }
 
 impl<'t, V: Visitor<'t>> Search<'_, V> {
-    fn child(&mut self, child: &'t Child, rest: Option<&str>, tokens: u32) -> ControlFlow<Place> {
+    fn child(&mut self, child: &'t Child, rest: Option<&str>, tokens: u32) -> ControlFlow<Bookmark> {
         if child.is_empty() {
             return ControlFlow::Continue(());
         }
@@ -86,7 +86,7 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
             };
             let leaf = leaf.filter(|leaf| !leaf.is_empty() && !is_named_start);
             if self.visitor.node().is_break() || leaf.is_some_and(|leaf| self.visitor.leaf(leaf).is_break()) {
-                return ControlFlow::Break(Place::Node(Way { tokens, stars: self.stars }));
+                return ControlFlow::Break(Bookmark::Node(Way { tokens, stars: self.stars }));
             }
         }
         let (Child::Node(node), Some(rest)) = (child, rest) else { return ControlFlow::Continue(()) };

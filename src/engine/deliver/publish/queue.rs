@@ -16,7 +16,7 @@ use super::choose::{Sessions, TargetBroker, TargetBrokers};
 use super::{Progress, Publisher};
 use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
-use crate::deliver::local::Stop;
+use crate::deliver::local::Uncollected;
 use crate::deliver::reliable;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
@@ -25,7 +25,7 @@ use crate::shared::flows::{Flow, Kept, LocalDelivery, RequestKey, RequestTarget,
 /// Collects the copies for sessions here, after those that `local` has counted already.
 ///
 /// # Errors
-/// [`Stop::Paused`].
+/// [`Uncollected::Paused`].
 #[inline]
 pub(super) fn for_sessions(
     shared: &Shared,
@@ -34,9 +34,9 @@ pub(super) fn for_sessions(
     local: &mut LocalDelivery,
     now: Time,
     batch: &mut Batch,
-) -> Result<(), Stop> {
+) -> Result<(), Uncollected> {
     let is_complete = local.deliver(sessions.pieces(), message, batch, |batch| reliable::goes_on(batch, shared, now));
-    if is_complete { Ok(()) } else { Err(Stop::Paused) }
+    if is_complete { Ok(()) } else { Err(Uncollected::Paused) }
 }
 
 /// Collects the copies for other brokers, and empties `brokers`. Returns the number of reached brokers that count for the

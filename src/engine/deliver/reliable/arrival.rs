@@ -1,9 +1,13 @@
 //! Messages of reliable classes that have reached their target: queued in sequence for the sessions, or stored.
+//!
+//! A message is delivered only if all lanes of its subscribers have room; observers never delay it. Two readers may
+//! bring messages of one origin. While one reader delivers, the other one only stores its messages, and `flush`
+//! delivers them afterwards. An acknowledged message is therefore in all lanes, in the order of the numbers.
 
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::incoming::{Deliverer, Place, Verdict};
+use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
 use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
@@ -15,7 +19,7 @@ use glocal_wire::control::Memberless;
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::local::{Piece, Served, Stop, members};
+use crate::deliver::local::{Piece, Served, Uncollected, members};
 use crate::deliver::{home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
@@ -64,11 +68,11 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     }
 
     let bytes = message.stored_bytes();
-    let place = Place { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
+    let position = Position { origin, incarnation: message.incarnation, seq: message.seq, back: step.back, bytes };
     let budget = &flow.budget;
     let mut ended = Vec::new();
     let mut incoming = flow.incoming.lock();
-    let verdict = incoming.offer(&place, deliverer, budget, now, &mut ended);
+    let verdict = incoming.offer(&position, deliverer, budget, now, &mut ended);
     counters.dropped(DropReason::OriginGone, ended.len() as u64);
 
     let is_delivered = match (verdict, found) {
@@ -85,7 +89,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
         Verdict::Deliver | Verdict::Early => {
             let stored = StoredMessage::of(message, &mut batch.scratch);
             let stored = StoredMessage { groups: groups.iter().cloned().collect(), ..stored };
-            incoming.keep(&place, Arc::new(stored), budget);
+            incoming.keep(&position, Arc::new(stored), budget);
         }
         Verdict::Repeat => counters.dropped(DropReason::Repeat, 1),
         Verdict::Stale => counters.dropped(DropReason::Late, 1),
@@ -131,7 +135,7 @@ fn owe_ack(
 /// Delivers a stored message, in as many turns as it needs.
 ///
 /// # Errors
-/// [`Stop`].
+/// [`Uncollected`].
 pub(super) fn deliver_stored(
     shared: &Shared,
     tenant: &Arc<Tenant>,
@@ -140,7 +144,7 @@ pub(super) fn deliver_stored(
     stored: &StoredMessage,
     now: Time,
     batch: &mut Batch,
-) -> Result<(), Stop> {
+) -> Result<(), Uncollected> {
     let Some(message) = stored.message(tenant, flow.class, seq) else { return Ok(()) };
     let mut deliveries = flow.deliveries.lock();
     let key = (message.sender.origin(), message.incarnation);
@@ -153,7 +157,7 @@ pub(super) fn deliver_stored(
     let StoredDelivery { matches, local, .. } = delivery;
     let found = if local.pieces > 0 {
         // A delivery that has begun continues with the same subscribers, even if the table has changed.
-        matches.entries.last().ok_or(Stop::Paused)?
+        matches.entries.last().ok_or(Uncollected::Paused)?
     } else {
         matches.subscribers(tenant, flow.class, message.destination.raw(), &mut batch.work)?
     };
@@ -161,7 +165,7 @@ pub(super) fn deliver_stored(
     let goes_on = |batch: &mut Batch| !batch.is_heavy() && !batch.work.is_spent();
     let receivers = Receivers { found, groups: &stored.groups, turn: seq };
     let delivered = deliver(shared, receivers, local, &message, now, batch, goes_on);
-    if delivered != Err(Stop::Paused) {
+    if delivered != Err(Uncollected::Paused) {
         // The next call or the next tick drops the rest.
         *local = LocalDelivery::default();
         matches.settle(&mut batch.work);
@@ -172,7 +176,7 @@ pub(super) fn deliver_stored(
 /// Delivers to all local subscribers if all their lanes have room. Lanes of observers are not checked.
 ///
 /// # Errors
-/// [`Stop`].
+/// [`Uncollected`].
 fn deliver(
     shared: &Shared,
     receivers: Receivers<'_>,
@@ -181,7 +185,7 @@ fn deliver(
     now: Time,
     batch: &mut Batch,
     goes_on: impl FnMut(&mut Batch) -> bool,
-) -> Result<(), Stop> {
+) -> Result<(), Uncollected> {
     let Receivers { found, groups, turn } = receivers;
     let is_answer_of_home = message.shown.is_some();
     if is_answer_of_home {
@@ -207,11 +211,11 @@ fn deliver(
         let plain = sessions.iter().filter(|target| target.subs.iter().any(|sub| !sub.is_observer()));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.as_ref()?.session()));
         if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
-            return Err(Stop::Full);
+            return Err(Uncollected::Full);
         }
     }
     if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
-        return Err(Stop::Paused);
+        return Err(Uncollected::Paused);
     }
     local.finish(found, members.into_iter(), message, now, batch, |group| without_member(shared, message, group, now));
     Ok(())

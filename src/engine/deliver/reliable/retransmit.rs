@@ -1,4 +1,8 @@
 //! Everything after the first attempt: retransmission, choice of other targets, and reports of other brokers.
+//!
+//! `tick` visits only tenants whose flows have work. It sends overdue messages again, also over a new path, and gives
+//! up targets that stay out of reach. A target's presence, bridge or answers show when it has restarted. Its plain
+//! copies are then lost, and messages of queue groups go to another member.
 
 use std::sync::Arc;
 

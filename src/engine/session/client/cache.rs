@@ -28,8 +28,8 @@ use crate::shared::Shared;
 /// Permitted destination with its subscribers. It can only be made from a permit, and holds for one policy epoch and
 /// one generation of the tenant's table.
 #[derive(Debug)]
-pub(crate) struct Route {
-    /// Tenant of the destination, with its handle for granted messages if a grant permits the route.
+pub(crate) struct Resolution {
+    /// Tenant of the destination, with its handle for granted messages if a grant permits the publish.
     pub(super) tenant: Arc<Tenant>,
     /// Rule of the policy that permits it.
     pub(super) rule: Rule,
@@ -43,7 +43,7 @@ pub(crate) struct Route {
     copies: Copies,
 }
 
-/// Prepared copies of a route, if it has any.
+/// Prepared copies of a resolution, if it has any.
 #[derive(Debug)]
 enum Copies {
     /// Not prepared yet, since many names are published to only once.
@@ -53,34 +53,34 @@ enum Copies {
     Prepared(Prepared),
 }
 
-impl Value for Route {
+impl Value for Resolution {
     fn dismantle(&mut self, work: &mut Work) -> bool {
         self.found.dismantle(work)
     }
 }
 
-/// Reason why there is no route.
+/// Reason why a name is not resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unrouted {
+pub(crate) enum Unresolved {
     /// The publish is refused.
     Denied(Deny),
     /// The subscribers are not known yet.
     Unfound(Pause),
 }
 
-impl From<Pause> for Unrouted {
+impl From<Pause> for Unresolved {
     fn from(pause: Pause) -> Self {
         Self::Unfound(pause)
     }
 }
 
-impl From<Deny> for Unrouted {
+impl From<Deny> for Unresolved {
     fn from(reason: Deny) -> Self {
         Self::Denied(reason)
     }
 }
 
-impl Route {
+impl Resolution {
     fn new(shared: &Shared, permit: &Permit<Write<'_>>, tenant: &Arc<Tenant>, found: Match) -> Self {
         let Write(destination) = permit.object();
         let rule = permit.rule().clone();
@@ -148,20 +148,20 @@ impl Route {
     }
 }
 
-impl MatchCache<Route> {
-    /// Returns the route of a name, and true if it was decided now instead of found in the cache. The search pauses at
+impl MatchCache<Resolution> {
+    /// Returns the resolution of a name, and true if it was decided now instead of found in the cache. The search pauses at
     /// the end of the current turn.
-    pub(crate) fn route(
+    pub(crate) fn resolve(
         &mut self,
         shared: &Shared,
         principal: &Arc<Principal>,
         class: Class,
         text: &[u8],
         work: &mut Work,
-    ) -> Result<(&Route, bool), Unrouted> {
+    ) -> Result<(&Resolution, bool), Unresolved> {
         self.find(
             key(class, text),
-            |route| route.holds(shared),
+            |resolution| resolution.holds(shared),
             work,
             |search, work| {
                 let policy = shared.policy();
@@ -172,14 +172,14 @@ impl MatchCache<Route> {
                 let Write(destination) = permit.object();
                 let Scope::One(tenant) = permit.scope() else { return Err(Deny::AllTenants.into()) };
                 let found = search.find(tenant, destination.class(), destination.raw(), work)?;
-                let route = Route::new(shared, &permit, tenant, found);
-                let bytes = route.bytes();
-                Ok((route, bytes))
+                let resolution = Resolution::new(shared, &permit, tenant, found);
+                let bytes = resolution.bytes();
+                Ok((resolution, bytes))
             },
         )
     }
 
-    /// Returns the cached route of a name and its prepared copies, if it still holds and has them.
+    /// Returns the cached resolution of a name and its prepared copies, if it still holds and has them.
     #[inline]
     pub(super) fn prepared(
         &mut self,
@@ -188,16 +188,16 @@ impl MatchCache<Route> {
         own: &SessionHandle,
         class: Class,
         text: &[u8],
-    ) -> Option<(&Route, &Prepared)> {
-        let route = self.get_mut(key(class, text))?;
-        if !route.holds(shared) {
+    ) -> Option<(&Resolution, &Prepared)> {
+        let resolution = self.get_mut(key(class, text))?;
+        if !resolution.holds(shared) {
             return None;
         }
-        if let Copies::Unknown = route.copies {
-            route.copies = route.prepare(shared, sender, own).map_or(Copies::PerMessage, Copies::Prepared);
+        if let Copies::Unknown = resolution.copies {
+            resolution.copies = resolution.prepare(shared, sender, own).map_or(Copies::PerMessage, Copies::Prepared);
         }
-        match &route.copies {
-            Copies::Prepared(prepared) => Some((route, prepared)),
+        match &resolution.copies {
+            Copies::Prepared(prepared) => Some((resolution, prepared)),
             Copies::Unknown | Copies::PerMessage => None,
         }
     }
@@ -226,9 +226,12 @@ mod tests {
         let session = alice();
         let mut cache = MatchCache::new(None, Arc::default(), None);
         let mut fresh = |node: &Node, class, text: &str| {
-            let (route, fresh) =
-                cache.route(&node.shared, session.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();
-            assert_eq!((route.name.name().as_str(), route.class), (text.trim_start_matches("T.tenantA.ctrl."), class));
+            let (resolution, fresh) =
+                cache.resolve(&node.shared, session.principal(), class, text.as_bytes(), &mut Work::default()).unwrap();
+            assert_eq!(
+                (resolution.name.name().as_str(), resolution.class),
+                (text.trim_start_matches("T.tenantA.ctrl."), class)
+            );
             fresh
         };
         for text in ["a", "b", "c"] {

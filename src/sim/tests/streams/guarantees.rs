@@ -1,5 +1,7 @@
 //! Guarantees of streams under random faults. The checker knows only the requests and answers of clients.
 
+use glocal_core::mesh::routes::BrokerIndex;
+
 use super::*;
 
 const MAX_DELIVER: u64 = 3;
@@ -48,7 +50,7 @@ impl Clients {
             // All jumps together are shorter than the duplicate window.
             2 => world.start_ns += 2_000_000_000,
             3 => world.home.reopen(TenantKey(tenant)),
-            4..8 => world.home.set_congested(TenantKey(tenant), 0, world.random.chance(30)),
+            4..8 => world.home.set_congested(TenantKey(tenant), BrokerIndex(0), world.random.chance(30)),
             8..80 => {
                 self.jobs.push(Job {
                     tenant,
@@ -152,7 +154,7 @@ impl Clients {
         world.faults = 0;
         world.pass(5000);
         for tenant in (0..world.tenants).map(TenantKey) {
-            world.home.set_congested(tenant, 0, false);
+            world.home.set_congested(tenant, BrokerIndex(0), false);
             for name in ["Q", "D"] {
                 world.send(tenant, &format!("$JS.API.CONSUMER.MSG.NEXT.{name}.w"), "", "1000000");
             }

@@ -1,5 +1,7 @@
 //! Long requests, and the operations that overtake them.
 
+use glocal_core::mesh::routes::BrokerIndex;
+
 use super::*;
 
 /// Returns a home with 1,000 messages on each of `s.0` and `s.1`, of which none is in memory.
@@ -20,7 +22,7 @@ fn begin(home: &mut Home, subject: &str, payload: &str) -> Step {
 }
 
 fn begin_with(home: &mut Home, subject: &str, headers: &'static str, payload: &str) -> Step {
-    let reply = Some(Address { inbox: Arc::from(subject), origin: 1, token: 2 });
+    let reply = Some(Address { inbox: Arc::from(subject), origin: BrokerIndex(1), token: 2 });
     let payload = Bytes::from(payload.to_owned());
     let operation =
         Operation { subject: subject.into(), headers: headers.into(), payload, reply, rights: Arc::new(All) };

@@ -1,6 +1,7 @@
 //! Windows of sessions, and pulls that end with their worker or broker.
 
 use glocal_core::limits::WINDOW_IDLE_MS;
+use glocal_core::mesh::routes::BrokerIndex;
 
 use super::queues::{info, queue};
 use super::*;
@@ -18,7 +19,7 @@ fn filled() -> Home {
 }
 
 fn send_as(home: &mut Home, token: u64, subject: &str, headers: &'static str, payload: &'static str) -> Vec<Answer> {
-    let reply = Some(Address { inbox: Arc::from("_INBOX.w"), origin: 5, token });
+    let reply = Some(Address { inbox: Arc::from("_INBOX.w"), origin: BrokerIndex(5), token });
     let operation = Operation {
         subject: subject.into(),
         headers: headers.into(),
@@ -72,9 +73,9 @@ fn a_pull_ends_with_its_own_worker_only() {
 fn the_pulls_from_a_lost_broker_end_and_get_no_job() {
     let mut home = queue(json!({}));
     send_as(&mut home, 1, PULL, WINDOW, "7");
-    home.keeper.lose_origin(4);
+    home.keeper.lose_origin(BrokerIndex(4));
     assert!(home.pass(0).is_empty());
-    home.keeper.lose_origin(5);
+    home.keeper.lose_origin(BrokerIndex(5));
     assert!(has_timed_out(&home.pass(0), 7));
     home.publish("q", "job");
     assert_eq!(info(&mut home)["num_ack_pending"], 0);

@@ -1,6 +1,7 @@
 //! Agents that lack rights, exceed limits or send nonsense.
 
 use glocal_core::limits::*;
+use glocal_core::mesh::routes::BrokerIndex;
 use proptest::prelude::*;
 
 use super::queues::{info, queue};
@@ -127,7 +128,7 @@ fn on_a_full_disk_nothing_new_is_stored_and_the_queue_still_drains() {
 /// Decides many operations without commits between them.
 fn flood(home: &mut Home, count: usize, subject: impl Fn(usize) -> String, payload: &'static str) {
     for number in 0..count {
-        let reply = Some(Address { inbox: Arc::from("_INBOX.flood"), origin: 1, token: 2 });
+        let reply = Some(Address { inbox: Arc::from("_INBOX.flood"), origin: BrokerIndex(1), token: 2 });
         let subject = subject(number).into();
         let rights = Arc::new(All);
         let operation = Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, rights };

@@ -33,8 +33,8 @@ fn acknowledgements_that_cannot_be_change_nothing() {
     assert_eq!(said(&mut outgoing, 0, 3, 1), Ok(true));
 }
 
-fn place(origin: u32, incarnation: u64, seq: u64, back: u32) -> Place {
-    Place { origin: BrokerIndex(origin), incarnation, seq, back, bytes: BYTES }
+fn position(origin: u32, incarnation: u64, seq: u64, back: u32) -> Position {
+    Position { origin: BrokerIndex(origin), incarnation, seq, back, bytes: BYTES }
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn numbers_and_steps_that_do_not_fit_are_refused() {
     let mut incoming = Incoming::<u64>::default();
     let budget = budget();
     let now = Time(5);
-    let mut offer = |seq, back| incoming.offer(&place(1, 1, seq, back), Deliverer(0), &budget, now, &mut Vec::new());
+    let mut offer = |seq, back| incoming.offer(&position(1, 1, seq, back), Deliverer(0), &budget, now, &mut Vec::new());
     for (seq, back) in [(0, 0), (u64::MAX, 0), (1, 1), (5, 5), (5, u32::MAX)] {
         assert_eq!(offer(seq, back), Verdict::Malformed, "{seq} {back}");
     }
@@ -58,10 +58,10 @@ fn early_messages_are_bounded_in_bytes_and_number() {
         let budget = budget();
         let mut held = 0;
         for seq in 2..100_000 {
-            let place = Place { bytes, ..place(1, 1, seq, 1) };
-            match incoming.offer(&place, Deliverer(0), &budget, now, &mut Vec::new()) {
+            let position = Position { bytes, ..position(1, 1, seq, 1) };
+            match incoming.offer(&position, Deliverer(0), &budget, now, &mut Vec::new()) {
                 Verdict::Early => {
-                    incoming.keep(&place, seq, &budget);
+                    incoming.keep(&position, seq, &budget);
                     held += 1;
                 }
                 verdict => assert_eq!(verdict, Verdict::Full),
@@ -70,14 +70,14 @@ fn early_messages_are_bounded_in_bytes_and_number() {
         assert_eq!((held, budget.used()), (most, most * bytes));
         // A new incarnation of the origin ends the kept messages.
         let mut ended = Vec::new();
-        let verdict = incoming.offer(&place(1, 2, 1, 0), Deliverer(0), &budget, now, &mut ended);
+        let verdict = incoming.offer(&position(1, 2, 1, 0), Deliverer(0), &budget, now, &mut ended);
         assert_eq!((verdict, ended.len(), budget.used()), (Verdict::Deliver, most, 0));
-        assert_eq!(incoming.offer(&place(1, 1, 9, 0), Deliverer(0), &budget, now, &mut ended), Verdict::Stale);
+        assert_eq!(incoming.offer(&position(1, 1, 9, 0), Deliverer(0), &budget, now, &mut ended), Verdict::Stale);
     }
     let mut incoming = Incoming::<u64>::default();
     let none = budget_of(MEMORY_STEP_BYTES);
     none.take(2 * MEMORY_STEP_BYTES);
-    let verdict = incoming.offer(&place(1, 1, 2, 1), Deliverer(0), &none, now, &mut Vec::new());
+    let verdict = incoming.offer(&position(1, 1, 2, 1), Deliverer(0), &none, now, &mut Vec::new());
     assert_eq!(verdict, Verdict::Full, "the node's own bound");
 }
 
@@ -87,9 +87,9 @@ fn messages_that_wait_for_a_lost_origin_are_given_up() {
     let budget = budget();
     let now = Time(5);
     let keep = |incoming: &mut Incoming<u64>, origin| {
-        let place = place(origin, 3, 2, 1);
-        assert_eq!(incoming.offer(&place, Deliverer(0), &budget, now, &mut Vec::new()), Verdict::Early);
-        incoming.keep(&place, u64::from(origin), &budget);
+        let position = position(origin, 3, 2, 1);
+        assert_eq!(incoming.offer(&position, Deliverer(0), &budget, now, &mut Vec::new()), Verdict::Early);
+        incoming.keep(&position, u64::from(origin), &budget);
     };
     keep(&mut incoming, 1);
     keep(&mut incoming, 2);
@@ -97,7 +97,7 @@ fn messages_that_wait_for_a_lost_origin_are_given_up() {
     assert!(incoming.restarted(BrokerIndex(1), 3, &budget).is_empty(), "the same incarnation");
     ended.extend(incoming.restarted(BrokerIndex(1), 4, &budget));
     assert_eq!((&ended[..], budget.used()), (&[1][..], BYTES));
-    let late = incoming.offer(&place(1, 3, 1, 0), Deliverer(0), &budget, now, &mut Vec::new());
+    let late = incoming.offer(&position(1, 3, 1, 0), Deliverer(0), &budget, now, &mut Vec::new());
     assert_eq!(late, Verdict::Stale, "what the old incarnation sent comes to nothing");
     incoming.give_up(now.plus_millis(RELIABLE_GIVE_UP_MS - 1), &budget, &mut ended);
     assert_eq!(ended.len(), 1);
@@ -111,7 +111,8 @@ fn a_flood_of_origins_is_bounded_and_idle_ones_make_room() {
     let mut incoming = Incoming::<u64>::default();
     let budget = budget();
     let now = Time(5);
-    let mut offer = |origin, now| incoming.offer(&place(origin, 1, 1, 0), Deliverer(0), &budget, now, &mut Vec::new());
+    let mut offer =
+        |origin, now| incoming.offer(&position(origin, 1, 1, 0), Deliverer(0), &budget, now, &mut Vec::new());
     for origin in 0..u32::try_from(RELIABLE_FLOWS_MAX).unwrap() {
         assert_eq!(offer(origin, now), Verdict::Deliver);
     }
@@ -127,9 +128,9 @@ fn two_bringers_never_deliver_at_once() {
     let now = Time(5);
     let one = Deliverer(1);
     let two = Deliverer(2);
-    assert_eq!(incoming.offer(&place(1, 1, 1, 0), one, &budget, now, &mut Vec::new()), Verdict::Deliver);
+    assert_eq!(incoming.offer(&position(1, 1, 1, 0), one, &budget, now, &mut Vec::new()), Verdict::Deliver);
     incoming.delivered(BrokerIndex(1), 1, one, &budget, now);
-    let second = place(1, 1, 2, 1);
+    let second = position(1, 1, 2, 1);
     assert_eq!(incoming.offer(&second, two, &budget, now, &mut Vec::new()), Verdict::Early);
     incoming.keep(&second, 2, &budget);
     assert_eq!(incoming.acknowledge(BrokerIndex(1), two).unwrap().through, 0, "not in the lanes yet");

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use glocal_core::access::bundle::{AgentRule, Section, StreamTerms};
 use glocal_core::access::naming::NamingMode;
+use glocal_core::delivery::replies::Address;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     HOME_COPIES_MAX, HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX,
@@ -16,7 +17,7 @@ use crate::fixtures::{filter, grant, label, node};
 use crate::session::advisory::Advisor;
 use crate::session::home_port::{Answer, Port, Report};
 use crate::session::nats::{Listening, NatsSession, info};
-use crate::shared::home_queues::{Address, Arrival, Request};
+use crate::shared::home_queues::{Arrival, Request};
 use crate::testing::{NODES, principal};
 
 pub(super) const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";

@@ -12,7 +12,7 @@ fn names_stay_the_same_in_a_flat_fabric() {
     let inbox = "region-a_alice";
     assert_eq!(alice.say(&mut node, &format!("SUB {inbox} 1\r\nSUB tenantA.> 2\r\nPING\r\n")), "PONG\r\n");
     for (name, sid) in [(inbox, 1), ("tenantA.orders", 2), (inbox, 1)] {
-        // The second one has a cached route, and the third one a prepared copy.
+        // The second one has a cached resolution, and the third one a prepared copy.
         for _ in 0..3 {
             bob.say(&mut node, &format!("PUB {name} {inbox} 2\r\nhi\r\n"));
             assert_eq!(alice.read(), format!("MSG {name} {sid} {inbox} 2\r\nhi\r\n"));
