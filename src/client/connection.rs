@@ -82,7 +82,6 @@ async fn redial(inner: &Inner) -> Option<Established> {
 async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let Established { link, session, received } = established;
     let activity = AtomicU64::new(0);
-    // The writer has its own task, so that encrypting and writing do not hold up the reader.
     let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer));
     let reading = read_all(inner, link.reader, received, FrameLimits::open(session.max_payload), &activity);
     tokio::pin!(reading);

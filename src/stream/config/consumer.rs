@@ -250,7 +250,7 @@ impl ConsumerConfig {
         {
             return refuse("'pause_until' is not a time in RFC 3339");
         }
-        // Only its own acknowledgement removes a job, so a consumer must neither skip jobs nor answer them in bulk.
+        // A job is removed by its own acknowledgement, so a consumer must see every job and acknowledge each one.
         if stream.retention == Retention::WorkQueue {
             if self.ack_policy != AckPolicy::Explicit {
                 return Err(ApiError::queue_needs_acks());
