@@ -156,7 +156,7 @@ impl From<ApplyArgs> for Options {
             (false, true) => Renew::Planned,
             (false, false) => Renew::Nothing,
         };
-        Self { above: args.above, renew }
+        Self { above: args.above, renew, running: None }
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod administration;
 mod client;
+mod enrolment;
 mod home;
 mod lanes;
 mod processor;
@@ -13,6 +14,7 @@ mod streams;
 
 pub use administration::*;
 pub use client::*;
+pub use enrolment::*;
 pub use home::*;
 pub use lanes::*;
 pub use processor::*;

@@ -14,12 +14,15 @@ use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 
-use crate::bundle::BundleFileError;
+use crate::bundle::{BundleFileError, Revocations};
 use crate::files::{self, FileError};
 use crate::pki::PkiError;
 use crate::plan::Plan;
 
 mod prepare;
+
+/// File in the directory of a controller with the plan of its last apply.
+pub const APPLIED_PLAN: &str = "applied.toml";
 
 /// Result for one file, done or planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,11 +90,30 @@ pub struct Options {
     pub above: Above,
     /// Certificates to renew.
     pub renew: Renew,
+    /// State of the fabric's controller; `None` if the operator copies the files.
+    pub running: Option<Running>,
+}
+
+/// Inputs of an apply in the directory of a controller. Such an apply never lifts a revocation, because the plan may be an old copy.
+#[derive(Clone, Default)]
+pub struct Running {
+    /// File of the bundle in force at the controller, if it has one.
+    pub in_force: Option<PathBuf>,
+    /// New revocations.
+    pub revocations: Revocations,
+    /// PEM text of the root's key, if it is not in the directory.
+    pub root_key: Option<Vec<u8>>,
+}
+
+impl fmt::Debug for Running {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Running").field("in_force", &self.in_force).finish_non_exhaustive()
+    }
 }
 
 impl From<Above> for Options {
     fn from(above: Above) -> Self {
-        Self { above, renew: Renew::Nothing }
+        Self { above, renew: Renew::Nothing, running: None }
     }
 }
 
@@ -166,6 +188,9 @@ pub enum ApplyError {
     /// Another apply is running in the directory.
     #[error("{0}: another 'glocal fabric apply' is running in this directory")]
     Busy(PathBuf),
+    /// The plan or the directory belongs to a controller, which knows revocations that the plan lacks.
+    #[error("this fabric has a controller, so an apply with --out could undo its changes")]
+    HasController,
     /// A file or directory could not be read or written, or is invalid.
     #[error(transparent)]
     File(#[from] FileError),
@@ -237,6 +262,9 @@ pub fn apply_at(
     progress: &mut dyn FnMut(Event),
 ) -> Result<Applied, ApplyError> {
     let options = &options.into();
+    if options.running.is_none() && (plan.controller().is_some() || out.join(APPLIED_PLAN).exists()) {
+        return Err(ApplyError::HasController);
+    }
     if out.exists() {
         // Finds conflicts before anything is written to the directory.
         prepare::prepare(plan, Some(out), options, now)?;

@@ -3,7 +3,7 @@
 //! Signatures cover the stored bytes of the head, and its digests those of the sections. Nothing is encoded again for a
 //! comparison.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -136,6 +136,18 @@ impl Contents {
         Ok(overruled)
     }
 
+    /// Adds revocations. Those of tenants without a section have no effect.
+    pub(crate) fn revoke(&mut self, added: &Revocations) -> Result<(), BundleFileError> {
+        merge(&mut self.head.revocations, &added.of_brokers);
+        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        for section in &mut sections {
+            if let Some(added) = added.of_agents.get(&section.tenant) {
+                merge(&mut section.revocations, added);
+            }
+        }
+        self.list(sections)
+    }
+
     /// Returns true if the heads are equal except for dates and version.
     pub(crate) fn equals(&self, other: &Head) -> bool {
         let mut mine = self.head.clone();
@@ -162,6 +174,44 @@ impl Contents {
         let envelope = Envelope::new(certificate.as_ref().to_vec(), head, signature, self.sections);
         Bundle::assemble(self.head, decode_sections(&envelope)?)?;
         Ok(envelope)
+    }
+}
+
+/// Revocations that come from elsewhere than the plan.
+#[derive(Clone, Debug, Default)]
+pub struct Revocations {
+    /// Revoked brokers.
+    pub of_brokers: Vec<Revocation>,
+    /// Revoked agents, by tenant.
+    pub of_agents: BTreeMap<TenantId, Vec<Revocation>>,
+}
+
+impl Revocations {
+    /// Adds all revocations of a bundle.
+    pub(crate) fn add_bundle(&mut self, bundle: &Bundle) {
+        self.of_brokers.extend_from_slice(&bundle.head().revocations);
+        for section in bundle.sections() {
+            self.of_agents.entry(section.tenant.clone()).or_default().extend_from_slice(&section.revocations);
+        }
+    }
+
+    /// Adds other revocations after the own ones.
+    pub fn add(&mut self, other: &Self) {
+        self.of_brokers.extend_from_slice(&other.of_brokers);
+        for (tenant, revocations) in &other.of_agents {
+            self.of_agents.entry(tenant.clone()).or_default().extend_from_slice(revocations);
+        }
+    }
+}
+
+/// Appends the revocations that a list lacks.
+fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
+    // A list from a CRL can have thousands of entries.
+    let mut known: HashSet<Revocation> = list.iter().cloned().collect();
+    for revocation in added {
+        if known.insert(revocation.clone()) {
+            list.push(revocation.clone());
+        }
     }
 }
 
@@ -282,6 +332,15 @@ pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
         })
         .map(|tenant| tenant.id.clone())
         .collect()
+}
+
+/// Returns the tenants with sections in a broker's bundle. The controller has all, because it issues their agents.
+#[must_use]
+pub fn sections_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
+    if plan.controller().is_some_and(|controller| controller.id == *node) {
+        return plan.tenants.iter().map(|tenant| tenant.id.clone()).collect();
+    }
+    tenants_of(plan, node)
 }
 
 /// Returns the same signed bundle with only the sections of these tenants. `node` is the broker for which the file is

@@ -138,7 +138,7 @@ pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
 }
 
 /// Joins the texts of the first items with commas, and counts the rest.
-pub(crate) fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
+pub fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
     const NAMED: usize = 5;
     let named = join(items.by_ref().take(NAMED));
     match items.count() {

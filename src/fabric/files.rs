@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
 
 /// Mode of private keys and other secrets.
-pub(crate) const SECRET: u32 = 0o600;
+pub const SECRET: u32 = 0o600;
 /// Mode of everything else.
-pub(crate) const PUBLIC: u32 = 0o644;
+pub const PUBLIC: u32 = 0o644;
 /// Mode of directories that contain keys.
-pub(crate) const SECRET_DIRECTORY: u32 = 0o700;
+pub const SECRET_DIRECTORY: u32 = 0o700;
 
 /// Problem with a file, shown as `path: text`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +30,7 @@ pub struct FileError {
 
 impl FileError {
     /// Returns a function that adds the path to an error.
-    pub(crate) fn at<E: Display>(path: &Path) -> impl FnOnce(E) -> Self {
+    pub fn at<E: Display>(path: &Path) -> impl FnOnce(E) -> Self {
         move |error| Self { path: path.to_owned(), text: error.to_string() }
     }
 }
@@ -54,7 +54,10 @@ pub fn read(path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Reads an existing file.
-pub(crate) fn read_existing(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+///
+/// # Errors
+/// As [`read`], or [`ErrorKind::NotFound`].
+pub fn read_existing(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     read(path, limit)?.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no such file"))
 }
 
@@ -64,7 +67,10 @@ pub(crate) fn too_new(newer: NewerFormat) -> String {
 }
 
 /// Returns the lines of a state file after its version, each with its number.
-pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
+///
+/// # Errors
+/// The problem of a file that a later release wrote.
+pub fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
     let text = String::from_utf8_lossy(file);
     let rest = format::after_version_line(&text, format::FIRST).map_err(too_new)?;
     let first = if rest.len() < text.len() { 2 } else { 1 };
@@ -72,7 +78,10 @@ pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
 }
 
 /// Creates a directory and its parents. Existing ones are unchanged.
-pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+///
+/// # Errors
+/// I/O error from the operating system.
+pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -87,7 +96,10 @@ pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Writes a file. An existing one is an error, unless `replace` is set.
-pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32, replace: bool) -> io::Result<()> {
+///
+/// # Errors
+/// I/O error from the operating system.
+pub fn write(path: &Path, bytes: &[u8], mode: u32, replace: bool) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
     file.write_all(bytes)?;

@@ -42,7 +42,8 @@ pub struct Trust<'p> {
 }
 
 /// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that has ended.
-pub(crate) fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
+#[must_use]
+pub fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
     let usual = UnixTime(now.0.saturating_sub(BACKDATE_SECONDS));
     match revoked_before(bundle, request) {
         Some(end) if end <= now => end.max(usual),
@@ -132,7 +133,7 @@ pub fn issue(
     let rules = envelope.as_ref().and_then(|envelope| bundle::unverified(envelope).ok());
     let start = start_of_validity(rules.as_ref(), request, now);
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
-    let der = pki::issue_from(&ca, request, &leaf_key, start, now).map_err(FileError::at(certificate))?;
+    let der = pki::issue_from(&ca, request, &leaf_key, start, now, None).map_err(FileError::at(certificate))?;
     if let (Some(root), Some(file), Some(envelope)) = (trust.root, trust.bundle, &envelope) {
         let answer = explain_renewed(&[der.clone(), ca.der().clone()], &read_roots(root)?, envelope, now);
         if let Some(step) = answer.steps.iter().find(|step| !step.passed) {

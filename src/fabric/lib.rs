@@ -5,6 +5,7 @@
 //! overwritten. Private keys are readable only by their owner from the start. This crate uses no network, and its messages contain no secrets.
 
 pub mod apply;
+pub mod authorities;
 pub mod bundle;
 pub mod diff;
 pub mod explain;
@@ -19,7 +20,9 @@ pub mod plan;
 pub mod sign;
 pub mod testing;
 
-pub use apply::{Above, Action, Applied, ApplyError, Event, NewRevocation, Options, Renew, apply, apply_at, preview};
+pub use apply::{
+    Above, Action, Applied, ApplyError, Event, NewRevocation, Options, Renew, Running, apply, apply_at, preview,
+};
 pub use files::FileError;
 pub use plan::Plan;
 

@@ -8,11 +8,12 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use glocal_core::access::identity::{KeyId, put_leaf_first};
 use glocal_core::access::pem::{self, PemError};
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
+use glocal_pki::controller;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -21,7 +22,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 /// Time between the start of validity and the issue, in seconds. It allows for different clocks.
-pub(crate) const BACKDATE_SECONDS: i64 = 300;
+pub const BACKDATE_SECONDS: i64 = 300;
 /// Validity of a root, in days: ten years.
 const ROOT_DAYS: u32 = 3653;
 /// Validity of region CAs and bundle key certificates, in days: five years.
@@ -173,6 +174,44 @@ pub fn key_fits(key: &KeyPair, certificate: &[u8]) -> bool {
     key_id(certificate).is_ok_and(|id| id == glocal_pki::key_id(&key.subject_public_key_info()))
 }
 
+/// The public key of a certificate request.
+#[derive(Clone, Debug)]
+pub struct PublicKey(SubjectPublicKeyInfo);
+
+impl PublicKey {
+    /// Parses a `SubjectPublicKeyInfo`.
+    ///
+    /// # Errors
+    /// [`PkiError::Certificate`] if certificates cannot have this kind of key.
+    pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
+        Ok(Self(SubjectPublicKeyInfo::from_der(der)?))
+    }
+
+    /// Returns the public half of a private key.
+    ///
+    /// # Errors
+    /// As [`Self::from_der`].
+    pub fn of(key: &KeyPair) -> Result<Self, PkiError> {
+        Self::from_der(&key.subject_public_key_info())
+    }
+
+    /// Returns the id that the key has in a certificate.
+    #[must_use]
+    pub fn id(&self) -> KeyId {
+        glocal_pki::key_id(&self.subject_public_key_info())
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        self.0.der_bytes()
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        self.0.algorithm()
+    }
+}
+
 /// A CA with its certificate and private key.
 pub struct Ca {
     der: CertificateDer<'static>,
@@ -251,16 +290,21 @@ pub fn make_ca(
     key: &KeyPair,
     now: UnixTime,
 ) -> Result<CertificateDer<'static>, PkiError> {
-    let (days, title, path_length) = if root.is_none() { (ROOT_DAYS, "root", 1) } else { (CA_DAYS, "CA", 0) };
-    let mut params = base(now, days)?;
-    params.distinguished_name.push(DnType::CommonName, format!("{name} {title}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    params.use_authority_key_identifier_extension = root.is_some();
+    let params = ca_params(name, root.is_none(), now)?;
     Ok(match root {
         Some(root) => params.signed_by(key, root.issuer())?.into(),
         None => params.self_signed(key)?.into(),
     })
+}
+
+pub(crate) fn ca_params(name: &Label, is_root: bool, now: UnixTime) -> Result<CertificateParams, PkiError> {
+    let (days, title, path_length) = if is_root { (ROOT_DAYS, "root", 1) } else { (CA_DAYS, "CA", 0) };
+    let mut params = base(now, days)?;
+    params.distinguished_name.push(DnType::CommonName, format!("{name} {title}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params.use_authority_key_identifier_extension = !is_root;
+    Ok(params)
 }
 
 /// Makes the certificate with which the root certifies a bundle key.
@@ -274,13 +318,27 @@ pub fn make_bundle_certificate(
     key: &KeyPair,
     now: UnixTime,
 ) -> Result<CertificateDer<'static>, PkiError> {
+    Ok(bundle_key_params(fabric, epoch, now)?.signed_by(key, root.issuer())?.into())
+}
+
+pub(crate) fn bundle_key_params(fabric: &Label, epoch: u64, now: UnixTime) -> Result<CertificateParams, PkiError> {
     let mut params = base(now, CA_DAYS)?;
     params.distinguished_name.push(DnType::CommonName, "glocal bundle key");
     params.subject_alt_names.push(SanType::URI(format!("glocal://bundle-key/{fabric}/{epoch}").try_into()?));
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
-    Ok(params.signed_by(key, root.issuer())?.into())
+    Ok(params)
+}
+
+/// Signs a certificate with the key and the start of validity of an `old` one.
+pub(crate) fn certify_again(
+    mut params: CertificateParams,
+    old: &[u8],
+    root: &Ca,
+) -> Result<CertificateDer<'static>, PkiError> {
+    params.not_before = parse(old)?.validity().not_before.to_datetime();
+    Ok(params.signed_by(&public_key(old)?, root.issuer())?.into())
 }
 
 /// Issues a leaf for a key.
@@ -296,16 +354,24 @@ pub fn issue(
     Ok(leaf_params(request, now)?.signed_by(key, ca.issuer())?.into())
 }
 
-/// Issues a leaf that is valid from `start`, for a public key.
-pub(crate) fn issue_from(
+/// Issues a leaf that is valid from `start`, for a public key. A leaf with a `controller` can be renewed there.
+///
+/// # Errors
+/// As [`issue`].
+pub fn issue_from(
     ca: &Ca,
     request: &LeafRequest,
     key: &impl PublicKeyData,
     start: UnixTime,
     now: UnixTime,
+    controller: Option<&HostPort>,
 ) -> Result<CertificateDer<'static>, PkiError> {
     let mut params = leaf_params(request, now)?;
     params.not_before = OffsetDateTime::from_unix_timestamp(start.0).map_err(|_| PkiError::Date)?;
+    if let Some(address) = controller {
+        let contents = controller::extension(address, &request.region);
+        params.custom_extensions.push(CustomExtension::from_oid_content(&controller::EXTENSION, contents));
+    }
     Ok(params.signed_by(key, ca.issuer())?.into())
 }
 

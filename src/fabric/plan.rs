@@ -13,6 +13,7 @@ use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_settings::{ConfigErrors, Problem};
 
+mod controller;
 mod names;
 mod omitted;
 mod parse;
@@ -21,9 +22,10 @@ mod reach;
 mod read;
 mod topology;
 
-pub use names::{BadName, label_name, tenant_name};
+pub use names::{BadName, label_name, node_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
+pub use topology::loopback;
 
 /// Default validity of leaves, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 90;
@@ -37,6 +39,8 @@ pub const QUIC_PORT_DEFAULT: u16 = 32011;
 pub const BRIDGE_PORT_DEFAULT: u16 = 32010;
 /// Default port of metrics and health, for a broker with [`BROKER_PORT_DEFAULT`].
 pub const OPS_PORT_DEFAULT: u16 = 32080;
+/// Port of the controller's enrolment, unless its operator chooses another.
+pub const ENROLL_PORT_DEFAULT: u16 = 32020;
 
 /// A valid plan.
 #[derive(Clone, Debug)]
@@ -124,6 +128,10 @@ pub struct NodePlan {
     pub nats_ws_port: Option<u16>,
     /// Address of metrics and health.
     pub ops_listen: String,
+    /// Port on which the controller enrols brokers and agents; `None` for all other brokers.
+    pub enroll_port: Option<u16>,
+    /// True if the broker makes its own key, and gets its files from the controller.
+    pub join: bool,
 }
 
 impl NodePlan {
@@ -138,8 +146,8 @@ impl NodePlan {
     }
 
     /// Returns the address at which clients reach one of its ports. The host is the listen address if the certificate
-    /// contains it, otherwise [`Self::host`]. Returns `None` if the port is not fixed.
-    pub(crate) fn client_address(&self, port: Option<u16>) -> Option<HostPort> {
+    /// contains it, otherwise the first one that other machines can dial. Returns `None` if the port is not fixed.
+    pub fn client_address(&self, port: Option<u16>) -> Option<HostPort> {
         let listen = self.listen.to_string();
         let host = self.hosts.iter().find(|host| **host == listen).or_else(|| self.host())?;
         HostPort::new(host, port?).ok()
@@ -151,6 +159,8 @@ impl NodePlan {
 pub struct TenantPlan {
     /// Tenant id, the `O=` of its agents.
     pub id: TenantId,
+    /// Real name of a tenant with an opaque id. It never enters a bundle, a certificate or a configuration.
+    pub name: Option<String>,
     /// Weight of its share of every edge.
     pub weight: u32,
     /// Regions with CAs that may issue its agents.
@@ -231,6 +241,27 @@ impl Plan {
     /// [`ConfigErrors`] with all mistakes, each with its line and key.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigErrors> {
         parse::parse(text, Path::new(file))
+    }
+
+    /// Returns a broker by its id.
+    pub fn node(&self, id: &NodeId) -> Option<&NodePlan> {
+        self.nodes.iter().find(|node| node.id == *id)
+    }
+
+    /// Returns a tenant by its id or its real name.
+    pub fn tenant(&self, name: &str) -> Option<&TenantPlan> {
+        self.tenants.iter().find(|tenant| tenant.id.as_str() == name || tenant.name.as_deref() == Some(name))
+    }
+
+    /// Returns the broker that enrols others and renews their certificates.
+    pub fn controller(&self) -> Option<&NodePlan> {
+        self.nodes.iter().find(|node| node.enroll_port.is_some())
+    }
+
+    /// Returns the address at which brokers and agents reach the controller's `enroll_port`.
+    pub fn controller_address(&self) -> Option<HostPort> {
+        let controller = self.controller()?;
+        controller.client_address(controller.enroll_port)
     }
 
     /// Returns the edges of a broker, in the order of the plan.

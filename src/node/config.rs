@@ -10,6 +10,7 @@ mod build;
 mod convert;
 mod cresco;
 mod docs;
+mod fetched;
 mod glob;
 mod keys;
 mod kubernetes;
@@ -19,6 +20,7 @@ mod table;
 mod value;
 mod walk;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -29,6 +31,7 @@ use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 
 pub use docs::markdown;
+pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE};
 pub use glob::{TenantGlob, TenantSet};
 pub use glocal_settings::{ConfigErrors, Place, Problem};
 pub use keys::{KEYS, OTHER_VARIABLES};
@@ -67,8 +70,10 @@ pub struct Config {
     pub broker_cross_tenant_sinks: Vec<Sink>,
     /// `broker_security_log_allow`: also log every ALLOW.
     pub broker_security_log_allow: bool,
-    /// `security_regional_ca`: without effect until nodes can enrol.
+    /// `security_regional_ca`: false forbids `enroll_port`.
     pub security_regional_ca: bool,
+    /// `fabric_dir` and `enroll_port`, if this node is the controller.
+    pub controller: Option<ControllerConfig>,
     /// `global_controller_host` and `global_controller_port`: see [`Config::addresses_of`].
     pub uplink: Option<HostPort>,
     /// `listen_address` with `broker_port`: native sessions over TLS/TCP. Port 0 lets the system choose.
@@ -130,6 +135,17 @@ pub struct Config {
     pub uses_edges_of_bundle: bool,
     /// Edges in the file that the bundle does not contain for this node; empty until the node has read a bundle.
     pub unknown_edges: Vec<EdgeConfig>,
+    /// Addresses that the controller has named for the edges that this node dials.
+    pub fetched_addresses: BTreeMap<Label, HostPort>,
+}
+
+/// Settings of the broker that enrols others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ControllerConfig {
+    /// `fabric_dir`: the plan, the CAs and the tokens.
+    pub fabric_dir: PathBuf,
+    /// `listen_address` with `enroll_port`.
+    pub listen: SocketAddr,
 }
 
 /// Key and certificate with which a node signs bundles.
@@ -266,7 +282,7 @@ impl Config {
         }
     }
 
-    /// Reads and compiles one file.
+    /// Reads and compiles one file, and adds the files from the controller.
     ///
     /// # Errors
     /// An error if the file cannot be read, is too large or is no text, or an error of [`compile`].
@@ -278,12 +294,18 @@ impl Config {
         let whole = |message: String| ConfigErrors::one(Problem::new(Place::file(file), "", message));
         let bytes = read_bounded(file).map_err(|error| whole(format!("cannot be read: {error}")))?;
         let text = glocal_settings::decode(&bytes, file)?;
-        compile(&text, file, overrides, env)
+        let mut loaded = compile(&text, file, overrides, env)?;
+        fetched::complete(&mut loaded.config);
+        Ok(loaded)
     }
 
-    /// Returns the addresses to dial for an edge. An edge without addresses uses the address of the global controller.
+    /// Returns the addresses to dial for an edge. An edge without addresses uses the one from the controller, otherwise that
+    /// of the global broker.
     pub(crate) fn addresses_of(&self, edge: &EdgeConfig) -> Vec<HostPort> {
-        if edge.addresses.is_empty() { self.uplink.iter().cloned().collect() } else { edge.addresses.clone() }
+        if !edge.addresses.is_empty() {
+            return edge.addresses.clone();
+        }
+        self.fetched_addresses.get(&edge.name).or(self.uplink.as_ref()).into_iter().cloned().collect()
     }
 
     /// Returns the files that must exist before a start, each with its key.

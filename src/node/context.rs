@@ -1,11 +1,12 @@
 //! State that all tasks of one node share.
 
-pub(crate) mod accept;
+pub mod accept;
 pub mod attach;
 pub mod control_queue;
 pub mod dial_requests;
 pub mod edge_status;
 pub(crate) mod effects;
+pub mod enrolment;
 pub mod later_incarnation;
 pub(crate) mod polling;
 pub mod reloader;
@@ -28,6 +29,7 @@ use self::attach::AttachRefusal;
 use self::control_queue::ControlHandle;
 use self::dial_requests::DialRequests;
 use self::edge_status::EdgeStatuses;
+use self::enrolment::Enrolment;
 use self::later_incarnation::LaterIncarnation;
 use self::polling::BusyPolls;
 use self::reloader::Reloader;
@@ -72,6 +74,8 @@ pub struct Context {
     pub bridge_certificates: Arc<ServerCertificates>,
     /// Receiver of reports about a later incarnation of this node.
     pub later_incarnation: Arc<LaterIncarnation>,
+    /// State of enrolment and renewal, for reports.
+    pub enrolment: Arc<Enrolment>,
     /// Counters of the node.
     pub counters: Arc<NodeCounters>,
     /// File descriptors that are available to clients.
@@ -182,7 +186,7 @@ impl Context {
     }
 
     /// Returns true if a further line about a connection of an unknown peer may be logged now.
-    pub(crate) fn logs_unknown_peer(&self) -> bool {
+    pub fn logs_unknown_peer(&self) -> bool {
         self.trust().refusals().may_log()
     }
 }

@@ -25,7 +25,7 @@ pub mod bridge;
 pub mod config;
 pub mod context;
 pub mod home;
-mod net;
+pub mod net;
 pub mod node;
 pub mod ops;
 pub mod os;

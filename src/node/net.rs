@@ -1,6 +1,6 @@
 //! Sockets, and the parts of QUIC and TLS that sessions and bridges share.
 
 pub(crate) mod congestion;
-pub(crate) mod handshakes;
+pub mod handshakes;
 pub(crate) mod read_ahead;
-pub(crate) mod sockets;
+pub mod sockets;

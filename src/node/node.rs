@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::bridge;
 use crate::bridge::runtime::BridgeRuntime;
-use crate::config::{Config, SOCKET};
+use crate::config::{ClientAuth, Config, SOCKET};
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
 use crate::context::streams::{self, Streams};
@@ -105,6 +105,7 @@ impl Node {
             shared,
             streams,
             later_incarnation: Arc::default(),
+            enrolment: Arc::default(),
             clock,
             control,
             counters: Arc::new(NodeCounters::default()),
@@ -283,6 +284,10 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
         let failed = |source| StartError::ReadyFile { file: file.clone(), source };
         let json = serde_json::to_vec_pretty(listening).map_err(|error| failed(std::io::Error::other(error)))?;
         write_atomically(file, &json).map_err(failed)?;
+    }
+    if context.config().clients == ClientAuth::Required {
+        // Scripts for Cresco look for these words.
+        tracing::info!("mutual-TLS ENABLED: every client and every broker needs a certificate");
     }
     let ops = listening.ops.map_or_else(|| "off".to_owned(), |a| a.to_string());
     tracing::info!(

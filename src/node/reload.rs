@@ -31,6 +31,7 @@ use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
 use crate::start::{self, stored};
 use crate::trust::{Trust, TrustError, unix_now};
 
+pub use administration::request::answer_administrator;
 pub use awaited::{AwaitedSection, awaited, sources};
 pub use configuration::{Report, reloadable_keys};
 pub(crate) use watch::watch;

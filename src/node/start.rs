@@ -153,7 +153,7 @@ pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
 }
 
 /// Returns the signer of bundles, if one is configured.
-fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Option<BundleSigner>, StartError> {
+pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Option<BundleSigner>, StartError> {
     let Some(signing) = &config.bundle_signing else { return Ok(None) };
     let failed = credential("bundle_signing_key", "bundle_signing_certificate");
     let name = signing.key.path().map_or_else(|| "the text given".to_owned(), |file| file.display().to_string());

@@ -35,7 +35,7 @@ pub use link::{LinkKeyError, NodeLinkCrypto, admit_by};
 pub use peer::PeerChain;
 pub use refusal::{Refusals, Side, deny_of_alert, deny_of_quic};
 pub use signed::{
-    BundleFile, BundleFileError, BundleLoadError, Unsigned, read_bundle_file, section_piece, verify_head,
+    BundleFile, BundleFileError, BundleLoadError, Unsigned, read_bundle, read_bundle_file, section_piece, verify_head,
 };
 pub use signing::BundleSigner;
 pub(crate) use signing::check_private;
@@ -201,7 +201,7 @@ impl Trust {
     }
 
     /// Returns all locally configured roots, including those that the bundle does not list. They verify new bundles.
-    pub(crate) const fn configured_roots(&self) -> &Roots {
+    pub const fn configured_roots(&self) -> &Roots {
         &self.configured_roots
     }
 
@@ -224,7 +224,10 @@ impl Trust {
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
         let ends = self.identity_ends;
         let identity = &self.identity;
-        let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / 3);
+        let controller = identity.chain().first().and_then(|leaf| glocal_pki::controller::of(leaf));
+        // A controller renews the certificate early in the last third, so the operator is needed only if this has failed.
+        let part = if controller.is_some() { 4 } else { 3 };
+        let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / part);
         if !is_ageing {
             return None;
         }
@@ -234,6 +237,8 @@ impl Trust {
             )
         } else if ends < identity.not_after() {
             format!("a CA above this node's certificate expires at {ends}: renew the CA, and then the certificate")
+        } else if let Some(controller) = controller {
+            format!("this node's certificate expires at {ends}, and the controller at {controller} has not renewed it")
         } else {
             format!("this node's certificate expires at {ends}: replace its file with a new certificate")
         };

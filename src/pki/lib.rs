@@ -19,6 +19,7 @@ use webpki::{
     spki_for_anchor,
 };
 
+pub mod controller;
 mod head;
 mod own_ca;
 

@@ -283,7 +283,7 @@ pub struct Grant {
 }
 
 /// A revocation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Revocation {
     /// One certificate.
     Serial {

@@ -148,7 +148,7 @@ impl Work<'_> {
         let bundle = bundle::verify(&envelope, &root.roots()?, self.now);
         let bundle = bundle.map_err(FileError::at(&self.out.join("bundle/bundle.glocal")))?;
         let current = Current { envelope, bundle };
-        for node in &plan.nodes {
+        for node in plan.nodes.iter().filter(|node| !node.join) {
             if let Some((_, authority)) = regions.iter().find(|(region, _)| region == node.id.region()) {
                 self.node(node, authority, root, &current)?;
             }
@@ -177,6 +177,10 @@ impl Work<'_> {
 
     /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.
     fn warn_of_age(&mut self, path: &Path, der: &CertificateDer<'_>, remedy: &str) -> Result<(), ApplyError> {
+        // A controller warns of these certificates in its status.
+        if self.options.running.is_some() {
+            return Ok(());
+        }
         let certificate = inspect(der)?;
         if is_ageing(certificate.not_before, certificate.not_after, self.now) {
             self.warnings.push(format!("{}: expires at {}; {remedy}", path.display(), date(certificate.not_after)));
@@ -275,6 +279,10 @@ impl Work<'_> {
             let files = [node_config::SIGNING_CERTIFICATE, node_config::SIGNING_KEY].map(|name| directory.join(name));
             self.bundle_key(root, files, &format!("key of {node} for the renewal of bundles", node = node.id))?;
         }
+        // The controller's configuration is its own, as that of a broker that has joined.
+        if node.enroll_port.is_some() {
+            return Ok(());
+        }
         self.configuration(directory.join("node.toml"), format!("configuration of {what}"), node)
     }
 
@@ -369,7 +377,12 @@ impl Work<'_> {
         if !self.found {
             return None;
         }
-        match issue::read_private_key(&self.out.join(path)) {
+        let given = self.options.running.as_ref().and_then(|running| running.root_key.as_ref());
+        let read = match given.filter(|_| path == Path::new("root/root.key")) {
+            Some(pem) => pki::key_from_pem(pem).map(Some).map_err(FileError::at(Path::new("--root-key"))),
+            None => issue::read_private_key(&self.out.join(path)),
+        };
+        match read {
             Ok(key) => key,
             Err(conflict) => {
                 self.conflicts.push(conflict);

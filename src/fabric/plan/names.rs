@@ -63,7 +63,10 @@ pub(super) fn namespace_name(text: &str) -> Result<TenantId, BadName> {
 }
 
 /// Parses `<region>/<name>`.
-pub(super) fn node_name(text: &str) -> Result<NodeId, BadName> {
+///
+/// # Errors
+/// [`BadName`].
+pub fn node_name(text: &str) -> Result<NodeId, BadName> {
     let Some((region, agent)) = text.split_once('/') else {
         let message = format!("'{}' lacks its region; write <region>/<name>", shown(text));
         return Err(BadName { text: text.to_owned(), message });

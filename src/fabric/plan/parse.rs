@@ -18,13 +18,14 @@ use glocal_core::quota::rate::RateLimits;
 use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
 
+use super::controller::{check_controller, check_tenant_names};
 use super::names::{label_name, namespace_name, node_name, tenant_name};
 use super::omitted::{Omitted, QUOTA_WITHOUT_HOME, Quotas};
 use super::reach::warn_of_loopback;
 use super::read::{At, Problems, Reader};
 use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
-use crate::bundle::tenants_of;
+use crate::bundle::{sections_of, tenants_of};
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
 const MAX_PAYLOAD_BYTES_MIN: u32 = 1024;
@@ -105,7 +106,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         omitted: Omitted::default(),
         warnings: Vec::new(),
     };
-    let served = plan.resigner.as_ref().map(|resigner| tenants_of(&plan, resigner));
+    let served = plan.resigner.as_ref().map(|resigner| sections_of(&plan, resigner));
     let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
     for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !is_served(&tenant.id)) {
         let text = format!(
@@ -114,6 +115,8 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         );
         root.at_key("resigner").report_reference(text);
     }
+    check_controller(root, &plan);
+    check_tenant_names(root, &plan);
     check_homes(&mut plan, &homes);
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);
@@ -279,6 +282,7 @@ fn read_tenants<'a>(
         }
         let home = table.string("home").filter(|text| text.value != OFF).and_then(|text| text.name(node_name));
         let plan = TenantPlan {
+            name: table.string("name").map(|name| name.value),
             streams: read_streams(table, home.as_ref(), nodes),
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),

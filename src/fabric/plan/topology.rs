@@ -50,7 +50,7 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
     const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
         let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
-        [Some(node.broker_port), node.nats_port, node.nats_ws_port, ops]
+        [Some(node.broker_port), node.nats_port, node.nats_ws_port, node.enroll_port, ops]
     };
     let mut taken: BTreeSet<u16> = nodes.iter().flat_map(tcp_ports).flatten().collect();
     // Brokers with the same address and port are on different machines, and get the same default.
@@ -69,7 +69,7 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
 }
 
 /// Returns the address of a loopback host. All names under `localhost` are loopback (RFC 6761).
-pub(super) fn loopback(host: &str) -> Option<IpAddr> {
+pub fn loopback(host: &str) -> Option<IpAddr> {
     let domain = host.trim_end_matches('.').rsplit('.').next()?;
     if domain.eq_ignore_ascii_case("localhost") {
         return Some(Ipv4Addr::LOCALHOST.into());
@@ -116,6 +116,8 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         bridge_port: port("bridge_port").unwrap_or(BRIDGE_PORT_DEFAULT),
         nats_port: port("nats_port"),
         nats_ws_port: port("nats_ws_port"),
+        enroll_port: table.number("enroll_port", 1..=u16::MAX),
+        join: table.flag("join").unwrap_or(false),
         ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
         id: id.as_ref()?.value.clone(),
     };
@@ -183,6 +185,7 @@ impl Ports {
             ("bridge_port", Transport::Udp, node.bridge_port),
             ("nats_port", Transport::Tcp, node.nats_port.unwrap_or(0)),
             ("nats_ws_port", Transport::Tcp, node.nats_ws_port.unwrap_or(0)),
+            ("enroll_port", Transport::Tcp, node.enroll_port.unwrap_or(0)),
         ] {
             if port == 0 {
                 continue;

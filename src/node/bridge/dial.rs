@@ -50,6 +50,8 @@ fn spawn_dialler(context: &Context, edge: EdgeKey) {
 async fn keep_dialled(context: Context, edge: EdgeKey) {
     let Some(status) = context.edges.get(edge) else { return };
     let status = &*status;
+    // Scripts for Cresco look for these words.
+    tracing::info!(edge = %status.edge().name(), peer = %status.edge().peer(), "Starting Bridge");
     let mut changes = context.changes.subscribe();
     let mut redial = Redial::default();
     loop {

@@ -14,8 +14,8 @@ use super::glob::TenantSet;
 use super::table::Table;
 use super::walk::Walker;
 use super::{
-    BundleSigning, ClientAuth, Config, ConfigErrors, EdgeConfig, EdgeMode, Loaded, LogFormat, NodeRole, Note, Place,
-    Problem, SOCKET, TenantCertificate,
+    BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, LogFormat,
+    NodeRole, Note, Place, Problem, SOCKET, TenantCertificate,
 };
 
 /// Cresco's default for `global_controller_port`.
@@ -36,6 +36,7 @@ pub(super) fn build(table: &Table, walker: Walker<'_>) -> Result<Loaded, ConfigE
     rules.shared();
     rules.ports();
     rules.signing();
+    rules.controller();
     rules.state_dir();
     let Walker { problems, mut notes, .. } = rules.walker;
     notes.sort_by(|a, b| a.what.cmp(&b.what));
@@ -150,7 +151,9 @@ impl Rules<'_> {
     /// Checks the keys that decide about the form of names and ids.
     fn names(&mut self) {
         if self.table.get("tenant_id_form") == Some("opaque") {
-            self.report("tenant_id_form", "\"opaque\" is not yet supported");
+            let text =
+                "\"opaque\" is not yet supported; 'glocal fabric add tenant NAME --opaque' hides the name of a tenant";
+            self.report("tenant_id_form", text);
         }
         if self.table.get("strict") == Some(true) {
             for (key, value) in [("transition", true), ("tenant_namespacing", false)] {
@@ -276,6 +279,22 @@ impl Rules<'_> {
         }
     }
 
+    /// Checks that a controller has its port, its directory and a key for bundles.
+    fn controller(&mut self) {
+        let is_given = |key| self.table.given(key).is_some();
+        if !is_given("enroll_port") {
+            if is_given("fabric_dir") {
+                self.report("fabric_dir", "needs enroll_port, too");
+            }
+        } else if !is_given("fabric_dir") {
+            self.report("enroll_port", "needs fabric_dir, too");
+        } else if !is_given("bundle_signing_key") {
+            self.report("enroll_port", "needs bundle_signing_key, because the controller is the re-signer");
+        } else if self.table.get("security_regional_ca") == Some(false) {
+            self.report("enroll_port", "enrols with the CAs of regions, which security_regional_ca = false forbids");
+        }
+    }
+
     /// Checks the path of the operators' socket in `state_dir`, because the system limits its length.
     fn state_dir(&mut self) {
         let Some(directory) = self.table.get::<PathBuf>("state_dir") else { return };
@@ -293,7 +312,7 @@ impl Rules<'_> {
     fn ports(&mut self) {
         // For port 0 the system chooses a free one, so it conflicts with no other.
         let port = |key| self.table.integer::<u16>(key).filter(|port| *port != 0);
-        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port"]
+        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port", "enroll_port"]
             .into_iter()
             .filter_map(|key| Some((key, port(key)?)))
             .collect();
@@ -353,6 +372,10 @@ fn assemble(
         broker_cross_tenant_sinks: table.get("broker_cross_tenant_sinks")?,
         broker_security_log_allow: table.get("broker_security_log_allow")?,
         security_regional_ca: table.get("security_regional_ca")?,
+        controller: table
+            .get("fabric_dir")
+            .zip(listen("enroll_port"))
+            .map(|(fabric_dir, listen)| ControllerConfig { fabric_dir, listen }),
         uplink,
         native_tcp: listen("broker_port")?,
         native_quic: listen("quic_port")?,
@@ -391,6 +414,7 @@ fn assemble(
         edges: edges?,
         uses_edges_of_bundle: table.given("edges").is_none(),
         unknown_edges: Vec::new(),
+        fetched_addresses: std::collections::BTreeMap::new(),
     })
 }
 

@@ -18,6 +18,7 @@ pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("GLOCAL_CERT", "certificate file for client commands"),
     ("GLOCAL_CONFIG_DIR", "directory for the saved contexts of client commands"),
     ("GLOCAL_CONTEXT", "saved context for client commands"),
+    ("GLOCAL_DIR", "directory of this machine's broker, for `init`, `join` and the commands of operators"),
     ("GLOCAL_KEY", "private key file for client commands"),
     ("GLOCAL_LOG", "log filter directives; they take precedence over `log_level`"),
     ("GLOCAL_ROOT", "root certificate file for client commands"),
@@ -67,8 +68,8 @@ pub const KEYS: &[Key] = &[
         "tenant_id_form",
         Kind::Choice(&["plain", "opaque"]),
         Presence::Default("plain"),
-        "`plain`: the tenant id is the `O=` of the certificate. `opaque`: the tenant id is a keyed hash of the `O=`; \
-         this release does not support it yet.",
+        "`plain`: the tenant id is the `O=` of the certificate. `opaque`: the tenant id is a keyed hash of the `O=`. \
+         This is refused, because brokers see the `O=`: [give the tenant an opaque id](JOIN.md#hide-the-name-of-a-tenant) instead.",
     ),
     Key::new(
         "tenant_namespacing",
@@ -149,8 +150,7 @@ pub const KEYS: &[Key] = &[
         "security_regional_ca",
         Kind::Bool,
         TRUE,
-        "In Cresco, the CA of each region issues certificates to nodes that join. Glocal does not have this enrolment \
-         yet: with either value, certificates come from the plan.",
+        "Allows this node to issue certificates with the CAs of regions. With `false`, `enroll_port` is refused.",
     )
     .cresco(),
     Key::new(
@@ -283,6 +283,18 @@ pub const KEYS: &[Key] = &[
         Kind::Path,
         Presence::Absent("this node does not sign bundles"),
         "PEM certificate of `bundle_signing_key`, issued by the root for the bundle's epoch.",
+    ),
+    Key::new(
+        "enroll_port",
+        SET_PORT,
+        Presence::Absent("this node is not the controller"),
+        "TCP port on which the [controller](JOIN.md) enrols brokers and agents, and renews their certificates.",
+    ),
+    Key::new(
+        "fabric_dir",
+        Kind::Path,
+        Presence::Absent("this node is not the controller"),
+        "Directory with the plan, the CAs and the tokens. The controller must be able to write there.",
     ),
     Key::new(
         "log_format",

@@ -38,7 +38,7 @@ impl Secret {
     }
 
     /// Returns the secret text.
-    pub(crate) fn reveal(&self) -> &str {
+    pub fn reveal(&self) -> &str {
         &self.0
     }
 }

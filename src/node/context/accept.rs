@@ -13,7 +13,7 @@ use crate::net::handshakes::{Handshakes, Place};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the next connection. Logs errors of the system and retries. Returns `None` when `until` is cancelled.
-pub(crate) async fn accepted(
+pub async fn accepted(
     context: &Context,
     listener: &TcpListener,
     until: &CancellationToken,

@@ -23,7 +23,7 @@ use crate::os::clock::Clock;
 
 /// Reason why a step of a handshake was not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unfinished {
+pub enum Unfinished {
     /// The time limit is over.
     #[error("took too long")]
     Late,
@@ -34,7 +34,7 @@ pub(crate) enum Unfinished {
 
 /// Unfinished handshakes of some listeners.
 #[derive(Clone, Debug)]
-pub(crate) struct Handshakes {
+pub struct Handshakes {
     pool: Arc<Mutex<HandshakePool<Arc<Peer>>>>,
     ended: Arc<Notify>,
     clock: Clock,
@@ -42,12 +42,12 @@ pub(crate) struct Handshakes {
 
 impl Handshakes {
     /// Creates an empty pool.
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub fn new(clock: Clock) -> Self {
         Self { pool: Arc::default(), ended: Arc::default(), clock }
     }
 
     /// Returns the number of unfinished handshakes.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.pool.lock().held()
     }
 
@@ -55,7 +55,7 @@ impl Handshakes {
     /// `None`. Waits while too many closed handshakes have not ended yet.
     ///
     /// The place is boxed because several futures pass it on.
-    pub(crate) async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<Place>> {
+    pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<Place>> {
         let peer = Arc::new(Peer::new(self.clock.now()));
         loop {
             let now = self.clock.now();
@@ -78,7 +78,7 @@ impl Handshakes {
 
 /// Place of one handshake. Dropping it frees the place.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub struct Place {
     handshakes: Handshakes,
     ticket: Ticket,
     peer: Arc<Peer>,
@@ -96,13 +96,13 @@ impl Drop for Place {
 
 impl Place {
     /// Returns the address of the peer.
-    pub(crate) const fn remote(&self) -> SocketAddr {
+    pub const fn remote(&self) -> SocketAddr {
         self.remote
     }
 
     /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before an equal
     /// new connection may take its place.
-    pub(crate) fn on_data(&self) {
+    pub fn on_data(&self) {
         self.peer.has_answered.store(true, Ordering::Relaxed);
     }
 
@@ -110,7 +110,7 @@ impl Place {
     ///
     /// # Errors
     /// [`Unfinished`] if the step was dropped.
-    pub(crate) async fn step<F: Future>(&self, timeout: Duration, step: F) -> Result<F::Output, Unfinished> {
+    pub async fn step<F: Future>(&self, timeout: Duration, step: F) -> Result<F::Output, Unfinished> {
         let step = Step { place: self, step: pin!(step) };
         tokio::time::timeout(timeout, step).await.unwrap_or(Err(Unfinished::Late))
     }

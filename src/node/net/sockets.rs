@@ -17,7 +17,7 @@ const BACKLOG: i32 = 4_096;
 ///
 /// # Errors
 /// The system's error.
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = bind(address, Type::STREAM)?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;

@@ -130,6 +130,7 @@ impl NodeCollector {
         let help = "End of a tenant's old section while the new one has not arrived, seconds since 1970";
         gauges(e, "bundle_awaited_section_seconds", help, awaited.collect())?;
         self.resigner(e)?;
+        self.enrolment(e)?;
         let refusals = trust.refusals();
         let refused = Deny::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], refusals.count(*r)));
         counters(e, "handshakes_refused", "Refused certificates", happened(refused))
@@ -170,6 +171,19 @@ impl NodeCollector {
         counters(e, "bundle_resign_failures", "Failed renewals of the bundle", happened(failures))?;
         let next = resigner.next().and_then(|next| u64::try_from(next.0).ok()).unwrap_or(0);
         gauges(e, "bundle_resign_seconds", "Next renewal of the bundle, seconds since 1970, or 0", one(next))
+    }
+
+    fn enrolment(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let enrolment = &self.context.enrolment;
+        let warnings = enrolment.warnings().len() as u64;
+        gauges(e, "enrolment_warnings", "Problems of the controller, or of the contact to it", one(warnings))?;
+        if self.context.config().controller.is_none() {
+            return Ok(());
+        }
+        let results =
+            [("enrolled", &enrolment.enrolled), ("renewed", &enrolment.renewed), ("refused", &enrolment.refused)];
+        let results = results.map(|(result, counter)| (vec![("result", result.to_owned())], counter.value()));
+        counters(e, "enrolment_requests", "Requests on enroll_port, by result", results.to_vec())
     }
 
     fn edges(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -76,6 +76,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "pending": if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
         // Advice in the last third of the validity of the node's certificate, and after it. Null before.
         "certificate": trust.identity_remark(unix_now()),
+        // Problems of the controller, or of the contact to it. Empty in a report for one tenant.
+        "enrolment": if one.is_none() { context.enrolment.warnings() } else { Vec::new() },
         // A line for each tenant whose streams this home cannot serve, as in `/readyz`.
         "refused_streams": refused_streams,
         "sessions": context.counters.sessions.value(),

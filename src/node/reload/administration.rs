@@ -5,10 +5,11 @@
 //! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
 
 mod desk;
+pub(super) mod request;
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, successor};
+use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor};
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS};
 use glocal_core::name::TenantId;
@@ -68,8 +69,12 @@ impl Reloader {
         let mut held = self.held.lock().await;
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
-        // There is at most one change of each tenant, because its desk waits for the answer.
         for Waiting { administrator, change, done } in waiting {
+            // The desk and the controller's port can each bring a change of the same section. Only one can replace it.
+            if changes.iter().any(|(base, _)| *base == change.base) {
+                drop(done.send(Err(TenantRefusal::Outdated.to_string())));
+                continue;
+            }
             match held.changed(&administrator, &change) {
                 Ok(piece) => {
                     changes.push((change.base, piece));

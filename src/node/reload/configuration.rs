@@ -49,6 +49,7 @@ impl Reloader {
         let mut report = Report::default();
         let before = context.trust();
         self.reload_config(context, &mut report).await;
+        self.reload_signer(context, &mut report);
         let mut identity = self.reload_identity(context).await;
         self.reload_bundle(context, &mut report).await;
         if identity.is_err() {
@@ -115,6 +116,17 @@ impl Reloader {
         }
     }
 
+    /// Takes a renewed certificate of the bundle key. The old one stays if the file cannot be used.
+    fn reload_signer(&self, context: &Context, report: &mut Report) {
+        let Some(resigner) = self.resigner() else { return };
+        let trust = context.trust();
+        if let Ok(Some(signer)) = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())
+            && resigner.signer.take_certificate(&signer)
+        {
+            report.changed.push("bundle_signing_certificate renewed".to_owned());
+        }
+    }
+
     async fn reload_bundle(&self, context: &Context, report: &mut Report) {
         let before = context.shared.bundle();
         let outcome = self.read_bundle_file(context).await;
@@ -157,6 +169,7 @@ const FIXED: &[Compared] = &[
     Compared(&["bundle_signing_key", "bundle_signing_certificate"], |old, new| {
         old.bundle_signing != new.bundle_signing
     }),
+    Compared(&["enroll_port", "fabric_dir"], |old, new| old.controller != new.controller),
     Compared(&["log_format"], |old, new| old.log_format != new.log_format),
     Compared(&["log_level"], |old, new| old.log_level != new.log_level),
     Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
@@ -212,6 +225,9 @@ fn changed(compared: &[Compared], old: &Config, new: &Config) -> impl Iterator<I
 /// Describes the changes that can be applied to a running node.
 fn changes(old: &Config, new: &Config) -> Vec<String> {
     let mut lines: Vec<_> = changed(RELOADABLE, old, new).map(|key| format!("{key} changed")).collect();
+    if old.fetched_addresses != new.fetched_addresses {
+        lines.push("addresses from the controller changed".to_owned());
+    }
     if old.uses_edges_of_bundle != new.uses_edges_of_bundle {
         let source = if new.uses_edges_of_bundle { "bundle" } else { "file" };
         lines.push(format!("edges are now those of the {source}"));

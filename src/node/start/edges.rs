@@ -2,7 +2,7 @@
 
 use glocal_core::access::bundle::{Bundle, EdgeEntry};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
-use glocal_core::name::{HostPort, Label, NodeId};
+use glocal_core::name::{Label, NodeId};
 
 use crate::config::{Config, EdgeConfig, EdgeMode, Note, Place, Problem, TenantSet};
 
@@ -16,10 +16,7 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     let own = config.node.clone();
     let peer = |edge: &EdgeEntry| if edge.a == own { edge.b.clone() } else { edge.a.clone() };
     if config.uses_edges_of_bundle {
-        let addresses: Vec<HostPort> = config.uplink.iter().cloned().collect();
-        let complete = |edge: &EdgeEntry| edge_of_bundle(edge.name.clone(), peer(edge), addresses.clone());
-        config.edges = bundle.edges_of(&own).map(complete).collect();
-        return config;
+        config.edges = bundle.edges_of(&own).map(|edge| edge_of_bundle(edge.name.clone(), peer(edge))).collect();
     }
     let is_known = |edge: &EdgeConfig| bundle.edges_of(&own).any(|e| e.name == edge.name && peer(e) == edge.peer);
     let (known, unknown) = std::mem::take(&mut config.edges).into_iter().partition(is_known);
@@ -31,11 +28,11 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     config
 }
 
-fn edge_of_bundle(name: Label, peer: NodeId, addresses: Vec<HostPort>) -> EdgeConfig {
+fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
     EdgeConfig {
         name,
         peer,
-        addresses,
+        addresses: Vec::new(),
         tenants: TenantSet::all(),
         mode: EdgeMode::Shared,
         rate_bits_per_second: None,
@@ -65,6 +62,9 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         let names = names.collect::<Vec<_>>().join(", ");
         let dialled = match &config.uplink {
             Some(address) => format!("this node accepts them and dials {address}"),
+            None if config.edges.iter().any(|edge| !edge.addresses.is_empty()) => {
+                "this node accepts them and dials the addresses from its controller".to_owned()
+            }
             None => "this node accepts them and dials none".to_owned(),
         };
         notes.push(note(

@@ -103,7 +103,11 @@ pub fn read_bundle_file(
         .map_err(|source| BundleLoadError { file: file.display().to_string(), source })
 }
 
-pub(super) fn read_bundle(
+/// Works as [`read_bundle_file`] on the contents of a file.
+///
+/// # Errors
+/// The first error.
+pub fn read_bundle(
     file: &[u8],
     roots: &Roots,
     minimum_version: u64,

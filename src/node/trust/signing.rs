@@ -6,13 +6,14 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use aws_lc_rs::signature::Ed25519KeyPair;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use bytes::Bytes;
 use glocal_core::access::bundle::Head;
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_pki::{BundleKey, Roots};
 use glocal_wire::bundle::{BundleCodecError, encode_head};
+use parking_lot::Mutex;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -22,7 +23,7 @@ use super::signed::Unsigned;
 /// Key that signs bundles, with its certificate.
 pub struct BundleSigner {
     pair: Ed25519KeyPair,
-    certificate: Bytes,
+    certificate: Mutex<Bytes>,
     fabric: Label,
     epoch: u64,
 }
@@ -80,12 +81,21 @@ impl BundleSigner {
         if epoch < head.epoch {
             return Err(Flaw::RetiredEpoch { found: epoch, wanted: head.epoch }.of(file));
         }
-        Ok(Self { pair, certificate: Bytes::copy_from_slice(der), fabric, epoch })
+        Ok(Self { pair, certificate: Mutex::new(Bytes::copy_from_slice(der)), fabric, epoch })
     }
 
     /// Returns the epoch in the key's certificate.
     pub const fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    /// Takes the certificate of a signer with the same key and epoch. Returns true if it is another one.
+    pub(crate) fn take_certificate(&self, other: &Self) -> bool {
+        if self.pair.public_key().as_ref() != other.pair.public_key().as_ref() || self.epoch != other.epoch {
+            return false;
+        }
+        let renewed = other.certificate.lock().clone();
+        std::mem::replace(&mut *self.certificate.lock(), renewed.clone()) != renewed
     }
 
     /// Signs a head. The caller must verify the result like any other head.
@@ -95,6 +105,6 @@ impl BundleSigner {
     pub fn sign(&self, head: &Head) -> Result<Unsigned, BundleCodecError> {
         let head = encode_head(head)?;
         let signature = Bytes::copy_from_slice(self.pair.sign(&head).as_ref());
-        Ok(Unsigned { certificate: self.certificate.clone(), head: head.into(), signature })
+        Ok(Unsigned { certificate: self.certificate.lock().clone(), head: head.into(), signature })
     }
 }

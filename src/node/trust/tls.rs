@@ -75,6 +75,14 @@ pub(crate) fn nats_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Serv
     Ok(Arc::new(config))
 }
 
+/// Configures HTTP on `enroll_port`. The chain of a peer is **not** verified.
+///
+/// # Errors
+/// An error if the provider lacks TLS 1.3.
+pub fn enrolment_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    server_config(ServerCertificates::new(trust), trust, Expected::Applicant, b"http/1.1").map(Arc::new)
+}
+
 /// Configures native sessions over QUIC. The client opens one bidirectional stream. The windows are minimal at first.
 pub(crate) fn native_quic_server_config(trust: &Live<Trust>) -> Result<quinn::ServerConfig, TlsError> {
     let tls = native_server_config(trust)?;

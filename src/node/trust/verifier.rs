@@ -30,6 +30,9 @@ pub(super) struct PeerVerifier {
 pub(super) enum Expected {
     /// Clients on native ports. They need a certificate, unless an anonymous tenant is configured.
     Client,
+    /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves that they have its key;
+    /// the handler of each request verifies the chain, and tells the reason for a refusal.
+    Applicant,
     /// Brokers that dial the bridge port.
     Dialler,
     /// The one broker that this side dials. On the connection of a single tenant, it may present a certificate for this tenant.
@@ -49,6 +52,7 @@ impl PeerVerifier {
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let (port, result) = match &self.expected {
             Expected::Client => ("native", trust.identify_client(&chain, now)),
+            Expected::Applicant => return Ok(()),
             Expected::Dialler => ("bridge", trust.identify_dialler(&chain, now)),
             Expected::Broker(node, tenant) => ("dial", identify_broker(&trust, node, tenant.as_ref(), &chain, now)),
         };
@@ -105,7 +109,11 @@ macro_rules! handshake_signatures {
 
 impl ClientCertVerifier for PeerVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        !matches!(self.expected, Expected::Client) || self.trust.now().options.anonymous.is_none()
+        match self.expected {
+            Expected::Applicant => false,
+            Expected::Client => self.trust.now().options.anonymous.is_none(),
+            Expected::Dialler | Expected::Broker(..) => true,
+        }
     }
 
     /// Names no CA. A list would reveal the tenants' own CAs to strangers, and clients withhold a certificate whose CA it lacks.

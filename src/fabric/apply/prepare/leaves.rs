@@ -59,13 +59,16 @@ impl Work<'_> {
         let now = self.now;
         let [path, key_path] = files;
         let start = start_of_validity(Some(bundle), request, now);
+        let controller = self.plan.controller_address();
         let pair = self.pair(
             Planned { path: path.clone(), what: format!("certificate of {what}") },
             Planned { path: key_path.clone(), what: format!("private key of {what}") },
             |der| check_leaf(der, request, &ca.der),
             ca.signer("issued"),
             pki::new_key,
-            |signer, key| Ok(vec![pki::issue_from(signer, request, key, start, now)?, ca.der.clone()]),
+            |signer, key| {
+                Ok(vec![pki::issue_from(signer, request, key, start, now, controller.as_ref())?, ca.der.clone()])
+            },
         )?;
         let Some(Pair { der, .. }) = pair else { return Ok(()) };
         let name = leaf_name(&der).map_err(|deny| FileError::at(&path)(deny.text("")))?;
@@ -94,7 +97,7 @@ impl Work<'_> {
                     leaf.path.display()
                 ));
             }
-        } else if self.is_due(&leaf.name, bundle) {
+        } else if self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, &der) {
             if self.options.renew == Renew::Nothing {
                 self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
             } else if let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
@@ -181,6 +184,12 @@ impl Work<'_> {
         is_ageing(start, name.not_after, self.now)
     }
 
+    /// Returns true if a leaf does not name the plan's controller, or if the controller has issued it with a clock that was ahead.
+    fn is_outdated(&self, name: &LeafName, der: &[u8]) -> bool {
+        let controller = self.plan.controller_address();
+        controller.is_some() && (glocal_pki::controller::of(der) != controller || name.not_before > self.now)
+    }
+
     /// Returns the file with a new certificate for the key of `old`, or `None` after a conflict.
     fn renewal(
         &mut self,
@@ -200,12 +209,13 @@ impl Work<'_> {
         };
         // Administrators may have revoked the certificate without the directory knowing. With the same start of validity, their
         // revocation covers the renewal, too.
-        let start = if has_administrators(name, bundle) {
+        let start = if has_administrators(name, bundle) && name.not_before <= self.now {
             name.not_before
         } else {
             start_of_validity(Some(bundle), request, self.now)
         };
-        let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now)?;
+        let controller = self.plan.controller_address();
+        let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now, controller.as_ref())?;
         let bytes = (pki::to_pem(&renewed) + &pki::to_pem(&ca.der)).into_bytes();
         Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))
     }

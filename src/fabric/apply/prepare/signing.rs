@@ -11,7 +11,9 @@ use glocal_wire::bundle::{Envelope, decode_head};
 
 use super::super::{Above, ApplyError};
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
-use crate::bundle::{self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, administered, may_lack_changes};
+use crate::bundle::{
+    self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, Revocations, administered, may_lack_changes,
+};
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::homes::Homes;
 use crate::inspect::date;
@@ -27,9 +29,9 @@ const HOMES: &str = "bundle/homes";
 pub(super) struct Known {
     /// Bundle in the directory.
     held: Option<Held>,
-    /// Bundle in the file of `--above`.
-    given: Option<Bundle>,
-    /// Version that the next bundle must exceed, besides that of `held`.
+    /// Bundles in the file of `--above`, and in force at the controller.
+    given: Vec<Bundle>,
+    /// Version that the next bundle must exceed, besides those of these bundles.
     above: u64,
     pub(super) homes: Homes,
     homes_file: Option<Vec<u8>>,
@@ -44,7 +46,7 @@ struct Held {
 impl Known {
     /// Returns the bundle that the plan follows.
     pub(super) fn last(&self) -> Option<&Bundle> {
-        self.held().or(self.given.as_ref())
+        self.held().or(self.given.first())
     }
 
     fn held(&self) -> Option<&Bundle> {
@@ -54,6 +56,30 @@ impl Known {
     pub(super) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
         self.held().into_iter().chain(&self.given)
     }
+
+    /// Returns the highest version besides that of the directory's bundle.
+    fn highest(&self) -> u64 {
+        self.given.iter().map(|bundle| bundle.head().version).fold(self.above, u64::max)
+    }
+
+    /// Returns the number of sections that the newest bundle lists, and that are in no known file.
+    fn missing_sections(&self) -> usize {
+        let Some(newest) = self.bundles().max_by_key(|bundle| bundle.head().version) else { return 0 };
+        let digests = |bundle: &Bundle| -> Vec<_> {
+            bundle.sections().filter_map(|section| bundle.section_digest(section.tenant.as_str())).collect()
+        };
+        let known: BTreeSet<_> = self.bundles().flat_map(digests).collect();
+        newest.head().sections.iter().filter(|entry| !known.contains(&entry.digest)).count()
+    }
+}
+
+/// Returns the problem of a controller that has a newer head from a neighbour, but not all of its sections.
+fn lacks_sections(missing: usize, version: u64) -> String {
+    format!(
+        "the controller lacks {missing} sections of the bundle in force, so a new one could undo revocations; was it restored \
+         from a backup? Run 'glocal fabric apply --above FILE' with the bundle.glocal of a broker that has these tenants, or \
+         '--above {version}' to go on without them"
+    )
 }
 
 impl Work<'_> {
@@ -70,18 +96,19 @@ impl Work<'_> {
             homes.add(&bundle);
             held = Some(Held { file, envelope, bundle });
         }
-        let mut given = None;
-        let mut above = match &self.options.above {
-            Above::Version(version) => *version,
-            Above::Bundle(file) => {
-                let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
-                let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
-                homes.add(&in_force);
-                let version = in_force.head().version;
-                given = Some(in_force);
-                version
-            }
+        let options = self.options;
+        let (mut above, file) = match &options.above {
+            Above::Version(version) => (*version, None),
+            Above::Bundle(file) => (0, Some(file)),
         };
+        let at_controller = options.running.as_ref().and_then(|running| running.in_force.as_ref());
+        let mut given = Vec::new();
+        for file in file.into_iter().chain(at_controller) {
+            let bytes = files::read_existing(file, BUNDLE_BYTES_MAX).map_err(FileError::at(file))?;
+            let Some((_, in_force)) = self.envelope(file, &bytes, root)? else { return Ok(None) };
+            homes.add(&in_force);
+            given.push(in_force);
+        }
         // The salt is written just before the first bundle, so version 1 has probably been signed and lost.
         if held.is_none() && self.found && self.out.join(SALT).exists() {
             above = above.max(1);
@@ -134,18 +161,40 @@ impl Work<'_> {
         }
 
         let path = PathBuf::from(BUNDLE);
+        if let Some(running) = &self.options.running {
+            let missing = known.missing_sections();
+            if missing > 0 && known.above == 0 {
+                return self.refuse(&path, lacks_sections(missing, known.highest()));
+            }
+            let mut revocations = Revocations::default();
+            for bundle in known.bundles() {
+                revocations.add_bundle(bundle);
+            }
+            revocations.add(&running.revocations);
+            contents.revoke(&revocations)?;
+        }
+
         if let Some(Held { envelope, bundle, .. }) = &known.held {
             self.warn_of_clock(bundle);
             let head = bundle.head();
             // The re-signer may have used this version, too. Brokers have then refused the bundle.
             let is_contested = head.resigner.is_some() && !is_operator_version(head.version);
-            let is_current =
-                head.version > known.above && !is_contested && bundle.state(self.now) == BundleState::Fresh;
-            if is_current && contents.equals(head) {
+            let is_newest = match self.options.running {
+                None => head.version > known.highest(),
+                // The controller's bundle is usually this one, or a renewal of it.
+                Some(_) => {
+                    let is_covered =
+                        |other: &Bundle| other.head().version < head.version || contents.equals(other.head());
+                    head.version > known.above && known.given.iter().all(is_covered) && head.issued <= self.now
+                }
+            };
+            let is_fresh = bundle.state(self.now) == BundleState::Fresh && envelope.bundle_key_cert == *certificate;
+            if is_newest && !is_contested && is_fresh && contents.equals(head) {
                 self.keep(path, format!("signed bundle, version {}", head.version));
                 return Ok(Some(envelope.clone()));
             }
-            let at_risk = if known.given.is_some() { Vec::new() } else { self.still_administered(bundle) };
+            let is_informed = !known.given.is_empty() || self.options.running.is_some();
+            let at_risk = if is_informed { Vec::new() } else { self.still_administered(bundle) };
             if let Some(text) = self.objection(bundle, at_risk.first().copied()) {
                 return self.refuse(&path, text);
             }
@@ -157,7 +206,7 @@ impl Work<'_> {
             }
         }
 
-        let version = match bundle::next_version(known.last(), known.above, self.now) {
+        let version = match bundle::next_version(known.last(), known.highest(), self.now) {
             Ok(version) => version,
             Err(text) => return self.refuse(&path, text),
         };
@@ -267,7 +316,16 @@ impl Work<'_> {
             Err(error) => return self.refuse(path, error),
         };
         let fabric = &self.plan.fabric;
-        match bundle::verify(&envelope, &root.roots()?, self.now) {
+        let roots = root.roots()?;
+        let mut verified = bundle::verify(&envelope, &roots, self.now);
+        // A controller continues its fabric even if the certificate of the bundle key was renewed only after its end.
+        if verified.is_err()
+            && self.options.running.is_some()
+            && let Ok(head) = decode_head(&envelope.head)
+        {
+            verified = bundle::verify(&envelope, &roots, head.issued);
+        }
+        match verified {
             Ok(bundle) if bundle.head().fabric != *fabric => {
                 self.refuse(path, format!("is of fabric '{}', not '{fabric}'", bundle.head().fabric))
             }
@@ -284,7 +342,7 @@ impl Work<'_> {
         envelope: &Envelope,
         root: &Authority,
     ) -> Result<(), ApplyError> {
-        let narrowed = bundle::narrow(envelope, &bundle::tenants_of(self.plan, node), Some(node.to_string()))?;
+        let narrowed = bundle::narrow(envelope, &bundle::sections_of(self.plan, node), Some(node.to_string()))?;
         let narrowed = narrowed.encode().map_err(BundleFileError::from)?;
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
         if let Some(bytes) = existing.as_ref().filter(|bytes| **bytes != narrowed) {

@@ -22,7 +22,7 @@ fn day(number: i64) -> UnixTime {
 
 impl Fabric {
     fn apply_text(&self, text: &str, renew: Renew, at: UnixTime) -> Applied {
-        let options = Options { above: Above::Version(0), renew };
+        let options = Options { renew, ..0.into() };
         apply_at(&Plan::parse(text, "p").unwrap(), &self.out(), options, at, &mut |_| {}).unwrap()
     }
 
@@ -198,7 +198,7 @@ fn a_renewal_needs_the_keys_of_the_cas_and_old_cas_cause_a_warning() {
         warnings.contains("regions/region-a/ca.pem: expires at") && warnings.contains("bundle-key.pem: expires at")
     );
     std::fs::remove_file(fabric.out().join("regions/region-a/ca.key")).unwrap();
-    let options = Options { above: Above::Version(0), renew: Renew::Planned };
+    let options = Options { renew: Renew::Planned, ..0.into() };
     let error = apply_at(&fabric.plan, &fabric.out(), options, day(1370), &mut |_| {}).unwrap_err().to_string();
     assert!(error.ends_with("ca.key: is missing, but the CA of region 'region-a' must renew certificates"), "{error}");
     assert_eq!(error.lines().count(), 1);

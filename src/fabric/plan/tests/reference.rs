@@ -42,12 +42,18 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
         ["nats_port", NUMBER, "no listener", "TCP port of NATS clients, which expect 4222."],
         ["nats_ws_port", NUMBER, "no listener", "TCP port of NATS clients over WebSocket."],
+        ["enroll_port", NUMBER, "no controller",
+         "TCP port on which the re-signer [enrols brokers and agents](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
+        ["join", "boolean", "`false`",
+         "If true, the broker makes its own key with `glocal join`, and an apply writes no files for it. It reads its ports from \
+          the plan once, when it joins."],
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
     ]),
     ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[
         ["id", "name", REQUIRED, "`O=` in the certificates of its agents. `tn-shared`, without `regions`, stands for shared names."],
+        ["name", "text", "none", "Real name of a tenant with an [opaque id](JOIN.md#hide-the-name-of-a-tenant). Only the controller knows it."],
         ["regions", "list of regions", REQUIRED, "Regions whose CAs may issue its agents."],
         ["administrators", "list of `<region>/<agent>`", "`[]`",
          "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],

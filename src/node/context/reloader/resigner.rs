@@ -1,6 +1,6 @@
 //! State of the re-signer: its key, its attempts, and the changes of tenants that wait for its signature.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
 use glocal_core::access::bundle::{Bundle, ResignHold, TenantChange, resign_pause_ms};
@@ -8,6 +8,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::limits::RELOAD_RETRY_MS_MAX;
 use glocal_core::name::TenantId;
+use glocal_core::quota::rate::TokenBucket;
 use glocal_core::time::{Time, UnixTime};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -148,6 +149,8 @@ pub(crate) struct Administration {
     pub(crate) desks: Mutex<BTreeSet<TenantId>>,
     pub(crate) served: Mutex<Served>,
     pub(crate) waiting: Mutex<Vec<Waiting>>,
+    /// Changes that each tenant may still make, in seconds of `TENANT_CHANGE_SECONDS`.
+    pub(crate) rates: Mutex<BTreeMap<TenantId, TokenBucket>>,
     /// Earliest time of the next bundle with changes.
     pub(crate) not_before: Mutex<Time>,
 }

@@ -1,0 +1,312 @@
+//! The directory of a controller: an ordinary directory of `glocal fabric apply`, with its plan, tokens and reports.
+//!
+//! Commands and the controller change it in the same way, so it does not matter whether the controller runs. A change is an apply
+//! above the controller's bundle in force. The controller then reads the result like any bundle file.
+
+mod removed;
+pub mod reports;
+pub mod tokens;
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use glocal_core::access::bundle::Bundle;
+use glocal_core::limits::PLAN_BYTES_MAX;
+use glocal_core::name::{Label, NodeId};
+use glocal_fabric::apply::{APPLIED_PLAN, now};
+use glocal_fabric::bundle::{self, Revocations};
+use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
+use glocal_fabric::pki::Ca;
+use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
+use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
+
+use self::removed::Removed;
+use crate::edit::{Draft, EditError};
+
+/// Name of the controller's directory in its `state_dir`. It may be a link.
+pub const FABRIC: &str = "fabric";
+/// The plan that people edit.
+const PLAN: &str = "plan.toml";
+/// Exists from the first write of a change until its last one.
+const UNFINISHED: &str = "unfinished";
+
+/// Reason why a fabric was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The plan has mistakes.
+    #[error(transparent)]
+    Plan(#[from] ConfigErrors),
+    /// The plan cannot be changed as requested.
+    #[error(transparent)]
+    Edit(#[from] EditError),
+    /// The plan does not fit the directory.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// The plan was edited by hand.
+    #[error("{} has changes that are not applied; run 'glocal fabric apply' first", .0.display())]
+    NotApplied(PathBuf),
+    /// The new plan has another controller, or none.
+    #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
+    OtherController(NodeId),
+}
+
+/// The files of a controller.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    fabric: PathBuf,
+    state: PathBuf,
+}
+
+/// The right to change a directory. Other changes wait until it is dropped.
+#[derive(Debug)]
+pub struct Turn<'d> {
+    directory: &'d Directory,
+    _lock: File,
+}
+
+/// A change of a fabric. The default only renews what is old.
+#[derive(Default)]
+pub struct Change {
+    /// Text of the new plan. Without one, the plan of the last apply stays, whatever `plan.toml` says now.
+    pub plan: Option<String>,
+    /// New revocations.
+    pub revocations: Revocations,
+    /// PEM text of the root's key, if it is not in the directory.
+    pub root_key: Option<Vec<u8>>,
+    /// A bundle that is newer than the controller's.
+    pub above: Option<Above>,
+}
+
+/// Result of a change.
+#[derive(Debug)]
+pub struct Changed {
+    /// The plan that is now applied.
+    pub plan: Plan,
+    /// Result of the apply.
+    pub applied: Applied,
+    /// Result for each file.
+    pub events: Vec<Event>,
+}
+
+impl Directory {
+    /// Returns the directory `fabric` of a controller with this `state_dir`.
+    #[must_use]
+    pub const fn new(fabric: PathBuf, state: PathBuf) -> Self {
+        Self { fabric, state }
+    }
+
+    /// Returns the directory of a broker that is the controller.
+    pub(crate) fn of(config: &Config) -> Option<Self> {
+        Some(Self::new(config.controller.as_ref()?.fabric_dir.clone(), config.state_dir.clone()))
+    }
+
+    /// Returns the path of a file in the directory.
+    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.fabric.join(name)
+    }
+
+    /// Returns the path of the plan that people edit.
+    pub fn plan_path(&self) -> PathBuf {
+        self.path(PLAN)
+    }
+
+    /// Returns true if a plan has been applied here.
+    pub fn exists(&self) -> bool {
+        self.path(APPLIED_PLAN).exists()
+    }
+
+    /// Returns true if the last change was interrupted.
+    pub fn is_unfinished(&self) -> bool {
+        self.path(UNFINISHED).exists()
+    }
+
+    /// Returns true if `plan.toml` is the plan of the last apply.
+    pub fn is_applied(&self) -> bool {
+        matches!((self.text(PLAN), self.text(APPLIED_PLAN)), (Ok(edited), Ok(applied)) if edited == applied)
+    }
+
+    /// Returns the text of `plan.toml`.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn edited_text(&self) -> Result<String, FileError> {
+        self.text(PLAN)
+    }
+
+    /// Returns the plan of the last apply.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub fn applied(&self) -> Result<Plan, ChangeError> {
+        self.parse(&self.text(APPLIED_PLAN)?)
+    }
+
+    /// Parses a plan as if it were `plan.toml`.
+    ///
+    /// # Errors
+    /// [`ChangeError::Plan`].
+    pub fn parse(&self, text: &str) -> Result<Plan, ChangeError> {
+        Ok(Plan::parse(text, &self.plan_path().display().to_string())?)
+    }
+
+    /// Returns the newest bundle: that of the last apply, or the one in force at the controller. The files are the controller's
+    /// own, so their signatures are not verified.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn bundle(&self) -> Result<Bundle, FileError> {
+        let read = |path: &Path| bundle::unverified(&bundle::read(path)?).map_err(FileError::at(path));
+        let signed = read(&self.path("bundle/bundle.glocal"))?;
+        let in_force = self.in_force().map(|path| read(&path)).transpose()?;
+        Ok(in_force.filter(|in_force| in_force.head().version > signed.head().version).unwrap_or(signed))
+    }
+
+    /// Opens the CA of a region.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn authority(&self, region: &Label) -> Result<Ca, FileError> {
+        let file = |name| self.path(format!("regions/{region}/{name}"));
+        Ok(issue::open_ca(&file("ca.pem"), &file("ca.key"))?.0)
+    }
+
+    /// Waits until no other change is running. Creates the directory if it is missing.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn turn(&self) -> Result<Turn<'_>, FileError> {
+        Ok(Turn { directory: self, _lock: lock(&self.fabric, ".change")? })
+    }
+
+    fn in_force(&self) -> Option<PathBuf> {
+        Some(self.state.join("bundle.glocal")).filter(|path| path.exists())
+    }
+
+    fn text(&self, name: &str) -> Result<String, FileError> {
+        let path = self.path(name);
+        let bytes = files::read_existing(&path, PLAN_BYTES_MAX).map_err(FileError::at(&path))?;
+        Ok(glocal_core::text::decode(&bytes).map_err(FileError::at(&path))?.text)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), FileError> {
+        write(&self.path(name), text.as_bytes())
+    }
+}
+
+impl Turn<'_> {
+    /// Begins an edit of the plan.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotApplied`] if the edit would also apply changes by hand.
+    pub fn draft(&self) -> Result<Draft, ChangeError> {
+        let directory = self.directory;
+        if !directory.is_applied() {
+            return Err(ChangeError::NotApplied(directory.plan_path()));
+        }
+        let text = directory.text(PLAN)?;
+        Ok(Draft::new(&text, directory.parse(&text)?)?)
+    }
+
+    /// Checks a change, and then writes plan, certificates and bundle. The controller takes them at its next reload.
+    ///
+    /// # Errors
+    /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
+    pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
+        let directory = self.directory;
+        let Change { plan: new_text, mut revocations, root_key, above } = change;
+        let old = directory.exists().then(|| directory.applied()).transpose()?;
+        let text = match &new_text {
+            Some(text) => text.clone(),
+            None => directory.text(APPLIED_PLAN)?,
+        };
+        let plan = directory.parse(&text)?;
+        if let Some(controller) = old.as_ref().and_then(Plan::controller)
+            && plan.controller().is_none_or(|new| new.id != controller.id)
+        {
+            return Err(ChangeError::OtherController(controller.id.clone()));
+        }
+        let mut removed = Removed::read(directory)?;
+        if let Some(old) = &old {
+            removed.add(old, &plan, now());
+        }
+        revocations.add(&removed.revocations(&plan));
+        let options = Options {
+            above: above.unwrap_or(Above::Version(0)),
+            renew: Renew::Planned,
+            running: Some(Running { in_force: directory.in_force(), revocations, root_key }),
+        };
+        glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
+
+        // The plan comes first, so that no later change can undo a bundle that was signed before a crash.
+        directory.write(UNFINISHED, "")?;
+        removed.write(directory)?;
+        if new_text.is_some() {
+            directory.write(PLAN, &text)?;
+        }
+        directory.write(APPLIED_PLAN, &text)?;
+        let mut events = Vec::new();
+        let applied =
+            glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
+        self.write_own_addresses(&plan)?;
+        for gone in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
+            reports::forget(directory, &gone.id);
+        }
+        let marker = directory.path(UNFINISHED);
+        std::fs::remove_file(&marker).map_err(FileError::at(&marker))?;
+        Ok(Changed { plan, applied, events })
+    }
+
+    /// Gives the controller the addresses that other brokers fetch.
+    fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
+        let Some(controller) = plan.controller() else { return Ok(()) };
+        write_addresses(&self.directory.state, &addresses_of(plan, &controller.id)).map(drop)
+    }
+}
+
+/// Addresses of edges, by the edge's name.
+pub type Addresses = std::collections::BTreeMap<String, String>;
+
+/// Returns the addresses that a broker dials.
+pub(crate) fn addresses_of(plan: &Plan, node: &NodeId) -> Addresses {
+    let dialled = plan.edges.iter().filter(|edge| edge.dial == *node);
+    dialled.map(|edge| (edge.name.to_string(), edge.address.clone())).collect()
+}
+
+/// Stores addresses in a broker's `state_dir`. Returns true if they have changed.
+///
+/// # Errors
+/// [`FileError`].
+pub fn write_addresses(state: &Path, addresses: &Addresses) -> Result<bool, FileError> {
+    let text: String = addresses.iter().map(|(edge, address)| format!("{edge} {address}\n")).collect();
+    let path = state.join(ADDRESSES);
+    if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
+        return Ok(false);
+    }
+    write(&path, text.as_bytes())?;
+    Ok(true)
+}
+
+/// Writes or replaces a file that only its owner can read. Makes its directory if it is missing.
+///
+/// # Errors
+/// [`FileError`].
+pub fn write(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        files::make_directory(parent, SECRET_DIRECTORY).map_err(FileError::at(parent))?;
+    }
+    files::write(path, bytes, SECRET, true).map_err(FileError::at(path))
+}
+
+/// Waits for a lock in a directory. The system releases it when the file is closed or the process ends.
+fn lock(directory: &Path, name: &str) -> Result<File, FileError> {
+    files::make_directory(directory, SECRET_DIRECTORY).map_err(FileError::at(directory))?;
+    let path = directory.join(name);
+    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(SECRET).open(&path);
+    let file = file.map_err(FileError::at(&path))?;
+    file.lock().map_err(FileError::at(&path))?;
+    Ok(file)
+}

@@ -1,0 +1,215 @@
+//! Records of tokens, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
+//!
+//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
+//! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use glocal_core::access::identity::KeyId;
+use glocal_core::format;
+use glocal_core::limits::PEM_BYTES_MAX;
+use glocal_enroll::api::Purpose;
+use glocal_fabric::FileError;
+use glocal_fabric::files;
+use glocal_fabric::inspect::hex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Directory, lock, write};
+
+const TOKENS: &str = "tokens";
+const TERMS: &str = "token.json";
+const USE: &str = "use";
+
+/// The terms of a token. Times are seconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// Kind and name of its certificates.
+    #[serde(flatten)]
+    pub purpose: Purpose,
+    /// Number of keys that it can enrol.
+    pub uses: u32,
+    /// Time of its creation. A later revocation of its name ends it.
+    pub created: i64,
+    /// End of validity.
+    pub expires: i64,
+    /// Administrator that has made it; `None` for the operator.
+    pub by: Option<Creator>,
+}
+
+/// The certificate with which an administrator has made a token. Its revocation ends the token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Creator {
+    /// `<region>/<name>`.
+    pub name: String,
+    /// Key that has issued the certificate.
+    pub issuer: [u8; 32],
+    /// Serial number.
+    pub serial: Vec<u8>,
+    /// Start of validity.
+    pub not_before: i64,
+}
+
+/// One use of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Use {
+    /// Holder of the certificate.
+    pub name: String,
+    /// Time of the use, in seconds since 1970.
+    pub at: i64,
+    /// Address from which it came.
+    pub from: String,
+    /// The certificate with its CA, in PEM form.
+    pub certificate: String,
+}
+
+/// A stored token.
+#[derive(Clone, Debug)]
+pub struct Record {
+    /// SHA-256 of the secret, in hex digits.
+    pub digest: String,
+    /// Its terms.
+    pub terms: Terms,
+    path: PathBuf,
+}
+
+/// Waits until no other process or thread uses, makes or deletes a token.
+pub(crate) fn turn(directory: &Directory) -> Result<File, FileError> {
+    lock(&directory.path(TOKENS), ".lock")
+}
+
+/// Returns the token with this digest.
+pub(crate) fn find(directory: &Directory, digest: &str) -> Result<Option<Record>, FileError> {
+    let path = directory.path(TOKENS).join(digest);
+    Ok(read(&path.join(TERMS))?.map(|terms| Record { digest: digest.to_owned(), terms, path }))
+}
+
+/// Returns all tokens, oldest first. A damaged one is logged and left out, so that it does not hide the others.
+///
+/// # Errors
+/// [`FileError`] if the directory cannot be read.
+pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
+    let mut records = Vec::new();
+    for path in entries(&directory.path(TOKENS))?.into_iter().filter(|path| path.is_dir()) {
+        let digest = path.file_name().unwrap_or_default().to_string_lossy();
+        match find(directory, &digest) {
+            Ok(record) => records.extend(record),
+            Err(error) => tracing::warn!("{error}"),
+        }
+    }
+    records.sort_by(|a, b| a.terms.created.cmp(&b.terms.created).then_with(|| a.digest.cmp(&b.digest)));
+    Ok(records)
+}
+
+/// Stores a new token.
+pub(crate) fn create(directory: &Directory, digest: String, terms: Terms) -> Result<Record, FileError> {
+    let tokens = directory.path(TOKENS);
+    let path = tokens.join(&digest);
+    store(&path.join(TERMS), &terms)?;
+    // The entry of the token's own directory must survive a power cut, too.
+    File::open(&tokens).and_then(|tokens| tokens.sync_all()).map_err(FileError::at(&tokens))?;
+    Ok(Record { digest, terms, path })
+}
+
+/// Returns true if a key has been certified under any token.
+pub(crate) fn is_issued(directory: &Directory, key: KeyId) -> bool {
+    issued_path(directory, key).exists()
+}
+
+/// Marks a key as certified, unless it is.
+pub(crate) fn mark_issued(directory: &Directory, key: KeyId, certificate: &str) -> Result<(), FileError> {
+    if is_issued(directory, key) { Ok(()) } else { write(&issued_path(directory, key), certificate.as_bytes()) }
+}
+
+fn issued_path(directory: &Directory, key: KeyId) -> PathBuf {
+    directory.path(format!("issued/{}.pem", hex(&key.0)))
+}
+
+impl Record {
+    /// Returns the public id.
+    pub fn id(&self) -> &str {
+        glocal_enroll::Secret::id_of(&self.digest)
+    }
+
+    /// Returns the use by a key.
+    pub(crate) fn use_by(&self, key: KeyId) -> Result<Option<Use>, FileError> {
+        read(&self.use_path(key))
+    }
+
+    /// Returns the number of uses.
+    pub(crate) fn count(&self) -> Result<usize, FileError> {
+        Ok(self.use_paths()?.len())
+    }
+
+    /// Returns the uses, oldest first.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn uses(&self) -> Result<Vec<Use>, FileError> {
+        let mut uses = Vec::new();
+        for path in self.use_paths()? {
+            uses.extend(read::<Use>(&path)?);
+        }
+        uses.sort_by(|a, b| a.at.cmp(&b.at).then_with(|| a.name.cmp(&b.name)));
+        Ok(uses)
+    }
+
+    /// Returns one of the uses.
+    pub(crate) fn any_use(&self) -> Result<Option<Use>, FileError> {
+        self.use_paths()?.first().map_or(Ok(None), |path| read(path))
+    }
+
+    /// Stores a use. The caller must have the [`turn`].
+    pub(crate) fn add_use(&self, key: KeyId, used: &Use) -> Result<(), FileError> {
+        store(&self.use_path(key), used)
+    }
+
+    /// Replaces the terms. The caller must have the [`turn`].
+    pub(crate) fn set_terms(&mut self, terms: Terms) -> Result<(), FileError> {
+        store(&self.path.join(TERMS), &terms)?;
+        self.terms = terms;
+        Ok(())
+    }
+
+    /// Deletes the token with its uses. The caller must have the [`turn`].
+    pub(crate) fn delete(&self) -> Result<(), FileError> {
+        // Without its terms the token is gone. With its terms and without its uses, it would be new.
+        let terms = self.path.join(TERMS);
+        std::fs::remove_file(&terms).map_err(FileError::at(&terms))?;
+        File::open(&self.path).and_then(|directory| directory.sync_all()).map_err(FileError::at(&self.path))?;
+        std::fs::remove_dir_all(&self.path).map_err(FileError::at(&self.path))
+    }
+
+    fn use_path(&self, key: KeyId) -> PathBuf {
+        self.path.join(hex(&key.0)).with_extension(USE)
+    }
+
+    fn use_paths(&self) -> Result<Vec<PathBuf>, FileError> {
+        let mut paths = entries(&self.path)?;
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == USE));
+        Ok(paths)
+    }
+}
+
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+    match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+            .map_err(FileError::at(directory)),
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
+    let Some(bytes) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
+    let document: serde_json::Value = serde_json::from_slice(&bytes).map_err(FileError::at(path))?;
+    let version = document.get("format").and_then(serde_json::Value::as_u64).unwrap_or(format::FIRST);
+    format::check(version, format::FIRST).map_err(FileError::at(path))?;
+    serde_json::from_value(document).map(Some).map_err(FileError::at(path))
+}
+
+fn store(path: &Path, document: &impl Serialize) -> Result<(), FileError> {
+    write(path, &serde_json::to_vec(document).map_err(FileError::at(path))?)
+}

@@ -1,0 +1,398 @@
+//! Changes of a plan by commands. They keep its comments and its order, and a second call changes nothing.
+//!
+//! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
+
+use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_fabric::Plan;
+use glocal_fabric::diff::some;
+use glocal_fabric::plan::{BROKER_PORT_DEFAULT, NodeRole, TenantPlan, loopback};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
+
+use crate::names::edge_name;
+
+/// Port that NATS clients expect.
+pub const NATS_PORT_DEFAULT: u16 = 4222;
+
+/// Reason why a plan cannot be changed as requested, with the next step.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct EditError(String);
+
+/// The text of a plan during a change. Its mistakes show when it is applied.
+#[derive(Debug)]
+pub struct Draft {
+    document: DocumentMut,
+    /// The plan before the change.
+    before: Plan,
+}
+
+/// A broker for a plan.
+#[derive(Clone, Debug)]
+pub struct NewBroker {
+    /// Region and name.
+    pub id: NodeId,
+    /// Names and addresses that others dial; none for loopback.
+    pub hosts: Vec<String>,
+    /// Port of clients over TCP and of bridges over UDP. Clients over QUIC get the next one.
+    pub port: Option<u16>,
+    /// Port of NATS clients.
+    pub nats_port: Option<u16>,
+}
+
+/// A tenant for a plan.
+#[derive(Clone, Debug)]
+pub struct NewTenant {
+    /// Id in certificates.
+    pub id: TenantId,
+    /// Real name, if the id is opaque.
+    pub name: Option<String>,
+    /// Regions of its agents.
+    pub regions: Vec<Label>,
+    /// Agents that may change its rules and make tokens.
+    pub administrators: Vec<NodeId>,
+    /// Broker that stores its streams; by default the controller, or another broker of its regions.
+    pub home: Option<NodeId>,
+    /// File of its own CA, relative to the plan.
+    pub ca: Option<String>,
+}
+
+/// Returns the plan of a new fabric with one broker, which is its controller.
+#[must_use]
+pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants: &[NewTenant]) -> String {
+    let mut document = DocumentMut::new();
+    document.insert("fabric", value(fabric.as_str()));
+    document.insert("operator", value("operator"));
+    document.insert("resigner", value(broker.id.to_string()));
+    append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
+    let node = append(&mut document, "node");
+    describe_broker(node, broker, NodeRole::Global);
+    node.insert("enroll_port", value(i64::from(enroll_port)));
+    for tenant in tenants {
+        describe_tenant(append(&mut document, "tenant"), tenant, Some(&broker.id));
+    }
+    format!(
+        "# The plan of this fabric. Commands such as 'glocal fabric add' change it, and keep your comments.\n\
+         # After a change by hand, run 'glocal fabric apply'.\n\n{document}"
+    )
+}
+
+impl Draft {
+    /// Begins a change of a plan that was parsed from `text`.
+    ///
+    /// # Errors
+    /// [`EditError`] if the text is not TOML.
+    pub fn new(text: &str, before: Plan) -> Result<Self, EditError> {
+        let mut document: DocumentMut = text.parse().map_err(|error| EditError(format!("the plan: {error}")))?;
+        // A list in one line cannot take further tables.
+        for key in ["region", "node", "tenant", "edge", "agent", "grant", "rule", "revocation"] {
+            if document.get(key).is_some_and(Item::is_array)
+                && let Some(Ok(tables)) = document.remove(key).map(Item::into_array_of_tables)
+            {
+                document.insert(key, Item::ArrayOfTables(tables));
+            }
+        }
+        Ok(Self { document, before })
+    }
+
+    /// Returns the plan before the change.
+    pub const fn before(&self) -> &Plan {
+        &self.before
+    }
+
+    /// Returns the changed text.
+    pub fn text(&self) -> String {
+        self.document.to_string()
+    }
+
+    /// Makes the re-signer the controller.
+    pub fn make_controller(&mut self, node: &NodeId, enroll_port: u16) {
+        self.document.insert("resigner", value(node.to_string()));
+        if let Some(table) = self.find("node", "name", &node.to_string()) {
+            table.insert("enroll_port", value(i64::from(enroll_port)));
+        }
+    }
+
+    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. If the broker exists, sets the
+    /// given values, and adds an edge only for given tenants.
+    ///
+    /// # Errors
+    /// [`EditError`] for the controller itself, and for unknown names.
+    pub fn add_broker(
+        &mut self,
+        broker: &NewBroker,
+        tenants: &[TenantId],
+        via: Option<&NodeId>,
+    ) -> Result<(), EditError> {
+        let controller = self.controller()?;
+        if broker.id == controller {
+            return Err(EditError(format!("{controller} is the controller, which needs no token")));
+        }
+        let region = broker.id.region();
+        if !self.before.regions.contains(region) {
+            append(&mut self.document, "region").insert("name", value(region.as_str()));
+        }
+        let is_new = self.before.node(&broker.id).is_none();
+        if is_new {
+            describe_broker(append(&mut self.document, "node"), broker, NodeRole::Region);
+        }
+        if let Some(table) = self.find("node", "name", &broker.id.to_string()) {
+            set_given(table, broker);
+            table.insert("join", value(true));
+        }
+        for tenant in tenants {
+            if let Some(table) = self.find("tenant", "id", tenant.as_str()) {
+                extend(table, "regions", [region.as_str()]);
+            }
+        }
+        if is_new || !tenants.is_empty() {
+            let via = via.unwrap_or(&controller);
+            self.known_broker(via)?;
+            self.connect(&broker.id, via, tenants);
+        }
+        Ok(())
+    }
+
+    /// Adds a tenant, or further regions and administrators of one. The edges between its regions carry it.
+    ///
+    /// # Errors
+    /// [`EditError`] for unknown names.
+    pub fn add_tenant(&mut self, tenant: &NewTenant) -> Result<(), EditError> {
+        if let Some(unknown) = tenant.regions.iter().find(|region| !self.before.regions.contains(region)) {
+            return Err(EditError(format!(
+                "there is no region '{unknown}', only {}; 'glocal token create --broker {unknown}/NAME' adds one",
+                some(self.before.regions.iter())
+            )));
+        }
+        let known = self.before.tenant(tenant.id.as_str()).map(|known| known.regions.clone());
+        let is_new = known.is_none();
+        let regions = [known.unwrap_or_default(), tenant.regions.clone()].concat();
+        if is_new {
+            let controller = self.controller()?;
+            let nearby = self.before.nodes.iter().map(|node| &node.id).filter(|node| regions.contains(node.region()));
+            let home = nearby.min_by_key(|node| **node != controller).cloned();
+            describe_tenant(append(&mut self.document, "tenant"), tenant, home.as_ref());
+        } else if let Some(table) = self.find("tenant", "id", tenant.id.as_str()) {
+            extend_tenant(table, tenant);
+        }
+
+        // Regions that the tenant already had may be unconnected on purpose.
+        let is_between = |a: &Label, b: &Label| regions.contains(a) && tenant.regions.contains(b);
+        let edges = self.before.edges.iter().filter(|edge| {
+            let [a, b] = [&edge.dial, &edge.accept].map(NodeId::region);
+            is_between(a, b) || is_between(b, a)
+        });
+        for name in edges.map(|edge| edge.name.clone()).collect::<Vec<_>>() {
+            self.carry(&name, std::slice::from_ref(&tenant.id));
+        }
+        Ok(())
+    }
+
+    /// Adds an edge, or further tenants to the edge between two brokers.
+    ///
+    /// # Errors
+    /// [`EditError`] for unknown brokers.
+    pub fn add_edge(&mut self, dial: &NodeId, accept: &NodeId, tenants: &[TenantId]) -> Result<(), EditError> {
+        self.known_broker(dial)?;
+        self.known_broker(accept)?;
+        self.connect(dial, accept, tenants);
+        Ok(())
+    }
+
+    /// Removes a tenant with its agents, rules and grants, and takes it off all edges.
+    pub fn remove_tenant(&mut self, tenant: &TenantId) {
+        let id = tenant.as_str();
+        let references = [
+            ("tenant", "id"),
+            ("agent", "tenant"),
+            ("rule", "tenant"),
+            ("revocation", "tenant"),
+            ("grant", "from"),
+            ("grant", "to"),
+        ];
+        for (kind, key) in references {
+            self.remove(kind, key, id);
+        }
+        if let Some(superusers) = self.document.get_mut("superusers").and_then(Item::as_array_mut) {
+            superusers.retain(|entry| entry.as_str() != Some(id));
+        }
+        // A pattern without any tenant is a mistake in a plan.
+        let others: Vec<_> =
+            self.before.tenants.iter().map(|other| other.id.clone()).filter(|other| other != tenant).collect();
+        let is_used = |pattern: &str| others.iter().any(|other| matches(pattern, other));
+        for edge in tables(&mut self.document, "edge") {
+            if let Some(patterns) = edge.get_mut("tenants").and_then(Item::as_array_mut) {
+                patterns.retain(|pattern| pattern.as_str().is_some_and(is_used));
+                patterns.fmt();
+            }
+        }
+    }
+
+    /// Removes a broker with its edges.
+    ///
+    /// # Errors
+    /// [`EditError`] for the controller, for a home of streams, and for an unknown broker.
+    pub fn remove_broker(&mut self, node: &NodeId) -> Result<(), EditError> {
+        self.known_broker(node)?;
+        if *node == self.controller()? {
+            return Err(EditError(format!("{node} is the controller, and cannot be removed")));
+        }
+        let is_at_home = |tenant: &&TenantPlan| tenant.streams.as_ref().is_some_and(|terms| terms.home == *node);
+        let at_home = some(self.before.tenants.iter().filter(is_at_home).map(|tenant| &tenant.id));
+        if !at_home.is_empty() {
+            return Err(EditError(format!(
+                "{node} stores the streams of {at_home}; first give them another home in the plan, or home = \"off\""
+            )));
+        }
+        for (kind, key) in [("node", "name"), ("edge", "dial"), ("edge", "accept")] {
+            self.remove(kind, key, &node.to_string());
+        }
+        Ok(())
+    }
+
+    /// Removes an edge.
+    ///
+    /// # Errors
+    /// [`EditError`] for an unknown edge.
+    pub fn remove_edge(&mut self, name: &Label) -> Result<(), EditError> {
+        let names = || self.before.edges.iter().map(|edge| &edge.name);
+        if !names().any(|known| known == name) {
+            return Err(EditError(format!("there is no edge '{name}'; the edges are: {}", some(names()))));
+        }
+        self.remove("edge", "name", name.as_str());
+        Ok(())
+    }
+
+    fn connect(&mut self, dial: &NodeId, accept: &NodeId, tenants: &[TenantId]) {
+        let is_between = |a: &NodeId, b: &NodeId| (a == dial && b == accept) || (a == accept && b == dial);
+        if let Some(edge) = self.before.edges.iter().find(|edge| is_between(&edge.dial, &edge.accept)) {
+            return self.carry(&edge.name.clone(), tenants);
+        }
+        let name = edge_name(dial, accept, |name| self.before.edges.iter().any(|edge| edge.name.as_str() == name));
+        let table = append(&mut self.document, "edge");
+        table.insert("name", value(name));
+        table.insert("dial", value(dial.to_string()));
+        table.insert("accept", value(accept.to_string()));
+        extend(table, "tenants", tenants.iter().map(TenantId::as_str));
+    }
+
+    /// Adds tenants to an edge, unless one of its patterns has them.
+    fn carry(&mut self, edge: &Label, tenants: &[TenantId]) {
+        let planned = self.before.edges.iter().find(|known| known.name == *edge);
+        let patterns = planned.map(|edge| edge.patterns.clone()).unwrap_or_default();
+        let lacking = tenants.iter().filter(|tenant| !patterns.iter().any(|pattern| matches(pattern, tenant)));
+        if let Some(table) = self.find("edge", "name", edge.as_str()) {
+            extend(table, "tenants", lacking.map(TenantId::as_str));
+        }
+    }
+
+    fn controller(&self) -> Result<NodeId, EditError> {
+        let controller = self.before.controller().ok_or_else(|| EditError("the plan has no controller".to_owned()))?;
+        Ok(controller.id.clone())
+    }
+
+    fn known_broker(&self, node: &NodeId) -> Result<(), EditError> {
+        if self.before.node(node).is_some() {
+            return Ok(());
+        }
+        let known = some(self.before.nodes.iter().map(|node| &node.id));
+        Err(EditError(format!("there is no broker '{node}'; the brokers are: {known}")))
+    }
+
+    fn find(&mut self, kind: &str, key: &str, wanted: &str) -> Option<&mut Table> {
+        tables(&mut self.document, kind).find(|table| has(table, key, wanted))
+    }
+
+    fn remove(&mut self, kind: &str, key: &str, wanted: &str) {
+        if let Some(tables) = self.document.get_mut(kind).and_then(Item::as_array_of_tables_mut) {
+            tables.retain(|table| !has(table, key, wanted));
+        }
+    }
+}
+
+fn describe_broker(table: &mut Table, broker: &NewBroker, role: NodeRole) {
+    table.insert("name", value(broker.id.to_string()));
+    table.insert("role", value(role.as_str()));
+    let port = broker.port.or(Some(BROKER_PORT_DEFAULT));
+    let nats_port = broker.nats_port.or(Some(NATS_PORT_DEFAULT));
+    set_given(table, &NewBroker { port, nats_port, ..broker.clone() });
+}
+
+fn set_given(table: &mut Table, broker: &NewBroker) {
+    if !broker.hosts.is_empty() {
+        table.remove("hosts");
+        extend(table, "hosts", broker.hosts.iter().map(String::as_str));
+        // Programs on the broker's own machine then work without DNS.
+        if broker.hosts.iter().all(|host| loopback(host).is_none()) {
+            extend(table, "hosts", ["localhost"]);
+        }
+    }
+    if let Some(port) = broker.port.map(i64::from) {
+        table.insert("broker_port", value(port));
+        table.insert("quic_port", value(port + 1));
+        table.insert("bridge_port", value(port));
+    }
+    if let Some(port) = broker.nats_port {
+        table.insert("nats_port", value(i64::from(port)));
+    }
+}
+
+fn describe_tenant(table: &mut Table, tenant: &NewTenant, default_home: Option<&NodeId>) {
+    table.insert("id", value(tenant.id.as_str()));
+    if let Some(name) = &tenant.name {
+        table.insert("name", value(name));
+    }
+    table.insert("home", value(default_home.map_or_else(|| "off".to_owned(), NodeId::to_string)));
+    extend_tenant(table, tenant);
+}
+
+fn extend_tenant(table: &mut Table, tenant: &NewTenant) {
+    extend(table, "regions", tenant.regions.iter().map(Label::as_str));
+    if !tenant.administrators.is_empty() {
+        let names: Vec<_> = tenant.administrators.iter().map(NodeId::to_string).collect();
+        extend(table, "administrators", names.iter().map(String::as_str));
+    }
+    if let Some(home) = &tenant.home {
+        table.insert("home", value(home.to_string()));
+    }
+    if let Some(file) = &tenant.ca {
+        extend(table, "ca", [file.as_str()]);
+    }
+}
+
+/// Returns true if an entry in the `tenants` of an edge stands for a tenant.
+fn matches(pattern: &str, tenant: &TenantId) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => !tenant.is_shared() && tenant.as_str().starts_with(prefix),
+        None => pattern == tenant.as_str(),
+    }
+}
+
+fn has(table: &Table, key: &str, wanted: &str) -> bool {
+    table.get(key).and_then(Item::as_str) == Some(wanted)
+}
+
+fn tables<'d>(document: &'d mut DocumentMut, kind: &str) -> impl Iterator<Item = &'d mut Table> {
+    document.get_mut(kind).and_then(Item::as_array_of_tables_mut).into_iter().flat_map(ArrayOfTables::iter_mut)
+}
+
+/// Adds an empty table after the others of its kind.
+#[expect(clippy::expect_used, reason = "the list and its table are made here")]
+fn append<'d>(document: &'d mut DocumentMut, kind: &str) -> &'d mut Table {
+    let item = document.entry(kind).or_insert(Item::None);
+    if !item.is_array_of_tables() {
+        *item = Item::ArrayOfTables(ArrayOfTables::new());
+    }
+    let tables = item.as_array_of_tables_mut().expect("a list of tables");
+    tables.push(Table::new());
+    tables.iter_mut().last().expect("a table")
+}
+
+/// Adds the texts that a list lacks. Makes the list if it is missing.
+fn extend<'t>(table: &mut Table, key: &str, texts: impl IntoIterator<Item = &'t str>) {
+    let Some(list) = table.entry(key).or_insert(value(Array::new())).as_array_mut() else { return };
+    for text in texts {
+        if !list.iter().any(|entry| entry.as_str() == Some(text)) {
+            list.push(text);
+        }
+    }
+}

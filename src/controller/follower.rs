@@ -1,0 +1,234 @@
+//! A broker's calls to the controller that its certificate names: for its bundle, its addresses and its next certificate.
+//!
+//! A failed call stops nothing. A broker never fetches configuration, so its site can always narrow the rules.
+
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::access::bundle::KNOWN_EXTENSIONS;
+use glocal_core::time::Time;
+use glocal_enroll::api::{self, NodeFiles};
+use glocal_enroll::{Chain, Controller, EnrollError, replace_file, request_renewal};
+use glocal_fabric::FileError;
+use glocal_fabric::diff::join;
+use glocal_node::config::{Config, RENEWED_CERTIFICATE};
+use glocal_node::context::Context;
+use glocal_node::trust::{BundleFileError, load_roots, read_bundle, read_bundle_file, unix_now};
+use rustls_pki_types::ServerName;
+
+use crate::directory::{write, write_addresses};
+
+/// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
+const LOOK: Duration = Duration::from_secs(1);
+/// Longest pause after a failed call. Commands wait ten seconds for brokers.
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+
+/// Returns the bundle file in an answer.
+///
+/// # Errors
+/// [`EnrollError::BadAnswer`].
+pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
+    BASE64_STANDARD.decode(&files.bundle).map_err(|error| EnrollError::BadAnswer(error.to_string()))
+}
+
+/// Renews and fetches if the certificate or all bundles have expired. Returns true if they had.
+pub(crate) async fn catch_up(config: &Config) -> Result<bool, EnrollError> {
+    // The start itself reports files that cannot be read.
+    let Ok(mut options) = credentials(config) else { return Ok(false) };
+    let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else { return Ok(false) };
+    let needs_certificate = unix_now() > chain.ends();
+    let needs_bundle = has_only_expired_bundles(config);
+    if needs_certificate {
+        tracing::warn!("the certificate expired at {}: asking the controller for a new one", chain.ends());
+        let chain = patiently(|| request_renewal(&options)).await?;
+        store_certificate(config, &chain)?;
+        if let Some(identity) = &mut options.identity {
+            identity.certificate = PemSource::Text(chain.to_pem());
+        }
+    }
+    if needs_bundle {
+        tracing::warn!("the bundle has expired: asking the controller for a new one");
+        let controller = Controller::of(&options)?;
+        let files: NodeFiles = patiently(|| controller.get(api::NODE)).await?;
+        let bundle = bundle_of(&files)?;
+        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
+        store_files(config, &files, &bundle)?;
+    }
+    Ok(needs_certificate || needs_bundle)
+}
+
+fn has_only_expired_bundles(config: &Config) -> bool {
+    let now = unix_now();
+    let Ok(roots) = load_roots(&config.fabric_root, now) else { return false };
+    let read = |path: &Path| read_bundle_file(path, &roots, 0, now).map_err(|error| error.source);
+    let has_expired = |path: &Path| matches!(read(path), Err(BundleFileError::Expired(_) | BundleFileError::Head(_)));
+    let stored = config.state_dir.join("bundle.glocal");
+    has_expired(&config.bundle) && (has_expired(&stored) || !stored.exists())
+}
+
+/// Repeats a call until the controller answers. It may itself be renewing its certificate.
+async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn() -> F) -> Result<T, EnrollError> {
+    let mut pause = LOOK;
+    loop {
+        match call().await {
+            Err(error) if error.is_transient() || matches!(error, EnrollError::Untrusted { .. }) => {
+                tracing::warn!("{error}; trying again in {} s", pause.as_secs());
+            }
+            result => return result,
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// Starts the calls of a running broker. They wait until its certificate names a controller.
+pub(crate) fn start(context: &Context) {
+    let own = context.clone();
+    context.tasks.spawn(async move {
+        let calls = async {
+            let mut changes = own.changes.subscribe();
+            while own_chain(&own).and_then(|chain| chain.controller()).is_none() {
+                let _ = changes.changed().await;
+            }
+            tracing::info!(node = %own.shared.node, "Installed region-CA-signed identity");
+            tokio::join!(keep_fetching(&own), keep_renewing(&own));
+        };
+        own.stop.run_until_cancelled(Box::pin(calls)).await;
+    });
+}
+
+fn own_chain(context: &Context) -> Option<Chain> {
+    Chain::new(context.trust().identity().chain().to_vec())
+}
+
+/// The last answer that is in force.
+#[derive(Default)]
+struct Fetched {
+    tag: String,
+    version: u64,
+}
+
+async fn keep_fetching(context: &Context) {
+    let mut fetched = Fetched::default();
+    let mut pause = LOOK;
+    loop {
+        let mut changes = context.changes.subscribe();
+        let failure = fetch(context, &mut fetched).await.err();
+        let has_failed = failure.is_some();
+        context
+            .enrolment
+            .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));
+        if !has_failed {
+            pause = LOOK;
+            continue;
+        }
+        // A new head or a new certificate is a reason to try again sooner.
+        tokio::time::sleep(LOOK).await;
+        let _ = tokio::time::timeout(pause - LOOK, changes.changed()).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// Reports the last answer, waits for the next one, and puts it into force.
+async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollError> {
+    let controller = Controller::of(&credentials(&context.config())?)?;
+    let Fetched { tag, version } = &*fetched;
+    let path = format!(
+        "{}?tag={tag}&version={version}&extensions={}",
+        api::NODE,
+        join(KNOWN_EXTENSIONS.iter()).replace(' ', "")
+    );
+    let Some(files) = controller.poll::<NodeFiles>(&path).await? else { return Ok(()) };
+
+    let config = context.config();
+    let bytes = bundle_of(&files)?;
+    let refused = |error: &dyn std::fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
+    let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
+    let file = file.map_err(|error| refused(&error))?;
+    let version = file.signed.head.version;
+    let is_complete = file.node == Some(config.node.to_string());
+    let offered = context.reloader.offer(context, file.signed, file.pieces, is_complete, "the controller").await;
+    offered.map_err(|error| refused(&error))?;
+    // A controller from a backup has old addresses and hosts, too.
+    if version == context.trust().bundle().head().version {
+        if store_files(&config, &files, &bytes)? {
+            context.reloader.reload(context).await;
+        }
+        if lacks_host(context, &files.hosts) {
+            renew(context).await?;
+        }
+    }
+    *fetched = Fetched { tag: files.tag, version };
+    Ok(())
+}
+
+fn lacks_host(context: &Context, hosts: &[String]) -> bool {
+    let trust = context.trust();
+    let Some(leaf) = trust.identity().chain().first() else { return false };
+    hosts
+        .iter()
+        .filter_map(|host| ServerName::try_from(host.as_str()).ok())
+        .any(|host| !glocal_pki::names_host(leaf, &host))
+}
+
+/// Stores the addresses, and the configured bundle if it is the broker's own file. Returns true if the addresses have changed.
+fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool, EnrollError> {
+    // A file elsewhere belongs to the operator. The node stores the bundle in force anyway.
+    let is_own =
+        config.bundle.parent().and_then(|parent| parent.canonicalize().ok()) == config.state_dir.canonicalize().ok();
+    if is_own {
+        write(&config.bundle, bundle).map_err(of_file)?;
+    }
+    write_addresses(&config.state_dir, &files.addresses).map_err(of_file)
+}
+
+async fn keep_renewing(context: &Context) {
+    let mut pause = LOOK;
+    let mut not_before = Time::IMMEDIATELY;
+    loop {
+        let is_due = own_chain(context).is_some_and(|chain| unix_now() >= chain.due());
+        if !is_due {
+            context.enrolment.set_warning("renewal", None);
+            pause = LOOK;
+        } else if context.clock.now() >= not_before {
+            let failure = renew(context).await.err();
+            context
+                .enrolment
+                .set_warning("renewal", failure.map(|error| format!("the certificate was not renewed: {error}")));
+            not_before = context.clock.now().plus_millis(pause.as_secs() * 1000);
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn renew(context: &Context) -> Result<(), EnrollError> {
+    let config = context.config();
+    let chain = request_renewal(&credentials(&config)?).await?;
+    store_certificate(&config, &chain)?;
+    context.reloader.reload(context).await;
+    tracing::info!("the certificate was renewed until {}", chain.ends());
+    Ok(())
+}
+
+/// Replaces the configured certificate. A service cannot write to its configuration, so it uses `state_dir` instead.
+fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> {
+    let pem = chain.to_pem();
+    if replace_file(&config.node_certificate, pem.as_bytes()).is_ok() {
+        return Ok(());
+    }
+    write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)
+}
+
+fn credentials(config: &Config) -> Result<ConnectOptions, EnrollError> {
+    let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
+    let options = ConnectOptions::new(Vec::new(), PemSource::File(config.fabric_root.clone()));
+    Ok(options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned())))
+}
+
+fn of_file(error: FileError) -> EnrollError {
+    EnrollError::File { path: error.path, cause: std::io::Error::other(error.text) }
+}

@@ -1,0 +1,194 @@
+//! Decisions about certificates: who gets one, with which names and dates.
+//!
+//! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
+//! certificate leaves that the bundle would refuse.
+
+mod enrol;
+mod refusal;
+mod tokens;
+
+use glocal_core::access::bundle::{Bundle, Connection};
+use glocal_core::access::identity::{KeyId, LeafName};
+use glocal_core::deny::Deny;
+use glocal_core::limits::RENEWAL_GRACE_SECONDS;
+use glocal_core::name::{Label, NodeId};
+use glocal_core::time::UnixTime;
+use glocal_enroll::Chain;
+use glocal_fabric::Plan;
+use glocal_fabric::issue::{read_certificates, read_roots, start_of_validity};
+use glocal_fabric::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PublicKey};
+use glocal_pki::Usage;
+use rustls_pki_types::CertificateDer;
+
+pub use self::refusal::Refusal;
+use crate::Directory;
+use crate::names::Holder;
+
+/// The controller's knowledge at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Issuer<'a> {
+    /// Files of the controller.
+    pub directory: &'a Directory,
+    /// Plan of the last apply.
+    pub plan: &'a Plan,
+    /// Newest bundle.
+    pub bundle: &'a Bundle,
+    /// Current time.
+    pub now: UnixTime,
+}
+
+impl Issuer<'_> {
+    /// Returns the root and the CA of a region, in this order.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn authorities(&self, region: &Label) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+        self.known_region(region)?;
+        let read = |path: &str| read_certificates(&self.directory.path(path));
+        Ok([read("root/root.pem")?, read(&format!("regions/{region}/ca.pem"))?].concat())
+    }
+
+    /// Issues a first certificate for a key.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn issue(&self, holder: &Holder, key: &PublicKey) -> Result<Chain, Refusal> {
+        let request = self.request(holder)?;
+        let ca = self.authority(&request.region)?;
+        self.sign(&ca, &request, key, start_of_validity(Some(self.bundle), &request, self.now))
+    }
+
+    /// Renews the certificate of a peer that has proved to have its key.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn renew(
+        &self,
+        old: &CertificateDer<'static>,
+        region: &Label,
+        key: &PublicKey,
+    ) -> Result<(Holder, Chain), Refusal> {
+        let forbidden = |text: &str| Refusal::Forbidden(text.to_owned());
+        let ca = self.authority(region)?;
+        let name = self.verify_for_renewal(old, &ca)?;
+        if glocal_pki::controller::of(old).is_none() {
+            return Err(forbidden("this certificate names no controller, so it is never renewed; join with a token"));
+        }
+        if glocal_pki::key_of(old) != Some(key.id()) {
+            return Err(forbidden("a renewal keeps the key; a new key needs a token"));
+        }
+        let place = name.region.clone().zip(name.agent.clone()).map(|(region, agent)| NodeId::new(region, agent));
+        let place = place
+            .filter(|place| place.region() == region)
+            .ok_or_else(|| forbidden("the certificate is of another region"))?;
+        let holder =
+            if name.node.is_some() { Holder::Broker(place) } else { Holder::Agent(name.tenant.clone(), place) };
+        // Expiry is the only check that a renewal passes over.
+        self.admit(&LeafName { not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
+
+        // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
+        let start = name.not_before.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
+        let chain = self.sign(&ca, &self.request(&holder)?, key, start)?;
+        Ok((holder, chain))
+    }
+
+    /// Returns the names in a leaf that `ca` has issued. The peer's own copy of the CA's certificate may be outdated.
+    fn verify_for_renewal(&self, leaf: &CertificateDer<'static>, ca: &Ca) -> Result<LeafName, Refusal> {
+        let ended = glocal_core::access::identity::certificate_facts(leaf).map_err(Refusal::of_certificate)?.not_after;
+        let roots = read_roots(&self.directory.path("root/root.pem"))?;
+        let verified =
+            glocal_pki::verify(&roots, &[leaf.clone(), ca.der().clone()], Usage::Client, self.now.min(ended));
+        let verified = verified.map_err(Refusal::of_certificate)?;
+        if verified.issuer != key_id(ca)? {
+            return Err(Refusal::of_certificate(Deny::IssuerBinding));
+        }
+        if self.now.0 - ended.0 > RENEWAL_GRACE_SECONDS {
+            return Err(Refusal::Forbidden(format!(
+                "the certificate expired at {ended}, too long ago; join with a new token"
+            )));
+        }
+        Ok(verified.leaf)
+    }
+
+    /// Checks that the bundle would admit a new certificate of this holder.
+    fn check(&self, holder: &Holder) -> Result<(), Refusal> {
+        let request = self.request(holder)?;
+        let leaf = LeafName {
+            not_before: start_of_validity(Some(self.bundle), &request, self.now),
+            not_after: self.now,
+            node: matches!(holder, Holder::Broker(_)).then(|| holder.place().clone()),
+            serial: Vec::new(),
+            agent: Some(request.agent),
+            region: Some(request.region.clone()),
+            tenant: request.tenant,
+        };
+        self.admit(&leaf, key_id(&self.authority(&request.region)?)?)
+    }
+
+    fn request(&self, holder: &Holder) -> Result<LeafRequest, Refusal> {
+        let (tenant, kind) = match holder {
+            Holder::Agent(tenant, _) => (tenant.clone(), LeafKind::Agent),
+            Holder::Broker(id) => {
+                let node =
+                    self.plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
+                (self.plan.operator.clone(), LeafKind::Node { hosts: node.hosts.clone() })
+            }
+        };
+        let place = holder.place();
+        Ok(LeafRequest {
+            tenant,
+            region: place.region().clone(),
+            agent: place.agent().clone(),
+            kind,
+            days: self.plan.leaf_days,
+        })
+    }
+
+    fn sign(&self, ca: &Ca, request: &LeafRequest, key: &PublicKey, start: UnixTime) -> Result<Chain, Refusal> {
+        let controller = self.plan.controller_address();
+        let leaf = pki::issue_from(ca, request, key, start, self.now, controller.as_ref())?;
+        let chain = Chain::new(vec![leaf, ca.der().clone()]).ok_or(pki::PkiError::Malformed)?;
+        self.admit(chain.name(), key_id(ca)?)?;
+        Ok(chain)
+    }
+
+    /// Checks a leaf as a broker would.
+    fn admit(&self, leaf: &LeafName, issuer: KeyId) -> Result<(), Refusal> {
+        let tenant = &leaf.tenant;
+        // A controller from a backup knows from the head that a section has changed, but not which agents it revokes.
+        if let Some(digest) = self.bundle.section_digest(tenant.as_str())
+            && self.bundle.head().section(&digest).is_none()
+        {
+            return Err(Refusal::NotReady(format!("the controller waits for the newest section of '{tenant}'")));
+        }
+        let admitted = match leaf.node {
+            Some(_) => self.bundle.admit_node(leaf, issuer, Connection::New, self.now).map(drop),
+            None => self.bundle.admit_client(leaf, issuer, Connection::New, self.now).map(drop),
+        };
+        let region = leaf.region.as_ref().map_or("", Label::as_str);
+        admitted.map_err(|reason| match reason {
+            Deny::BundleExpired => Refusal::NotReady("the controller's bundle has expired".to_owned()),
+            Deny::UnknownTenant => Refusal::Forbidden(format!("the fabric has no tenant '{tenant}'")),
+            Deny::IssuerBinding if leaf.node.is_none() => Refusal::Forbidden(format!(
+                "the CA of region '{region}' may not issue agents of '{tenant}': the tenant lacks this region, or has its own CA"
+            )),
+            other => Refusal::of_certificate(other),
+        })
+    }
+
+    fn authority(&self, region: &Label) -> Result<Ca, Refusal> {
+        self.known_region(region)?;
+        Ok(self.directory.authority(region)?)
+    }
+
+    fn known_region(&self, region: &Label) -> Result<(), Refusal> {
+        if self.plan.regions.contains(region) {
+            return Ok(());
+        }
+        Err(Refusal::NotFound(format!("the fabric has no region '{region}'")))
+    }
+}
+
+fn key_id(ca: &Ca) -> Result<KeyId, Refusal> {
+    Ok(pki::key_id(ca.der())?)
+}

@@ -1,0 +1,89 @@
+//! The use of a token.
+
+use glocal_core::name::Label;
+use glocal_core::time::UnixTime;
+use glocal_enroll::api::Purpose;
+use glocal_enroll::{Chain, Secret};
+use glocal_fabric::pki::{self, PkiError, PublicKey};
+
+use super::tokens::State;
+use super::{Issuer, Refusal, key_id};
+use crate::directory::tokens::{self, Record, Use};
+use crate::names::holder_of;
+
+impl Issuer<'_> {
+    /// Returns the purpose of a token, even if it is used up: its key may ask again.
+    ///
+    /// # Errors
+    /// [`Refusal::UnknownToken`].
+    pub fn purpose(&self, secret: &Secret) -> Result<Purpose, Refusal> {
+        Ok(self.record(secret)?.terms.purpose)
+    }
+
+    /// Uses a token for a key. The same token with the same key returns the same certificate.
+    ///
+    /// # Errors
+    /// [`Refusal`]. The token is then as before, or used by this key.
+    pub fn enrol(
+        &self,
+        secret: &Secret,
+        region: &Label,
+        key: &PublicKey,
+        from: &str,
+    ) -> Result<(String, Chain), Refusal> {
+        // Without a token, nobody makes others wait for the lock.
+        self.record(secret)?;
+        let _turn = tokens::turn(self.directory)?;
+        let record = self.record(secret)?;
+        let used = match record.use_by(key.id())? {
+            Some(used) => used,
+            None => self.first_use(&record, region, key, from)?,
+        };
+        tokens::mark_issued(self.directory, key.id(), &used.certificate)?;
+
+        let chain = Chain::new(pki::certificates(used.certificate.as_bytes())?).ok_or(PkiError::Malformed)?;
+        let issuer = key_id(&self.authority(region)?)?;
+        // An old use may have been revoked since. If it has only expired, its holder can renew it.
+        let name = glocal_core::access::identity::LeafName { not_after: self.now, ..chain.name().clone() };
+        self.admit(&name, issuer)?;
+        Ok((used.name, chain))
+    }
+
+    fn first_use(&self, record: &Record, region: &Label, key: &PublicKey, from: &str) -> Result<Use, Refusal> {
+        let forbidden = |text: String| Err(Refusal::Forbidden(text));
+        match self.state(record)? {
+            State::Open => {}
+            State::Used => return forbidden(used_up(record)?),
+            State::Expired => return forbidden(format!("the token expired at {}", UnixTime(record.terms.expires))),
+            State::Revoked => return forbidden("the token has ended with a revocation; ask for a new one".to_owned()),
+        }
+        // A stolen key would otherwise come back with its owner's next token.
+        if tokens::is_issued(self.directory, key.id()) {
+            return forbidden("this key was certified under another token; make a new key".to_owned());
+        }
+        let holder = holder_of(&record.terms.purpose).map_err(Refusal::Invalid)?;
+        if holder.place().region() != region {
+            return forbidden(format!("the token is for region '{}'", holder.place().region()));
+        }
+        let chain = self.issue(&holder, key)?;
+        let used = Use { name: holder.to_string(), at: self.now.0, from: from.to_owned(), certificate: chain.to_pem() };
+        record.add_use(key.id(), &used)?;
+        Ok(used)
+    }
+
+    fn record(&self, secret: &Secret) -> Result<Record, Refusal> {
+        tokens::find(self.directory, &secret.digest())?.ok_or(Refusal::UnknownToken)
+    }
+}
+
+fn used_up(record: &Record) -> Result<String, Refusal> {
+    Ok(match record.any_use()? {
+        Some(used) if record.terms.uses == 1 => format!(
+            "the token was used with another key at {} from {}; if that was not you, have {} revoked",
+            UnixTime(used.at),
+            used.from,
+            used.name
+        ),
+        _ => format!("the token was already used {} times", record.terms.uses),
+    })
+}

@@ -1,0 +1,94 @@
+//! The controller of a fabric, and the brokers that follow it.
+//!
+//! The controller is the re-signer with the fabric's directory. It enrols brokers and agents with tokens, renews their
+//! certificates, and gives each broker its bundle. Messages never depend on it.
+//!
+//! This crate is internal to Glocal. Each module uses only those before it:
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `names` | holders of certificates and tokens |
+//! | `edit` | changes of a plan that keep its comments |
+//! | `directory` | the files of the controller, and the apply of a change |
+//! | `issuer` | decisions about tokens, enrolments and renewals |
+//! | `server` | HTTP on `enroll_port` |
+//! | `upkeep` | the controller's own certificate and bundle, and its warnings |
+//! | `follower` | a broker's calls to its controller |
+
+pub mod directory;
+pub mod edit;
+pub mod follower;
+pub mod issuer;
+pub mod names;
+mod server;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+use std::sync::Arc;
+
+use glocal_node::config::Config;
+use glocal_node::context::Context;
+
+pub use directory::Directory;
+
+/// Reason why a broker cannot start its part of enrolment.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The controller's directory cannot be used.
+    #[error("fabric_dir: {0}")]
+    Directory(#[from] directory::ChangeError),
+    /// The directory belongs to another broker.
+    #[error("fabric_dir: its plan does not have this broker as its controller")]
+    NotController,
+    /// The port or the thread is not available.
+    #[error("enroll_port: cannot listen on {address}")]
+    Listen {
+        /// Address of the port.
+        address: std::net::SocketAddr,
+        /// Error of the system.
+        source: std::io::Error,
+    },
+    /// The broker has expired files, and the controller gives it no new ones.
+    #[error("the files of this broker have expired; join again with a new token, unless this can be repaired")]
+    Expired(#[from] glocal_enroll::EnrollError),
+}
+
+/// Replaces a certificate or a bundle that has expired while the broker was off. Waits for the controller as long as needed.
+/// Returns true if a file has changed.
+///
+/// # Errors
+/// [`StartError`].
+pub async fn catch_up(config: &Config) -> Result<bool, StartError> {
+    match Directory::of(config) {
+        Some(directory) => upkeep::catch_up(&directory, config),
+        None => Ok(follower::catch_up(config).await?),
+    }
+}
+
+/// Starts the controller, or the calls to it, beside a running node. They end with the node.
+///
+/// # Errors
+/// [`StartError`].
+pub fn start(context: &Context) -> Result<(), StartError> {
+    let config = context.config();
+    let Some((directory, settings)) = Directory::of(&config).zip(config.controller.as_ref()) else {
+        follower::start(context);
+        return Ok(());
+    };
+    let plan = directory.applied()?;
+    if plan.controller().is_none_or(|controller| controller.id != config.node) {
+        return Err(StartError::NotController);
+    }
+    for region in &plan.regions {
+        match directory.authority(region) {
+            Ok(_) => tracing::info!(%region, "Region CA established"),
+            Err(error) => tracing::warn!(%region, "nobody can join or renew in this region: {error}"),
+        }
+    }
+    let controller = Arc::new(server::Controller::new(context.clone(), directory, plan));
+    let address = settings.listen;
+    server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
+    context.tasks.spawn(upkeep::run(controller));
+    Ok(())
+}

@@ -1,0 +1,234 @@
+//! HTTP on `enroll_port`, on a thread of its own. A flood here takes at most one core, and no turn of any session.
+//!
+//! A connection carries one request. Until its sender is known as a broker or an administrator, it holds a place in a pool of
+//! handshakes, and has the time of a handshake.
+
+mod administrators;
+mod brokers;
+mod call;
+mod est;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use glocal_core::limits::{CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::api;
+use glocal_fabric::Plan;
+use glocal_fabric::apply::APPLIED_PLAN;
+use glocal_node::context::Context;
+use glocal_node::context::accept::accepted;
+use glocal_node::net::handshakes::{Handshakes, Place};
+use glocal_node::net::sockets;
+use glocal_node::trust::{tls, unix_now};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::{Method, Request};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use self::call::{Call, Peer, Response};
+use crate::Directory;
+use crate::directory::reports;
+use crate::issuer::{Issuer, Refusal};
+
+/// Number of threads that wait for the disk. One can list tokens while another enrols.
+const DISK_THREADS: usize = 4;
+/// Largest head of a request, in bytes. It is hyper's minimum.
+const HEAD_BYTES_MAX: usize = 8 * 1024;
+/// Time limit for the request of a known peer. It includes the download of a large bundle.
+const KNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
+/// Time after which a bridge has surely brought its peer's head, in microseconds.
+const HEAD_ARRIVAL_MICROS: u64 = 1_000_000;
+
+/// State of a running controller.
+#[derive(Debug)]
+pub(crate) struct Controller {
+    pub(crate) context: Context,
+    pub(crate) directory: Directory,
+    plan: Mutex<KnownPlan>,
+    is_settled: AtomicBool,
+    /// The open request of each broker. A newer one ends it.
+    fetches: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    /// Tenants with an open request of an administrator.
+    busy: Mutex<BTreeSet<TenantId>>,
+}
+
+#[derive(Debug)]
+struct KnownPlan {
+    /// Inode and time of the file. Every apply replaces it.
+    stamp: Option<(u64, std::time::SystemTime)>,
+    plan: Arc<Plan>,
+}
+
+impl Controller {
+    pub(crate) fn new(context: Context, directory: Directory, plan: Plan) -> Self {
+        // A broker that has never joined cannot have a newer bundle.
+        let may_know_more =
+            |peer: &NodeId| plan.node(peer).is_some_and(|node| !node.join || reports::read(&directory, peer).is_some());
+        let has_neighbour = context.edges.list().iter().any(|status| may_know_more(status.edge().peer()));
+        Self {
+            context,
+            directory,
+            plan: Mutex::new(KnownPlan { stamp: None, plan: Arc::new(plan) }),
+            is_settled: AtomicBool::new(!has_neighbour),
+            fetches: Mutex::default(),
+            busy: Mutex::default(),
+        }
+    }
+
+    /// Returns the plan of the last apply. If its file is damaged, the previous one stays.
+    pub(crate) fn plan(&self) -> Arc<Plan> {
+        let metadata = self.directory.path(APPLIED_PLAN).metadata().ok();
+        let stamp = metadata.and_then(|metadata| Some((metadata.ino(), metadata.modified().ok()?)));
+        let mut known = self.plan.lock();
+        if known.stamp != stamp {
+            known.stamp = stamp;
+            match self.directory.applied() {
+                Ok(plan) => known.plan = Arc::new(plan),
+                Err(error) => tracing::error!("the controller keeps its previous plan: {error}"),
+            }
+        }
+        Arc::clone(&known.plan)
+    }
+
+    /// Returns true once a neighbour has had the time to bring a newer bundle. The controller may be from a backup, and would
+    /// renew certificates that have been revoked since.
+    pub(crate) fn is_settled(&self) -> bool {
+        let now = self.context.clock.now();
+        let has_heard = || {
+            let mut states = self.context.edges.list().into_iter().map(|status| status.state());
+            states.any(|state| state.up && now.micros_since(state.since) >= HEAD_ARRIVAL_MICROS)
+        };
+        if !self.is_settled.load(Ordering::Relaxed)
+            && (now.as_millis() / 1000 >= CONTROLLER_SETTLE_SECONDS || has_heard())
+        {
+            self.is_settled.store(true, Ordering::Relaxed);
+        }
+        self.is_settled.load(Ordering::Relaxed)
+    }
+
+    fn require_settled(&self) -> Result<(), Refusal> {
+        if self.is_settled() {
+            return Ok(());
+        }
+        Err(Refusal::NotReady("it has just started, and waits up to a minute for a neighbour's bundle".to_owned()))
+    }
+
+    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped.
+    pub(crate) async fn decide<T: Send + 'static>(
+        self: &Arc<Self>,
+        decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let controller = Arc::clone(self);
+        let work = tokio::task::spawn_blocking(move || {
+            let plan = controller.plan();
+            let trust = controller.context.trust();
+            decision(Issuer { directory: &controller.directory, plan: &plan, bundle: trust.bundle(), now: unix_now() })
+        });
+        work.await.unwrap_or_else(|_| Err(Refusal::NotReady("the controller is stopping".to_owned())))
+    }
+}
+
+/// Opens the port, and serves it until the node ends.
+pub(crate) fn start(controller: Arc<Controller>, address: SocketAddr) -> io::Result<()> {
+    let tls = TlsAcceptor::from(tls::enrolment_server_config(&controller.context.trust).map_err(io::Error::other)?);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(DISK_THREADS).build()?;
+    let listened = {
+        let _entered = runtime.enter();
+        sockets::listen(address)
+    };
+    let listener = match listened {
+        Ok(listener) => listener,
+        Err(error) => {
+            // The caller is a task, in which a runtime must not be dropped.
+            runtime.shutdown_background();
+            return Err(error);
+        }
+    };
+    std::thread::Builder::new()
+        .name("enrolment".to_owned())
+        .spawn(move || runtime.block_on(serve(controller, listener, tls)))?;
+    tracing::info!(%address, "the controller takes enrolments");
+    Ok(())
+}
+
+async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAcceptor) {
+    let context = &controller.context;
+    let handshakes = Handshakes::new(context.clock);
+    while let Some((stream, remote)) = accepted(context, &listener, &context.stop).await {
+        match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
+            Some(place) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), place))),
+            None => context.enrolment.refused.add(1),
+        }
+    }
+}
+
+async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, place: Box<Place>) {
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let handshake = async {
+        stream.set_nodelay(true)?;
+        stream.peek(&mut [0]).await?;
+        place.on_data();
+        tls.accept(stream).await
+    };
+    let Ok(Ok(stream)) = place.step(timeout, handshake).await else {
+        return controller.context.enrolment.refused.add(1);
+    };
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let peer = Arc::new(Peer { remote: place.remote(), chain, known: CancellationToken::new() });
+    let service = hyper::service::service_fn(|request| {
+        let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
+        async { Ok::<_, std::convert::Infallible>(answered.await) }
+    });
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
+    let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
+    match place.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {
+        Ok(Some(Ok(()))) => {}
+        Ok(None) => {
+            drop(place);
+            // A peer that has disconnected or is too slow needs no answer.
+            let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, http).await;
+        }
+        Ok(Some(Err(_))) | Err(_) => controller.context.enrolment.refused.add(1),
+    }
+}
+
+async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<Incoming>) -> Response {
+    let path = request.uri().path().to_owned();
+    let method = request.method().clone();
+    let call = Call { controller: Arc::clone(&controller), peer: Arc::clone(&peer), request };
+    let token_id = path.strip_prefix(api::TOKENS).and_then(|rest| rest.strip_prefix('/'));
+    let result = match (method, path.as_str(), token_id) {
+        (Method::GET, api::TOKEN, _) => est::purpose(call).await,
+        (Method::GET, api::NODE, _) => brokers::node_files(call).await,
+        (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
+        (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
+        (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
+        (Method::DELETE, _, Some(id)) => administrators::delete_token(call, id.to_owned()).await,
+        (Method::POST, api::TENANT, _) => administrators::tenant_request(call).await,
+        _ => est::operation(call).await,
+    };
+    result.unwrap_or_else(|refusal| {
+        let context = &controller.context;
+        context.enrolment.refused.add(1);
+        if context.logs_unknown_peer() {
+            let what = if path.ends_with(glocal_enroll::est::RENEW) { "renewal" } else { "enrolment" };
+            let text = glocal_core::text::printable(refusal.to_string().as_bytes());
+            tracing::warn!(remote = %peer.remote, "{what} refused: {text}");
+        }
+        call::refused(&refusal)
+    })
+}

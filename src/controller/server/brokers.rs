@@ -1,0 +1,146 @@
+//! The bundle and addresses of a broker, and the brokers of an agent.
+//!
+//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here,
+//! which is answered when its files change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use glocal_core::access::bundle::{Connection, Holding};
+use glocal_core::limits::FETCH_WAIT_SECONDS;
+use glocal_core::name::NodeId;
+use glocal_enroll::api::{Brokers, NodeFiles, NodeSettings};
+use glocal_fabric::Plan;
+use glocal_fabric::bundle::tenants_of;
+use glocal_fabric::inspect::hex;
+use glocal_fabric::plan::NodePlan;
+use glocal_node::trust::{Usage, unix_now};
+use glocal_wire::bundle::Envelope;
+use hyper::StatusCode;
+use tokio_util::sync::CancellationToken;
+
+use super::call::{Call, Response, json};
+use crate::directory::addresses_of;
+use crate::directory::reports::{self, Report};
+use crate::issuer::Refusal;
+
+/// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most
+/// ten answers and reports in a second.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Interval at which a waiting request looks for a new plan. A plan can change addresses without changing the bundle.
+const LOOK: Duration = Duration::from_secs(2);
+/// Maximum number of types in a report.
+const EXTENSIONS_MAX: usize = 64;
+
+/// Answers with a broker's files as soon as they differ from those with the request's `tag`.
+pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
+    let node = admitted_broker(&call)?;
+    let replaced = CancellationToken::new();
+    if let Some(older) = call.controller.fetches.lock().insert(node.clone(), replaced.clone()) {
+        older.cancel();
+    }
+    call.peer.known.cancel();
+    let changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node));
+    match replaced.run_until_cancelled(changed).await {
+        Some(Ok(files)) => Ok(json(&files?)),
+        Some(Err(_)) => {
+            let mut unchanged = Response::default();
+            *unchanged.status_mut() = StatusCode::NO_CONTENT;
+            Ok(unchanged)
+        }
+        None => Err(Refusal::NotReady(format!("another request of {node} has arrived; do two machines have its key?"))),
+    }
+}
+
+async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal> {
+    let controller = &call.controller;
+    let mut changes = controller.context.changes.subscribe();
+    tokio::time::sleep(PAUSE).await;
+    if let Some(report) = report(call) {
+        let node = node.clone();
+        // A full disk must not keep a revocation from a broker.
+        if let Err(error) = controller.decide(move |issuer| Ok(reports::note(issuer.directory, &node, &report)?)).await
+            && controller.context.logs_unknown_peer()
+        {
+            tracing::warn!("the report of a broker was not stored: {error}");
+        }
+    }
+    loop {
+        let plan = controller.plan();
+        let holding = controller.context.reloader.holding();
+        // The change for which a broker waits may be its own revocation.
+        admitted_broker(call)?;
+        let files = files_of(&plan, &holding, node)?;
+        if call.parameter("tag") != Some(&files.tag) {
+            return Ok(files);
+        }
+        while Arc::ptr_eq(&plan, &controller.plan()) && Arc::ptr_eq(&holding, &controller.context.reloader.holding()) {
+            let _ = tokio::time::timeout(LOOK, changes.changed()).await;
+        }
+    }
+}
+
+fn admitted_broker(call: &Call) -> Result<NodeId, Refusal> {
+    let trust = call.controller.context.trust();
+    let now = unix_now();
+    let verified = trust.verify(&call.peer.chain, Usage::Client, now).map_err(Refusal::of_certificate)?;
+    trust.bundle().admit_node(&verified.leaf, verified.issuer, Connection::New, now).map_err(Refusal::of_certificate)
+}
+
+fn report(call: &Call) -> Option<Report> {
+    let version = call.parameter("version")?.parse().ok()?;
+    let extensions = call.parameter("extensions")?.split(',').filter_map(|number| number.parse().ok());
+    Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
+}
+
+fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Refusal> {
+    let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
+    let tenants: std::collections::BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
+    let pieces = holding.pieces().filter(|piece| tenants.contains(&piece.section.tenant));
+    let signed = holding.signed();
+    let sections = pieces.map(|piece| piece.bytes.to_vec()).collect();
+    let mut envelope =
+        Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections);
+    // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot say that.
+    if holding.pieces().count() == signed.head.sections.len() {
+        envelope.node = Some(id.to_string());
+    }
+    let bundle = envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))?;
+    let mut files = NodeFiles {
+        tag: String::new(),
+        bundle: BASE64_STANDARD.encode(bundle),
+        addresses: addresses_of(plan, id),
+        hosts: node.hosts.clone(),
+        settings: NodeSettings {
+            role: node.role.as_str().to_owned(),
+            operator: plan.operator.to_string(),
+            listen: node.listen,
+            broker_port: node.broker_port,
+            quic_port: node.quic_port,
+            bridge_port: node.bridge_port,
+            nats_port: node.nats_port,
+            nats_ws_port: node.nats_ws_port,
+            ops_listen: node.ops_listen.clone(),
+        },
+    };
+    files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));
+    Ok(files)
+}
+
+/// Answers with the brokers of the agent's region. If it has none, answers with those of its tenant's other regions.
+pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
+    let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
+    let agent = agent.map_err(Refusal::of_certificate)?;
+    let plan = call.controller.plan();
+    let regions = plan.tenant(agent.tenant().as_str()).map_or(&[][..], |tenant| &tenant.regions);
+    let mut nodes: Vec<&NodePlan> = plan.nodes.iter().filter(|node| Some(node.id.region()) == agent.region()).collect();
+    if nodes.is_empty() {
+        nodes = plan.nodes.iter().filter(|node| regions.contains(node.id.region())).collect();
+    }
+    let at = |port: fn(&NodePlan) -> Option<u16>| {
+        nodes.iter().filter_map(|node| node.client_address(port(node))).map(|address| address.to_string()).collect()
+    };
+    Ok(json(&Brokers { servers: at(|node| Some(node.broker_port)), nats: at(|node| node.nats_port) }))
+}

@@ -1,0 +1,127 @@
+//! One request with its sender, and the forms of answers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use glocal_enroll::Secret;
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::{Request, StatusCode};
+use rustls_pki_types::CertificateDer;
+use tokio_util::sync::CancellationToken;
+
+use super::Controller;
+use crate::issuer::Refusal;
+
+pub(super) type Response = hyper::Response<Full<Bytes>>;
+
+/// The other end of a connection.
+pub(super) struct Peer {
+    pub(super) remote: SocketAddr,
+    /// Presented certificates, **not verified**. The peer has the key of the first one.
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    /// Cancelled when the peer is known, and has limits of its own.
+    pub(super) known: CancellationToken,
+}
+
+/// A request.
+pub(super) struct Call {
+    pub(super) controller: Arc<Controller>,
+    pub(super) peer: Arc<Peer>,
+    pub(super) request: Request<Incoming>,
+}
+
+impl Call {
+    /// Returns the secret in the password of HTTP Basic (RFC 7617). The user's name has no meaning.
+    pub(super) fn secret(&self) -> Result<Secret, Refusal> {
+        let value = self.request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        value.and_then(password).ok_or(Refusal::UnknownToken)
+    }
+
+    /// Returns the value of a parameter in the query.
+    pub(super) fn parameter(&self, name: &str) -> Option<&str> {
+        self.request.uri().query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// Reads a body of at most `limit` bytes.
+    pub(super) async fn body(&mut self, limit: usize) -> Result<Bytes, Refusal> {
+        let body = self.request.body_mut();
+        if body.size_hint().lower() > limit as u64 {
+            return Err(Refusal::TooLarge(limit));
+        }
+        match Limited::new(body, limit).collect().await {
+            Ok(collected) => Ok(collected.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => Err(Refusal::TooLarge(limit)),
+            Err(_) => Err(Refusal::Invalid("the body is incomplete".to_owned())),
+        }
+    }
+}
+
+fn password(authorization: &[u8]) -> Option<Secret> {
+    let (scheme, credentials) = str::from_utf8(authorization).ok()?.split_once(' ')?;
+    let credentials =
+        BASE64_STANDARD.decode(credentials.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (_, password) = str::from_utf8(&credentials).ok()?.split_once(':')?;
+    Secret::parse(password)
+}
+
+/// Returns a successful answer.
+pub(super) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// Returns a successful answer with a JSON document.
+pub(super) fn json(document: &impl serde::Serialize) -> Response {
+    respond("application/json", serde_json::to_vec(document).unwrap_or_default())
+}
+
+/// Returns the answer for a refusal.
+pub(super) fn refused(refusal: &Refusal) -> Response {
+    let status = match refusal {
+        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
+        Refusal::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+        Refusal::UnknownToken => StatusCode::UNAUTHORIZED,
+        Refusal::Forbidden(_) => StatusCode::FORBIDDEN,
+        Refusal::NotFound(_) => StatusCode::NOT_FOUND,
+        Refusal::NotReady(_) | Refusal::File(_) | Refusal::Pki(_) => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let text = match refusal {
+        // Paths are for the operator's log only.
+        Refusal::File(error) => format!("it cannot use one of its files: {}\n", error.text),
+        other => format!("{other}\n"),
+    };
+    let mut response = respond("text/plain; charset=utf-8", text);
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    match status {
+        StatusCode::UNAUTHORIZED => {
+            drop(headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"glocal\"")))
+        }
+        StatusCode::SERVICE_UNAVAILABLE => drop(headers.insert(header::RETRY_AFTER, HeaderValue::from_static("2"))),
+        _ => {}
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn only_a_whole_secret_is_a_password(user in "[^:]{0,8}", text in "[0-9a-f+ :]{31,33}|[0-9a-f]{32}") {
+            let header = format!("bAsic {}", BASE64_STANDARD.encode(format!("{user}:{text}")));
+            let is_secret = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+            prop_assert_eq!(password(header.as_bytes()).map(|secret| secret.reveal()), is_secret.then_some(text));
+            prop_assert_eq!(password(header.replacen("bAsic", "Bearer", 1).as_bytes()), None);
+        }
+    }
+}

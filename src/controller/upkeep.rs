@@ -1,0 +1,123 @@
+//! The controller's care for itself: its own certificate, an expired bundle, old tokens, and warnings for the operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::access::bundle::BundleState;
+use glocal_core::limits::AUTHORITY_WARNING_SECONDS;
+use glocal_core::time::{Time, UnixTime};
+use glocal_enroll::Chain;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::{Plan, authorities};
+use glocal_node::config::Config;
+use glocal_node::trust::unix_now;
+
+use crate::directory::{Change, ChangeError};
+use crate::server::Controller;
+use crate::{Directory, StartError};
+
+const LOOK: Duration = Duration::from_secs(1);
+/// Pause after a renewal, in milliseconds. One that fails, or does not help, must not sign a bundle every second.
+const RENEWAL_PAUSE_MS: u64 = 10_000;
+/// Interval between two reads of the plan and the CAs for warnings, in milliseconds.
+const WARNINGS_MS: u64 = 5_000;
+/// Interval between two searches for old tokens, in milliseconds.
+const SWEEP_MS: u64 = 3_600_000;
+
+/// Renews a certificate or a bundle with which the controller could not start. Returns true if it had to.
+pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, StartError> {
+    let now = unix_now();
+    // The start itself reports files that cannot be read.
+    let chain = read_certificates(&config.node_certificate).ok().and_then(Chain::new);
+    let has_expired = chain.is_some_and(|chain| now > chain.ends())
+        || directory.bundle().is_ok_and(|bundle| now >= bundle.head().expires);
+    if has_expired {
+        tracing::warn!("the controller's certificate or bundle has expired: renewing them");
+        renew(directory)?;
+    }
+    Ok(has_expired)
+}
+
+/// An apply renews all that is old: the certificates in the directory, and the bundle.
+fn renew(directory: &Directory) -> Result<(), ChangeError> {
+    directory.turn()?.apply(Change::default()).map(drop)
+}
+
+/// Runs until the node ends.
+pub(crate) async fn run(controller: Arc<Controller>) {
+    let context = &controller.context;
+    let mut next_renewal = Time::IMMEDIATELY;
+    let mut next_warnings = Time::IMMEDIATELY;
+    let mut next_sweep = Time::IMMEDIATELY;
+    loop {
+        let now = context.clock.now();
+        if !needs_renewal(&controller) {
+            context.enrolment.set_warning("renewal", None);
+        } else if now >= next_renewal {
+            next_renewal = now.plus_millis(RENEWAL_PAUSE_MS);
+            let renewed = controller.decide(|issuer| Ok(renew(issuer.directory))).await;
+            if let Ok(Err(error)) = renewed {
+                context
+                    .enrolment
+                    .set_warning("renewal", Some(format!("the controller cannot renew its own files: {error}")));
+            }
+            context.reloader.reload(context).await;
+        }
+        if now >= next_warnings {
+            next_warnings = now.plus_millis(WARNINGS_MS);
+            let found = controller.decide(|issuer| {
+                Ok([plan_warning(issuer.directory), authority_warning(issuer.directory, issuer.plan, issuer.now)])
+            });
+            let [plan, authority] = found.await.unwrap_or_default();
+            context.enrolment.set_warning("plan", plan);
+            context.enrolment.set_warning("authorities", authority);
+        }
+        if now >= next_sweep {
+            next_sweep = now.plus_millis(SWEEP_MS);
+            let failure = controller.decide(|issuer| issuer.sweep_tokens()).await.err();
+            context
+                .enrolment
+                .set_warning("tokens", failure.map(|error| format!("old tokens were not deleted: {error}")));
+        }
+        if context.stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// The node renews a valid bundle itself. An expired one means that the machine has slept.
+fn needs_renewal(controller: &Controller) -> bool {
+    let now = unix_now();
+    let trust = controller.context.trust();
+    let Some(chain) = Chain::new(trust.identity().chain().to_vec()) else { return false };
+    // With expired files there are no bridges, so no neighbour can bring a newer bundle first.
+    let has_expired = now > chain.ends() || trust.bundle().state(now) > BundleState::Ageing;
+    has_expired || (now >= chain.due() && controller.is_settled())
+}
+
+fn plan_warning(directory: &Directory) -> Option<String> {
+    // Both are normal while a change is running.
+    let _turn = directory.turn().ok()?;
+    if directory.is_unfinished() {
+        return Some("the last change of the fabric was interrupted; run 'glocal fabric apply'".to_owned());
+    }
+    let plan = directory.plan_path();
+    (!directory.is_applied())
+        .then(|| format!("{} has changes that are not applied; run 'glocal fabric apply'", plan.display()))
+}
+
+fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {
+    // The certificates of a new region are written after its plan.
+    let _turn = directory.turn().ok()?;
+    let first = match authorities::list(plan, &directory.path("")) {
+        Ok(all) => all.into_iter().min_by_key(|authority| authority.ends)?,
+        Err(error) => return Some(error.to_string()),
+    };
+    (first.ends.0 - now.0 < AUTHORITY_WARNING_SECONDS).then(|| {
+        let path = first.path.display();
+        format!(
+            "{path} expires at {}, and the fabric with it; run 'glocal fabric renew-ca' with the root key",
+            first.ends
+        )
+    })
+}

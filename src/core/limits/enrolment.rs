@@ -1,0 +1,26 @@
+//! Limits for joining a fabric, and for the renewal of certificates.
+
+/// Longest validity of a token, in seconds. A token is a password that people paste into chats and scripts.
+pub const TOKEN_SECONDS_MAX: i64 = 30 * 86_400;
+/// Time for which the record of an expired token is kept, in seconds. It lists the agents that the token has enrolled.
+pub const TOKEN_RECORD_SECONDS: i64 = 90 * 86_400;
+/// Maximum number of uses of one token. Each use counts the earlier ones.
+pub const TOKEN_USES_MAX: u32 = 10_000;
+/// Maximum number of recorded tokens by the administrators of one tenant. It bounds their part of the controller's disk.
+pub const TENANT_TOKENS_MAX: usize = 5_000;
+/// Maximum number of uses of all these tokens together.
+pub const TENANT_TOKEN_USES_MAX: u64 = 20_000;
+/// Time after its expiry in which a certificate can still be renewed, in seconds. Devices are switched off for months.
+pub const RENEWAL_GRACE_SECONDS: i64 = 90 * 86_400;
+/// Maximum number of connections on `enroll_port` whose peers are not known yet.
+pub const ENROLL_CONNECTIONS_MAX: usize = 512;
+/// Largest body of a request on `enroll_port`, in bytes. A certificate request with an RSA key of 8192 bits takes 3 KiB.
+pub const ENROLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// Longest time for which the controller holds back its answer to a broker that has the newest bundle, in seconds. Proxies close
+/// silent connections after a minute.
+pub const FETCH_WAIT_SECONDS: u64 = 50;
+/// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a backup.
+pub const CONTROLLER_SETTLE_SECONDS: u64 = 60;
+/// Time before the end of a region CA or a bundle key from which the controller warns, in seconds. Every certificate can then
+/// be renewed in its own time.
+pub const AUTHORITY_WARNING_SECONDS: i64 = 365 * 86_400;

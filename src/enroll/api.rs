@@ -1,0 +1,116 @@
+//! Routes and JSON documents of the controller besides EST. `docs/JOIN.md` describes them.
+//!
+//! Readers ignore unknown fields, so a later release can add some.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// Route that describes the token whose secret is the request's password.
+pub const TOKEN: &str = "/glocal/v1/token";
+/// Route of a broker's bundle and addresses.
+pub const NODE: &str = "/glocal/v1/node";
+/// Route of the brokers that an agent should dial.
+pub const BROKERS: &str = "/glocal/v1/brokers";
+/// Route of the tokens of an administrator's tenant.
+pub const TOKENS: &str = "/glocal/v1/tokens";
+/// Route of signed requests about a tenant's section.
+pub const TENANT: &str = "/glocal/v1/tenant";
+
+/// Answer of [`TOKEN`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Purpose {
+    /// True if the token is for a broker.
+    pub broker: bool,
+    /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of an agent. The name may end with `*`.
+    pub name: String,
+}
+
+/// Answer of [`NODE`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFiles {
+    /// Value that changes whenever another field does. With it, the next request waits for a change.
+    pub tag: String,
+    /// Bundle file with the broker's sections, in base64.
+    pub bundle: String,
+    /// Addresses of the edges that the broker dials, by the edge's name.
+    pub addresses: BTreeMap<String, String>,
+    /// Hosts that its certificate should have.
+    pub hosts: Vec<String>,
+    /// Settings for its first configuration.
+    pub settings: NodeSettings,
+}
+
+/// Settings of a broker in the plan. A broker reads them only when it joins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSettings {
+    /// `global`, `region` or `agent`.
+    pub role: String,
+    /// Organisation in the certificates of brokers.
+    pub operator: String,
+    /// Address of the listeners.
+    pub listen: std::net::IpAddr,
+    /// Port of native clients over TLS/TCP.
+    pub broker_port: u16,
+    /// Port of native clients over QUIC.
+    pub quic_port: u16,
+    /// Port of bridges.
+    pub bridge_port: u16,
+    /// Port of NATS clients.
+    pub nats_port: Option<u16>,
+    /// Port of NATS clients over WebSocket.
+    pub nats_ws_port: Option<u16>,
+    /// Address of metrics and health, or `off`.
+    pub ops_listen: String,
+}
+
+/// Answer of [`BROKERS`]. All addresses are `<host>:<port>`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Brokers {
+    /// Addresses for native clients.
+    pub servers: Vec<String>,
+    /// Addresses for NATS clients.
+    pub nats: Vec<String>,
+}
+
+/// Request for a new token, to [`TOKENS`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    /// `<tenant>/<region>/<name>`. The name may end with `*`.
+    pub agent: String,
+    /// Number of keys that the token can enrol.
+    pub uses: u32,
+    /// Validity, in seconds.
+    pub ttl_s: u64,
+}
+
+/// A token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenInfo {
+    /// Public id.
+    pub id: String,
+    /// Kind and name of the certificates that it gives.
+    #[serde(flatten)]
+    pub purpose: Purpose,
+    /// `open`, `used`, `expired` or `revoked`.
+    pub state: String,
+    /// End of validity, in the form of RFC 3339.
+    pub expires: String,
+    /// Number of keys that it can enrol in all.
+    pub uses: u32,
+    /// Names that it has enrolled.
+    pub enrolled: Vec<String>,
+    /// Administrator that has made it, `<region>/<name>`; `None` for the operator.
+    pub by: Option<String>,
+}
+
+/// Answer to a [`NewToken`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreatedToken {
+    /// The token with its secret.
+    pub token: String,
+    /// Its description.
+    #[serde(flatten)]
+    pub info: TokenInfo,
+}

@@ -1,0 +1,109 @@
+//! A certificate with its CA, and the time of its renewal.
+
+use glocal_client::ConnectOptions;
+use glocal_core::access::identity::{KeyId, LeafName, certificate_facts, leaf_name, put_leaf_first};
+use glocal_core::name::HostPort;
+use glocal_core::time::UnixTime;
+use rustls_pki_types::CertificateDer;
+
+use crate::{EnrollError, est};
+
+/// The time of renewal varies by this part of the lifetime, so that devices that joined together do not renew together.
+const JITTER_PART: i64 = 30;
+
+/// A leaf with the CAs above it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chain {
+    leaf: CertificateDer<'static>,
+    authorities: Vec<CertificateDer<'static>>,
+    name: LeafName,
+}
+
+impl Chain {
+    /// Makes a chain from certificates in any order. Returns `None` if there is no leaf with a tenant.
+    #[must_use]
+    pub fn new(mut certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
+        put_leaf_first(&mut certificates);
+        let mut certificates = certificates.into_iter();
+        let leaf = certificates.next()?;
+        let name = leaf_name(&leaf).ok()?;
+        Some(Self { leaf, authorities: certificates.collect(), name })
+    }
+
+    /// Reads the chain of a client.
+    ///
+    /// # Errors
+    /// An error of the file, or [`EnrollError::NotRenewable`] if there is no chain.
+    pub fn of(options: &ConnectOptions) -> Result<Self, EnrollError> {
+        let identity = options.identity.as_ref().ok_or(EnrollError::NotRenewable("there is none"))?;
+        let certificates = identity.chain()?.into_iter().map(CertificateDer::from).collect();
+        Self::new(certificates).ok_or(EnrollError::NotRenewable("it names no tenant"))
+    }
+
+    /// Returns the names and dates of the leaf.
+    pub const fn name(&self) -> &LeafName {
+        &self.name
+    }
+
+    /// Returns all certificates, leaf first.
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        std::iter::once(&self.leaf).chain(&self.authorities).cloned().collect()
+    }
+
+    /// Returns the id of the leaf's key.
+    pub fn key(&self) -> Option<KeyId> {
+        glocal_pki::key_of(&self.leaf)
+    }
+
+    /// Returns the controller that renews the leaf.
+    pub fn controller(&self) -> Option<HostPort> {
+        glocal_pki::controller::of(&self.leaf)
+    }
+
+    /// Returns the end of the certificate that ends first.
+    pub fn ends(&self) -> UnixTime {
+        let authorities = self.authorities.iter().filter_map(|der| certificate_facts(der).ok());
+        authorities.map(|facts| facts.not_after).fold(self.name.not_after, UnixTime::min)
+    }
+
+    /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA has ended.
+    pub fn due(&self) -> UnixTime {
+        renewal_time(&self.name).min(self.ends())
+    }
+
+    /// Returns the chain as the text of a PEM file.
+    pub fn to_pem(&self) -> String {
+        self.certificates().iter().map(|der| to_pem(der)).collect()
+    }
+}
+
+fn renewal_time(leaf: &LeafName) -> UnixTime {
+    let lifetime = leaf.not_after.0.saturating_sub(leaf.not_before.0);
+    // The serial number is random, and gives each process the same time.
+    let share = i64::from(leaf.serial.last().copied().unwrap_or(0));
+    let jitter = lifetime / JITTER_PART * share / 256;
+    UnixTime(leaf.not_after.0 - lifetime / 3 + jitter)
+}
+
+pub(crate) fn to_pem(der: &[u8]) -> String {
+    format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", est::encode_base64(der))
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::name::TenantId;
+
+    use super::*;
+
+    #[test]
+    fn a_leaf_of_90_days_is_due_between_days_60_and_63() {
+        const DAY: i64 = 86_400;
+        let day_of = |serial| {
+            let tenant = TenantId::parse("acme").unwrap();
+            let (not_before, not_after) = (UnixTime(0), UnixTime(90 * DAY));
+            let leaf = LeafName { tenant, region: None, agent: None, node: None, serial, not_before, not_after };
+            renewal_time(&leaf).0 / DAY
+        };
+        assert_eq!([day_of(vec![1, 0]), day_of(vec![1, 128]), day_of(vec![1, 255])], [60, 61, 62]);
+    }
+}

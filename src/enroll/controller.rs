@@ -1,0 +1,203 @@
+//! HTTP calls to a controller. Each has a connection of its own.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use glocal_client::ConnectOptions;
+use glocal_core::limits::{BUNDLE_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
+use glocal_core::name::HostPort;
+use glocal_core::text::printable;
+use glocal_core::time::UnixTime;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{Method, Request, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use rustls::CertificateError;
+use rustls_pki_types::ServerName;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::{Chain, EnrollError, Secret, Token, pin};
+
+/// Largest answer, in bytes: a bundle in base64, with its addresses.
+const ANSWER_BYTES_MAX: usize = 2 * BUNDLE_BYTES_MAX;
+/// Time limit of an answer. The controller holds back some of them.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
+
+/// The way to a controller, with the proof of who is calling.
+#[derive(Clone, Debug)]
+pub struct Controller {
+    address: HostPort,
+    tls: Arc<rustls::ClientConfig>,
+    secret: Option<Secret>,
+}
+
+/// A successful answer.
+pub(crate) struct Answer {
+    pub(crate) body: Bytes,
+    /// Time of the controller.
+    pub(crate) date: Option<UnixTime>,
+}
+
+impl Controller {
+    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host.
+    ///
+    /// # Errors
+    /// [`EnrollError::NotRenewable`] if the certificate names none, or an error of the files.
+    pub fn of(options: &ConnectOptions) -> Result<Self, EnrollError> {
+        let address = Chain::of(options)?.controller();
+        let address =
+            address.ok_or(EnrollError::NotRenewable("it names no controller, as those of 'glocal join' do"))?;
+        Self::at(address, options)
+    }
+
+    /// Works as [`Self::of`] with a given address.
+    ///
+    /// # Errors
+    /// An error of the files.
+    pub fn at(address: HostPort, options: &ConnectOptions) -> Result<Self, EnrollError> {
+        // The expected node is the agent's own broker, which need not be the controller.
+        let tls = ConnectOptions { expected_node: None, ..options.clone() }.tls()?;
+        Ok(Self { address, tls: Arc::new(tls), secret: None })
+    }
+
+    /// Returns the controller that a token names.
+    pub(crate) fn of_token(token: &Token) -> Result<Self, EnrollError> {
+        let tls = pin::config(token.pin).map_err(glocal_client::ConnectError::Tls)?;
+        Ok(Self { address: token.controller.clone(), tls: Arc::new(tls), secret: Some(token.secret) })
+    }
+
+    /// Reads a JSON document. Returns `None` if the answer is empty, because nothing has changed.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, EnrollError> {
+        let answer = self.call(Method::GET, path, None).await?;
+        if answer.body.is_empty() { Ok(None) } else { decode(&answer.body).map(Some) }
+    }
+
+    /// Reads a JSON document.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, EnrollError> {
+        decode(&self.call(Method::GET, path, None).await?.body)
+    }
+
+    /// Sends a JSON document, and returns that of the answer.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn post<T: DeserializeOwned>(&self, path: &str, document: &impl Serialize) -> Result<T, EnrollError> {
+        let body = serde_json::to_vec(document).unwrap_or_default();
+        decode(&self.call(Method::POST, path, Some(("application/json", body))).await?.body)
+    }
+
+    /// Sends bytes, and returns those of the answer.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn post_bytes(&self, path: &str, body: Vec<u8>) -> Result<Bytes, EnrollError> {
+        Ok(self.call(Method::POST, path, Some(("application/octet-stream", body))).await?.body)
+    }
+
+    /// Deletes a resource, and returns its JSON document.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, EnrollError> {
+        decode(&self.call(Method::DELETE, path, None).await?.body)
+    }
+
+    /// Makes one call. `content` is the type and the bytes of the body.
+    pub(crate) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        content: Option<(&str, Vec<u8>)>,
+    ) -> Result<Answer, EnrollError> {
+        let no_answer = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
+        let mut request = Request::builder().method(method).uri(path).header(header::HOST, self.address.to_string());
+        if let Some(secret) = &self.secret {
+            let credentials = BASE64_STANDARD.encode(format!("token:{}", secret.reveal()));
+            request = request.header(header::AUTHORIZATION, format!("Basic {credentials}"));
+        }
+        let mut body = Vec::new();
+        if let Some((content_type, bytes)) = content {
+            request = request.header(header::CONTENT_TYPE, content_type);
+            body = bytes;
+        }
+        let request = request.body(Full::from(body)).map_err(|error| EnrollError::Refused(error.to_string()))?;
+
+        let stream = self.connect().await?;
+        let exchanged = tokio::time::timeout(ANSWER_TIMEOUT, exchange(stream, request)).await;
+        let exchanged = exchanged.map_err(|_| no_answer("timed out".to_owned()))?;
+        let (status, answer) = exchanged.map_err(|error| no_answer(error.to_string()))?;
+        if status.is_success() {
+            return Ok(answer);
+        }
+        let text = printable(answer.body.trim_ascii());
+        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            return Err(EnrollError::NotReady(text));
+        }
+        Err(EnrollError::Refused(text))
+    }
+
+    async fn connect(&self) -> Result<TlsStream<TcpStream>, EnrollError> {
+        let address = &self.address;
+        let connect = async {
+            let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
+            let tcp = TcpStream::connect((address.host(), address.port())).await?;
+            tcp.set_nodelay(true)?;
+            TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp).await
+        };
+        let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), connect).await;
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|cause| {
+            match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+                Some(error) => EnrollError::Untrusted { address: address.clone(), reason: distrust(error) },
+                None => EnrollError::Unreachable { address: address.clone(), cause },
+            }
+        })
+    }
+}
+
+async fn exchange(
+    stream: TlsStream<TcpStream>,
+    request: Request<Full<Bytes>>,
+) -> Result<(StatusCode, Answer), Box<dyn std::error::Error + Send + Sync>> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let receive = async move {
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
+        let date = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(crate::unix_time);
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        Ok((status, Answer { body, date }))
+    };
+    // The connection ends when the sender is dropped. Its errors also reach the receiver.
+    let (received, _) = tokio::join!(receive, connection);
+    received
+}
+
+fn distrust(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::General(reason) => reason.clone(),
+        rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet) => {
+            format!("its certificate is not valid at {}, the time of this machine's clock", crate::now())
+        }
+        rustls::Error::InvalidCertificate(_) => {
+            "its certificate is not that of this fabric's broker on this host".to_owned()
+        }
+        other => other.to_string(),
+    }
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, EnrollError> {
+    serde_json::from_slice(body).map_err(|error| EnrollError::BadAnswer(error.to_string()))
+}

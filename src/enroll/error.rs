@@ -1,0 +1,85 @@
+//! The error of all calls to a controller.
+
+use std::io;
+use std::path::PathBuf;
+
+use glocal_core::name::HostPort;
+use glocal_core::time::UnixTime;
+
+/// Reason why a join, a renewal or another call to the controller has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnrollError {
+    /// No connection was made, so nothing was sent.
+    #[error("cannot reach the controller at {address}: {cause}")]
+    Unreachable {
+        /// Address of the controller.
+        address: HostPort,
+        /// Error of the system.
+        cause: io::Error,
+    },
+    /// The server is not the fabric's controller. Nothing was sent.
+    #[error("the server at {address} is not accepted as the controller: {reason}")]
+    Untrusted {
+        /// Address of the server.
+        address: HostPort,
+        /// Reason, in words.
+        reason: String,
+    },
+    /// The request may have arrived, but its answer has not.
+    #[error("no answer from the controller at {address}: {cause}")]
+    NoAnswer {
+        /// Address of the controller.
+        address: HostPort,
+        /// Cause, in words.
+        cause: String,
+    },
+    /// The controller cannot serve the request now.
+    #[error("the controller is not ready: {0}")]
+    NotReady(String),
+    /// The controller has refused the request.
+    #[error("the controller refuses: {0}")]
+    Refused(String),
+    /// The answer is not what the protocol requires.
+    #[error("the controller's answer is invalid: {0}")]
+    BadAnswer(String),
+    /// The clocks differ so much that new certificates would not be valid on both machines.
+    #[error("this machine's clock shows {here}, but the controller's shows {there}; set the clock that is wrong")]
+    Clock {
+        /// Time of this machine.
+        here: UnixTime,
+        /// Time of the controller.
+        there: UnixTime,
+    },
+    /// The certificate names no controller, or is not in a file.
+    #[error("the certificate cannot be renewed: {0}")]
+    NotRenewable(&'static str),
+    /// The own certificate, key or root cannot be used.
+    #[error(transparent)]
+    Credentials(Box<glocal_client::ConnectError>),
+    /// A key cannot be made or used.
+    #[error("the private key cannot be used: {0}")]
+    Key(String),
+    /// A file cannot be read or replaced.
+    #[error("{}: {cause}", path.display())]
+    File {
+        /// Path of the file.
+        path: PathBuf,
+        /// Error of the system.
+        cause: io::Error,
+    },
+}
+
+impl EnrollError {
+    /// Returns true if the same call may soon succeed.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NotReady(_))
+    }
+}
+
+impl From<glocal_client::ConnectError> for EnrollError {
+    fn from(error: glocal_client::ConnectError) -> Self {
+        Self::Credentials(Box::new(error))
+    }
+}

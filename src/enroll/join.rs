@@ -1,0 +1,102 @@
+//! The first certificate of a machine.
+
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::access::pem;
+use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
+use glocal_pki::Roots;
+use hyper::Method;
+use rcgen::{KeyPair, PublicKeyData as _};
+use rustls_pki_types::CertificateDer;
+
+use crate::api::{self, Purpose};
+use crate::chain::to_pem;
+use crate::controller::decode;
+use crate::{Chain, Controller, EnrollError, Token, est};
+
+/// Makes a private key, and returns it as the text of a PEM file.
+///
+/// # Errors
+/// [`EnrollError::Key`] if the system has no random bytes.
+pub fn new_key() -> Result<String, EnrollError> {
+    Ok(KeyPair::generate().map_err(|error| EnrollError::Key(error.to_string()))?.serialize_pem())
+}
+
+/// A machine with a token that the controller knows. The token is not used yet.
+#[derive(Clone, Debug)]
+pub struct Applicant {
+    token: Token,
+    controller: Controller,
+    purpose: Purpose,
+    root: CertificateDer<'static>,
+}
+
+/// Result of an enrolment.
+#[derive(Clone, Debug)]
+pub struct Enrolled {
+    /// The new certificate with the CA of its region.
+    pub chain: Chain,
+    /// The controller, for calls with the new certificate.
+    pub controller: Controller,
+}
+
+impl Applicant {
+    /// Asks the controller what a token is for, and fetches the root of its fabric.
+    ///
+    /// # Errors
+    /// [`EnrollError`], also if the clocks differ.
+    pub async fn new(token: Token) -> Result<Self, EnrollError> {
+        let controller = Controller::of_token(&token)?;
+        let answer = controller.call(Method::GET, api::TOKEN, None).await?;
+        let here = crate::now();
+        // Certificates are dated back by the same time that requests of administrators may differ.
+        if let Some(there) = answer.date
+            && here.0.abs_diff(there.0) > TENANT_REQUEST_SECONDS_MAX.unsigned_abs()
+        {
+            return Err(EnrollError::Clock { here, there });
+        }
+        let purpose = decode(&answer.body)?;
+
+        let answer = controller.call(Method::GET, &est::path(&token.region, est::CA_CERTIFICATES), None).await?;
+        let root = est::decode_certificates(&answer.body).and_then(|authorities| authorities.into_iter().next());
+        let root = root.filter(|root| Roots::new(std::slice::from_ref(root)).is_ok());
+        let root = root.ok_or_else(|| EnrollError::BadAnswer("it has no root certificate".to_owned()))?;
+        Ok(Self { token, controller, purpose, root })
+    }
+
+    /// Returns the kind and name of the certificate that the token gives.
+    pub const fn purpose(&self) -> &Purpose {
+        &self.purpose
+    }
+
+    /// Returns the fabric's root certificate as the text of a PEM file.
+    pub fn root_pem(&self) -> String {
+        to_pem(&self.root)
+    }
+
+    /// Uses the token for a key in PEM form. Store the key first: the same key gets the same certificate again, so a crash or a
+    /// lost answer wastes no token.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    pub async fn enrol(&self, key_pem: &str) -> Result<Enrolled, EnrollError> {
+        let path = est::path(&self.token.region, est::ENROL);
+        let chain = certify(&self.controller, &path, key_pem.as_bytes()).await?;
+        let options = ConnectOptions::new(Vec::new(), PemSource::Text(self.root_pem()))
+            .identity(PemSource::Text(chain.to_pem()), PemSource::Text(key_pem.to_owned()));
+        Ok(Enrolled { chain, controller: Controller::at(self.token.controller.clone(), &options)? })
+    }
+}
+
+/// Sends a certificate request for a key, and returns the chain of the answer.
+pub(crate) async fn certify(controller: &Controller, path: &str, key_pem: &[u8]) -> Result<Chain, EnrollError> {
+    let unusable = |error: &dyn std::fmt::Display| EnrollError::Key(error.to_string());
+    let key = pem::private_key(key_pem).map_err(|error| unusable(&error))?;
+    let key = KeyPair::from_pem(&key).map_err(|error| unusable(&error))?;
+    let request = est::request(&key).map_err(|error| unusable(&error))?;
+
+    let answer = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, request.into_bytes()))).await?;
+    let chain = est::decode_certificates(&answer.body).and_then(Chain::new);
+    let own = glocal_pki::key_id(&key.subject_public_key_info());
+    let chain = chain.filter(|chain| chain.key() == Some(own));
+    chain.ok_or_else(|| EnrollError::BadAnswer("it has no certificate for this key".to_owned()))
+}

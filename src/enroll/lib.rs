@@ -1,0 +1,45 @@
+//! Joins a Glocal fabric with a token, and renews certificates, over EST (RFC 7030).
+//!
+//! A private key never leaves its machine. A Rust agent needs one function of this crate:
+//!
+//! ```no_run
+//! # async fn agent(options: glocal_client::ConnectOptions) -> Result<(), Box<dyn std::error::Error>> {
+//! // The first call matters if the device was off until after the end of its certificate.
+//! if let Err(error) = glocal_enroll::renew_if_due(&options).await {
+//!     eprintln!("the certificate was not renewed: {error}");
+//! }
+//! tokio::spawn(glocal_enroll::keep_renewed(options.clone()));
+//! let client = glocal_client::Client::connect(options).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! The client reads its files for every connection, so it uses a renewed certificate from the next one on.
+
+#[doc(hidden)]
+pub mod api;
+mod chain;
+mod controller;
+mod error;
+#[doc(hidden)]
+pub mod est;
+mod join;
+mod pin;
+mod renew;
+mod token;
+
+pub use chain::Chain;
+pub use controller::Controller;
+pub use error::EnrollError;
+pub use join::{Applicant, Enrolled, new_key};
+pub use renew::{Renewal, keep_renewed, renew, renew_if_due, replace_file, request_renewal};
+pub use token::{Secret, Token, TokenError};
+
+/// Returns the system time.
+fn now() -> glocal_core::time::UnixTime {
+    unix_time(std::time::SystemTime::now())
+}
+
+fn unix_time(time: std::time::SystemTime) -> glocal_core::time::UnixTime {
+    let since = time.duration_since(std::time::SystemTime::UNIX_EPOCH).unwrap_or_default();
+    glocal_core::time::UnixTime(i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,174 @@
+//! Tokens: one line that lets a machine join a fabric.
+//!
+//! `glocal1,<host>:<port>,<region>,<pin>,<secret>`. The pin is the SHA-256 of the controller's public key in base64, as
+//! `curl --pinnedpubkey` takes it. No character of a token with a host name or an IPv4 address has a meaning for a shell.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use glocal_core::access::identity::KeyId;
+use glocal_core::name::{HostPort, Label};
+
+const PREFIX: &str = "glocal";
+const VERSION: &str = "1";
+/// Number of hex digits in a token's id.
+const ID_DIGITS: usize = 12;
+
+/// A token for `glocal join`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    /// Address of the controller's `enroll_port`.
+    pub controller: HostPort,
+    /// Region whose CA issues the certificate.
+    pub region: Label,
+    /// Public key of the controller.
+    pub pin: KeyId,
+    /// Password of the request.
+    pub secret: Secret,
+}
+
+/// The 128 random bits of a token. `Debug` hides them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Secret(pub [u8; 16]);
+
+impl Secret {
+    /// Parses 32 hex digits.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        // The parser of numbers would also accept a sign.
+        if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
+        Some(Self(u128::from_str_radix(text, 16).ok()?.to_be_bytes()))
+    }
+
+    /// Returns the secret in hex digits.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.0))
+    }
+
+    /// Returns the SHA-256 of the secret in hex digits. The controller stores only this.
+    #[must_use]
+    pub fn digest(&self) -> String {
+        glocal_pki::sha256(&self.0).iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Returns the public id of the token, which is the start of its digest.
+    #[must_use]
+    pub fn id(&self) -> String {
+        Self::id_of(&self.digest()).to_owned()
+    }
+
+    /// Returns the id of the token with this digest.
+    #[must_use]
+    pub fn id_of(digest: &str) -> &str {
+        digest.get(..ID_DIGITS).unwrap_or(digest)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Secret({})", self.id())
+    }
+}
+
+/// Reason why a text is no token. It never quotes the text, which may contain a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The text does not begin as a token does.
+    #[error("this is no token; a token is one line that begins with 'glocal1,'")]
+    NoToken,
+    /// The token has a later version.
+    #[error("a later release made this token: upgrade glocal")]
+    Newer,
+    /// A part of the token is missing or invalid.
+    #[error("the token's {0} is damaged or cut off; copy the whole line")]
+    Damaged(&'static str),
+}
+
+impl Token {
+    /// Returns the pin in base64.
+    #[must_use]
+    pub fn pin_base64(&self) -> String {
+        BASE64_STANDARD.encode(self.pin.0)
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { controller, region, secret, .. } = self;
+        write!(f, "{PREFIX}{VERSION},{controller},{region},{},{}", self.pin_base64(), secret.reveal())
+    }
+}
+
+impl FromStr for Token {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        // Mail and terminals break long lines, and people copy the quotes.
+        let text: String =
+            text.chars().filter(|c| !c.is_whitespace() && !matches!(c, '\u{feff}' | '"' | '\'')).collect();
+        let (version, rest) =
+            text.strip_prefix(PREFIX).and_then(|rest| rest.split_once(',')).ok_or(TokenError::NoToken)?;
+        if version != VERSION {
+            let is_later = version.parse::<u32>().is_ok_and(|version| version > 1);
+            return Err(if is_later { TokenError::Newer } else { TokenError::NoToken });
+        }
+        let mut parts = rest.splitn(4, ',');
+        let mut next = || parts.next().unwrap_or_default();
+        let controller = HostPort::parse(next()).map_err(|_| TokenError::Damaged("address"))?;
+        let region = Label::parse(next()).map_err(|_| TokenError::Damaged("region"))?;
+        let pin = BASE64_STANDARD.decode(next()).ok().and_then(|bytes| bytes.try_into().ok());
+        let pin = KeyId(pin.ok_or(TokenError::Damaged("pin"))?);
+        let secret = Secret::parse(next()).ok_or(TokenError::Damaged("secret"))?;
+        Ok(Self { controller, region, pin, secret })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const EXAMPLE: &str =
+        "glocal1,hq.example:32020,plant,BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=,000102030405060708090a0b0c0d0e0f";
+
+    #[test]
+    fn the_first_version_keeps_its_form() {
+        let token: Token = EXAMPLE.parse().unwrap();
+        assert_eq!(token.pin, KeyId([7; 32]));
+        assert_eq!(token.secret.0, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
+        assert_eq!(token.secret.id(), "be45cb2605bf");
+        assert_eq!(token.to_string(), EXAMPLE);
+        assert!(!format!("{token:?}").contains(&token.secret.reveal()));
+    }
+
+    #[test]
+    fn a_token_survives_mail_and_editors() {
+        let (start, end) = EXAMPLE.split_at(50);
+        let pasted = format!("\u{feff} '{start}\r\n  {end}'\r\n");
+        assert_eq!(pasted.parse::<Token>(), EXAMPLE.parse());
+    }
+
+    #[test]
+    fn no_beginning_of_a_token_is_a_token() {
+        for end in 0..EXAMPLE.len() {
+            assert!(EXAMPLE[..end].parse::<Token>().is_err(), "{end}");
+        }
+        assert_eq!(EXAMPLE.replace("glocal1", "glocal2").parse::<Token>(), Err(TokenError::Newer));
+    }
+
+    proptest! {
+        #[test]
+        fn a_changed_token_is_refused_or_read_back(at in 0..EXAMPLE.len(), cut in 0..4usize, text in ".{0,6}") {
+            let changed = format!("{}{text}{}", &EXAMPLE[..at], EXAMPLE.get(at + cut..).unwrap_or_default());
+            if let Ok(token) = changed.parse::<Token>() {
+                prop_assert_eq!(token.to_string().parse::<Token>(), Ok(token));
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Renewal of the certificates that the root has signed: those of region CAs and of bundle keys.
+//!
+//! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
+
+use std::path::{Path, PathBuf};
+
+use glocal_core::time::UnixTime;
+
+use crate::bundle::EPOCH;
+use crate::files::{self, FileError, PUBLIC};
+use crate::inspect::inspect;
+use crate::issue::read_certificates;
+use crate::node_config::SIGNING_CERTIFICATE;
+use crate::pki::{self, Ca, PkiError};
+use crate::plan::Plan;
+
+/// A certificate that the root has signed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Authority {
+    /// Path below the fabric's directory.
+    pub path: PathBuf,
+    /// End of validity.
+    pub ends: UnixTime,
+}
+
+/// Returns the certificates of a plan's region CAs and bundle keys.
+///
+/// # Errors
+/// [`FileError`] if one of them cannot be read.
+pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> {
+    let mut found = Vec::new();
+    for (path, _) in paths(plan) {
+        let file = directory.join(&path);
+        let certificate = inspect(&first(&file)?).map_err(FileError::at(&file))?;
+        found.push(Authority { path, ends: certificate.not_after });
+    }
+    Ok(found)
+}
+
+/// Certifies the keys of all region CAs and bundle keys for five more years. The next apply signs with the new certificate.
+///
+/// # Errors
+/// [`FileError`]. The files that were renewed before it are valid, and another call renews all.
+pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<(), FileError> {
+    for (path, region) in paths(plan) {
+        let file = directory.join(path);
+        let old = first(&file)?;
+        // Whoever could write a file here must not get the root's signature for a key of their own.
+        if !pki::is_signed_by(&old, root.der()) {
+            return Err(FileError::at(&file)("is not signed by root/root.pem"));
+        }
+        let params = match region {
+            Some(region) => pki::ca_params(region, false, now),
+            None => pki::bundle_key_params(&plan.fabric, EPOCH, now),
+        };
+        let renewed = params.and_then(|params| pki::certify_again(params, &old, root)).map_err(FileError::at(&file))?;
+        files::write(&file, pki::to_pem(&renewed).as_bytes(), PUBLIC, true).map_err(FileError::at(&file))?;
+    }
+    Ok(())
+}
+
+/// Returns the paths of the certificates, each with its region if it is that of a CA.
+fn paths(plan: &Plan) -> Vec<(PathBuf, Option<&glocal_core::name::Label>)> {
+    let mut paths = vec![(PathBuf::from("bundle/bundle-key.pem"), None)];
+    if let Some(resigner) = plan.resigner.as_ref().and_then(|resigner| plan.node(resigner)) {
+        paths.push((Path::new("nodes").join(resigner.directory()).join(SIGNING_CERTIFICATE), None));
+    }
+    for region in &plan.regions {
+        paths.push((format!("regions/{region}/ca.pem").into(), Some(region)));
+    }
+    paths
+}
+
+fn first(file: &Path) -> Result<rustls_pki_types::CertificateDer<'static>, FileError> {
+    read_certificates(file)?.into_iter().next().ok_or(PkiError::NoCertificate).map_err(FileError::at(file))
+}

@@ -1,0 +1,37 @@
+//! The controller of a plan, and the brokers that join through it.
+
+use super::Plan;
+use super::read::Reader;
+
+/// Reports a controller that is not the re-signer, and brokers that cannot join.
+pub(super) fn check_controller(root: &Reader<'_>, plan: &Plan) {
+    let tables = root.tables("node");
+    // Tables and nodes have the same order only if every table was valid.
+    if tables.len() != plan.nodes.len() {
+        return;
+    }
+    for (table, node) in tables.iter().zip(&plan.nodes) {
+        let is_controller = node.enroll_port.is_some();
+        if is_controller && (plan.resigner_is_default || plan.resigner.as_ref() != Some(&node.id)) {
+            let text = format!("only the re-signer can be the controller; set resigner = \"{}\"", node.id);
+            table.at_key("enroll_port").report(text);
+        }
+        if node.join && is_controller {
+            table.at_key("join").report("the controller has its keys in the fabric's directory; remove the key");
+        } else if node.join && plan.controller().is_none() {
+            table.at_key("join").report("needs a controller; 'glocal fabric adopt' gives a fabric one");
+        }
+    }
+}
+
+/// Reports names of tenants that commands could not tell apart.
+pub(super) fn check_tenant_names(root: &Reader<'_>, plan: &Plan) {
+    let mut taken: std::collections::BTreeSet<&str> = plan.tenants.iter().map(|tenant| tenant.id.as_str()).collect();
+    for (table, tenant) in root.tables("tenant").iter().zip(&plan.tenants) {
+        if let Some(name) = &tenant.name
+            && !taken.insert(name)
+        {
+            table.at_key("name").report(format!("'{}' is already a tenant's id or name", name.escape_debug()));
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Files in `state_dir` that a broker has got from its controller. They complete the configuration.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use glocal_core::access::identity::{KeyId, certificate_facts};
+use glocal_core::format;
+use glocal_core::limits::{CONFIG_BYTES_MAX, PEM_BYTES_MAX};
+use glocal_core::name::{HostPort, Label};
+use glocal_core::time::UnixTime;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use super::Config;
+use crate::os::state::read_bounded;
+
+/// File with the addresses that the broker dials, one per line: `<edge> <host>:<port>`.
+pub const ADDRESSES: &str = "addresses";
+/// File with the renewed certificate of a broker that cannot write to `node_certificate`.
+pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
+
+/// Adds the addresses of edges, and chooses the renewed certificate if it continues the configured one.
+pub(super) fn complete(config: &mut Config) {
+    config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
+    let renewed = config.state_dir.join(RENEWED_CERTIFICATE);
+    if let Some((key, ends)) = key_and_end(&renewed)
+        && let Some((configured_key, configured_ends)) = key_and_end(&config.node_certificate)
+        && key == configured_key
+        && ends > configured_ends
+    {
+        config.node_certificate = renewed;
+    }
+}
+
+/// Returns `None` for a file that is missing or damaged. The next answer of the controller replaces it.
+fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
+    let text = String::from_utf8(read_bounded(file, CONFIG_BYTES_MAX).ok()?).ok()?;
+    let entry = |line: &str| {
+        let (edge, address) = line.split_once(' ')?;
+        Some((Label::parse(edge).ok()?, HostPort::parse(address).ok()?))
+    };
+    format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
+}
+
+fn key_and_end(file: &Path) -> Option<(KeyId, UnixTime)> {
+    let text = glocal_core::access::pem::certificates(&read_bounded(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();
+    CertificateDer::pem_slice_iter(text.as_bytes()).flatten().find_map(|der| {
+        let facts = certificate_facts(&der).ok().filter(|facts| !facts.authority)?;
+        Some((glocal_pki::key_of(&der)?, facts.not_after))
+    })
+}

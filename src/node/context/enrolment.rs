@@ -1,0 +1,39 @@
+//! State of enrolment and renewal. The crate `glocal-controller` does this work beside the node, which only reports it.
+
+use std::collections::BTreeMap;
+
+use glocal_core::count::Counter;
+use parking_lot::Mutex;
+
+/// Warnings and counters of enrolment and renewal.
+#[derive(Debug, Default)]
+pub struct Enrolment {
+    /// Current problems, by the work that has them.
+    warnings: Mutex<BTreeMap<&'static str, String>>,
+    /// Certificates that this controller has issued for a token.
+    pub enrolled: Counter,
+    /// Certificates that this controller has renewed.
+    pub renewed: Counter,
+    /// Requests and connections that this controller has refused.
+    pub refused: Counter,
+}
+
+impl Enrolment {
+    /// Sets or ends the problem of one kind of work. Logs a new one.
+    pub fn set_warning(&self, work: &'static str, problem: Option<String>) {
+        let mut warnings = self.warnings.lock();
+        let Some(problem) = problem else {
+            warnings.remove(work);
+            return;
+        };
+        if warnings.get(work) != Some(&problem) {
+            tracing::warn!("{problem}");
+            warnings.insert(work, problem);
+        }
+    }
+
+    /// Returns the current problems.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().values().cloned().collect()
+    }
+}

@@ -1,0 +1,100 @@
+//! One request of a tenant's administrator. It is believed for its signature alone, and not for the way on which it came.
+
+use std::sync::Arc;
+
+use glocal_core::access::bundle::{TenantAnswer, TenantChange, TenantRequest};
+use glocal_core::access::identity::Principal;
+use glocal_core::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
+use glocal_core::name::TenantId;
+use glocal_core::quota::rate::TokenBucket;
+use glocal_wire::bundle::SignedRequest;
+use rustls_pki_types::CertificateDer;
+use tokio::sync::oneshot;
+
+use crate::context::Context;
+use crate::context::reloader::resigner::Waiting;
+use crate::trust::unix_now;
+
+/// Answers a signed request about a tenant's section. Returns when its change is in force.
+///
+/// # Errors
+/// The reason for a refusal, for the administrator. It is already logged.
+pub async fn answer_administrator(
+    context: &Context,
+    tenant: &TenantId,
+    payload: &[u8],
+) -> Result<TenantAnswer, String> {
+    let authentic = authenticate(context, payload);
+    let answer = match &authentic {
+        Ok((sender, request)) => answer(context, tenant, sender, request).await,
+        Err(refusal) => Err(refusal.clone()),
+    };
+    if let Err(refusal) = &answer
+        && let Some(known) = context.shared.tenant(tenant.as_str())
+        && known.lines().denials.allow(context.clock.now())
+    {
+        let sender = authentic.map_or_else(|_| "unknown".to_owned(), |(sender, _)| sender.to_string());
+        tracing::warn!(%tenant, %sender, "a request for the tenant's section was refused: {refusal}");
+    }
+    answer
+}
+
+/// Verifies the certificate and signature of a request. Its sender need not be an administrator.
+fn authenticate(context: &Context, payload: &[u8]) -> Result<(Principal, TenantRequest), String> {
+    let signed = SignedRequest::decode(payload).map_err(|error| error.to_string())?;
+    let chain: Vec<_> = signed.chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
+    let leaf = chain.first().ok_or("the request has no certificate")?;
+    let refused = |reason| format!("the certificate is refused: {}", glocal_pki::refusal_text(reason));
+    let sender = context.trust().identify_client(&chain, unix_now()).map_err(refused)?;
+    if !glocal_pki::has_signed(leaf, &signed.signed_bytes(), &signed.signature) {
+        return Err("the signature does not belong to the request and its certificate".to_owned());
+    }
+    Ok((sender, signed.request().map_err(|error| error.to_string())?))
+}
+
+async fn answer(
+    context: &Context,
+    tenant: &TenantId,
+    sender: &Principal,
+    request: &TenantRequest,
+) -> Result<TenantAnswer, String> {
+    let left = "the tenant has left the fabric";
+    let trust = context.trust();
+    let section = trust.bundle().section(tenant.as_str()).ok_or(left)?;
+    request.check(section, sender, unix_now()).map_err(|refusal| refusal.to_string())?;
+    if let Some(change) = request.change.clone() {
+        submit(context, sender, change).await?;
+    }
+    let bundle = Arc::clone(context.trust().bundle());
+    let found = bundle.section(tenant.as_str()).zip(bundle.section_digest(tenant.as_str()));
+    let (section, digest) = found.ok_or(left)?;
+    Ok(TenantAnswer { version: bundle.head().version, digest, part: section.part() })
+}
+
+/// Charges the tenant for a change, and waits until it is signed.
+async fn submit(context: &Context, sender: &Principal, change: TenantChange) -> Result<(), String> {
+    let administration = &context.reloader.resigner().ok_or("this node is not the re-signer")?.administration;
+    let now = context.clock.now();
+    let full = || TokenBucket::new(1, TENANT_CHANGES_BURST * TENANT_CHANGE_SECONDS, now);
+    let taken = administration
+        .rates
+        .lock()
+        .entry(sender.tenant().clone())
+        .or_insert_with(full)
+        .take(TENANT_CHANGE_SECONDS, now);
+    taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
+
+    let (done, result) = oneshot::channel();
+    administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, done });
+    let result = tokio::select! {
+        () = context.stop.cancelled() => Err("the re-signer is stopping".to_owned()),
+        result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),
+    };
+    // Only changes that take effect count towards the tenant's rate.
+    if result.is_err()
+        && let Some(rate) = administration.rates.lock().get_mut(sender.tenant())
+    {
+        rate.refund(TENANT_CHANGE_SECONDS);
+    }
+    result
+}
