@@ -66,7 +66,9 @@ pub(crate) fn config(options: &ConnectOptions) -> Result<TlsConfig, ConnectError
                     certificate: identity.certificate.to_string(),
                 },
                 rustls::Error::InvalidCertificate(_) => {
-                    pem_error("certificate", &identity.certificate, "cannot be parsed")
+                    let reason =
+                        "cannot be parsed, has an unknown critical extension, or has X.509 version 1 instead of 3";
+                    pem_error("certificate", &identity.certificate, reason)
                 }
                 other => ConnectError::Tls(other),
             })?

@@ -110,7 +110,7 @@ catalogue! {
     CertAmbiguousName = "ambiguous-name", "certificate has more than one OU or CN";
     /// A node's URI SAN does not equal its OU and CN, or there is more than one.
     CertNodeName = "cert-node-name", "certificate's node name does not match its OU and CN";
-    /// The chain does not lead to a root of this fabric.
+    /// The chain does not lead to a root of this fabric, or to an own CA of the client's tenant.
     CertUntrusted = "cert-untrusted", "certificate is not issued by this fabric";
     /// The certificate has expired.
     CertExpired = "cert-expired", "certificate has expired";

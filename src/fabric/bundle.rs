@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
-    Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, NodeEntry, Revocation, Section, SectionDigest,
-    StreamTerms, operator_version,
+    Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, LINEAGE_BYTES, NodeEntry, Revocation, Section,
+    SectionDigest, SectionId, StreamTerms, operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -23,6 +23,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::files::{self, FileError};
 use crate::homes::Homes;
+use crate::own_ca::OwnCas;
 use crate::pki::{DAY_SECONDS, PkiError};
 use crate::plan::{Plan, RevocationPlan, Revoked, TenantPlan};
 
@@ -46,8 +47,12 @@ pub enum BundleFileError {
     Key(#[from] PkiError),
 }
 
-/// Key of each region's CA.
-pub(crate) type RegionKeys = BTreeMap<Label, KeyId>;
+/// CAs that issue the brokers and agents of a plan.
+pub(crate) struct Issuers {
+    /// Key of each region's CA.
+    pub(crate) regions: BTreeMap<Label, KeyId>,
+    pub(crate) own: OwnCas,
+}
 
 /// A head and the encoded sections.
 pub(crate) struct Contents {
@@ -57,11 +62,11 @@ pub(crate) struct Contents {
 
 impl Contents {
     /// Makes the contents of a plan. Their order does not depend on the order in the plan. The nonce of a section
-    /// depends only on the salt and the tenant, so that the same plan gives the same bytes.
+    /// depends only on the salt, the tenant and its critical types, so that the same plan gives the same bytes.
     pub(crate) fn of(
         plan: &Plan,
         root: KeyId,
-        keys: &RegionKeys,
+        keys: &Issuers,
         salt: &[u8],
         homes: &Homes,
     ) -> Result<Self, BundleFileError> {
@@ -78,7 +83,7 @@ impl Contents {
             .map(|node| NodeEntry {
                 node: node.id.clone(),
                 tenant: plan.operator.clone(),
-                issuers: keys.get(node.id.region()).copied().into_iter().collect(),
+                issuers: keys.regions.get(node.id.region()).copied().into_iter().collect(),
                 clients: ClientAddresses {
                     nats: node.client_address(node.nats_port),
                     nats_ws: node.client_address(node.nats_ws_port),
@@ -270,7 +275,7 @@ fn carried(plan: &Plan) -> BTreeMap<&TenantId, Vec<&Label>> {
     carried
 }
 
-fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: &RegionKeys, salt: &[u8]) -> Section {
+fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: &Issuers, salt: &[u8]) -> Section {
     let id = &tenant.id;
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, salt), id.as_str().as_bytes());
     let nonce = tag.as_ref().first_chunk().copied().unwrap_or_default();
@@ -282,12 +287,14 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.memory_bytes = tenant.memory_bytes;
     section.owner_only_replies = tenant.owner_only_replies;
     section.administrators.agents.clone_from(&tenant.administrators);
-    section.issuers = tenant
-        .regions
-        .iter()
-        .filter_map(|region| Some(IssuerEntry { key: *keys.get(region)?, regions: vec![region.clone()] }))
-        .collect();
-    section.issuers.sort_by(|x, y| x.regions.cmp(&y.regions));
+    if tenant.has_region_cas() {
+        let issuer =
+            |region: &Label| Some(IssuerEntry { key: *keys.regions.get(region)?, regions: vec![region.clone()] });
+        section.issuers = tenant.regions.iter().filter_map(issuer).collect();
+        section.issuers.sort_by(|x, y| x.regions.cmp(&y.regions));
+    }
+    keys.own.add_to(&mut section, tenant);
+    bind_id_to_critical_types(&mut section);
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();
     section.grants = of_tenant(id, &plan.grants);
@@ -298,23 +305,40 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section
 }
 
+/// Changes the id of a section with critical extensions, so that a broker that cannot read it ends the tenant's old section.
+fn bind_id_to_critical_types(section: &mut Section) {
+    let types: Vec<u8> = section.critical_types().into_iter().flat_map(u16::to_be_bytes).collect();
+    if types.is_empty() {
+        return;
+    }
+    // The secret nonce is part of the digest, so that the two ids in heads do not reveal the types.
+    let digest = glocal_pki::sha256(&[&section.nonce[..], &types].concat());
+    let changing = section.nonce.iter_mut().take(size_of::<SectionId>()).skip(LINEAGE_BYTES);
+    for (byte, new) in changing.zip(digest) {
+        *byte = new;
+    }
+}
+
 fn of_tenant<T: Clone>(id: &TenantId, items: &[(TenantId, T)]) -> Vec<T> {
     items.iter().filter(|(tenant, _)| tenant == id).map(|(_, item)| item.clone()).collect()
 }
 
-fn revocations(plan: &Plan, tenant: &TenantId, keys: &RegionKeys) -> Vec<Revocation> {
-    plan.revocations.iter().filter(|r| r.tenant == *tenant).filter_map(|r| revocation(r, keys)).collect()
+fn revocations(plan: &Plan, tenant: &TenantId, keys: &Issuers) -> Vec<Revocation> {
+    plan.revocations.iter().filter(|r| r.tenant == *tenant).flat_map(|r| revocations_for(r, keys)).collect()
 }
 
-/// Returns a revocation of the plan as the bundle has it.
-pub(crate) fn revocation(planned: &RevocationPlan, keys: &RegionKeys) -> Option<Revocation> {
+/// Returns a revocation of the plan as the bundle has it. A serial number counts for the region's CA, and for each own CA of the tenant.
+pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<Revocation> {
     let region = &planned.region;
-    Some(match &planned.what {
-        Revoked::Serial(serial) => Revocation::Serial { issuer: *keys.get(region)?, serial: serial.clone() },
-        Revoked::IssuedBefore { agent, before } => {
-            Revocation::IssuedBefore { region: region.clone(), agent: agent.clone(), before: *before }
+    match &planned.what {
+        Revoked::Serial(serial) => {
+            let issuers = keys.regions.get(region).copied().into_iter().chain(keys.own.keys(&planned.tenant));
+            issuers.map(|issuer| Revocation::Serial { issuer, serial: serial.clone() }).collect()
         }
-    })
+        Revoked::IssuedBefore { agent, before } => {
+            vec![Revocation::IssuedBefore { region: region.clone(), agent: agent.clone(), before: *before }]
+        }
+    }
 }
 
 /// Returns the tenants with sections that a broker needs: tenants on its edges, tenants with agents from its region,

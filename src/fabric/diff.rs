@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Head, Revocation, Section};
+use glocal_core::access::bundle::{Bundle, Head, KNOWN_EXTENSIONS, Revocation, Section};
 use glocal_core::access::identity::KeyId;
 
-use crate::inspect::{date, hex};
+use crate::inspect::{Certificate, date, hex};
+use crate::own_ca;
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed
 /// items. The contents of sections are compared if both bundles have them.
@@ -48,7 +49,11 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     }
     for (tenant, section) in &next {
         match held.get(tenant) {
-            None => lines.push(format!("+ tenant {tenant}: edges {}", join(section.edges.iter()))),
+            None => {
+                lines.push(format!("+ tenant {tenant}: edges {}", join(section.edges.iter())));
+                let empty = Section::new(section.tenant.clone(), section.nonce);
+                extensions(&mut lines, &format!("tenant {tenant}"), &empty, section);
+            }
             Some(earlier) => sections(&mut lines, earlier, section),
         }
     }
@@ -74,6 +79,7 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         section.issuers.iter().map(|i| (short(&i.key), format!("in {}", join(i.regions.iter())))).collect()
     };
     map(lines, &format!("{tenant}: issuer"), &issuers(before), &issuers(after));
+    extensions(lines, &tenant, before, after);
     let grants = |section: &Section| -> BTreeMap<String, String> {
         section.grants.iter().map(|grant| (grant.name.to_string(), grant.to_string())).collect()
     };
@@ -85,6 +91,22 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
         revocations(lines, &format!("{tenant}: revocation"), &before.revocations, &after.revocations);
     }
+}
+
+fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {
+    let cas = |section: &Section| -> Vec<String> {
+        let text = |ca: Certificate| {
+            format!("{}: {}, certificate {}", short(&ca.key_id), own_ca::describe(&ca), ca.fingerprint.uid())
+        };
+        own_ca::certificates(section).into_iter().map(text).collect()
+    };
+    set(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
+    let unknown = |section: &Section| -> BTreeMap<String, String> {
+        let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
+        let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));
+        unknown.map(|extension| (extension.kind.to_string(), digest(&extension.bytes))).collect()
+    };
+    map(lines, &format!("{tenant}: extension"), &unknown(before), &unknown(after));
 }
 
 /// Returns the certificates that a revocation covers, in words.

@@ -7,6 +7,7 @@
 pub mod apply;
 pub mod authorities;
 pub mod bundle;
+pub mod crl;
 pub mod diff;
 pub mod explain;
 pub mod files;
@@ -15,6 +16,7 @@ mod homes;
 pub mod inspect;
 pub mod issue;
 pub mod node_config;
+pub mod own_ca;
 pub mod pki;
 pub mod plan;
 pub mod sign;

@@ -13,6 +13,7 @@ use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 use glocal_settings::{ConfigErrors, Problem};
 
+mod ca;
 mod controller;
 mod names;
 mod omitted;
@@ -22,6 +23,7 @@ mod reach;
 mod read;
 mod topology;
 
+pub use ca::CaPlan;
 pub use names::{BadName, label_name, node_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
@@ -163,8 +165,10 @@ pub struct TenantPlan {
     pub name: Option<String>,
     /// Weight of its share of every edge.
     pub weight: u32,
-    /// Regions with CAs that may issue its agents.
+    /// Regions in which it may have agents.
     pub regions: Vec<Label>,
+    /// CAs that may issue its agents. Empty without the key `ca`, which means the CAs of its regions.
+    pub ca: Vec<CaPlan>,
     /// True if only the agent itself may subscribe to its reply subjects.
     pub owner_only_replies: bool,
     /// Agents that may change the tenant's own part of the bundle, `<region>/<agent>`.
@@ -235,7 +239,7 @@ pub enum Revoked {
 }
 
 impl Plan {
-    /// Parses and checks a plan. Error messages contain `file` as its name.
+    /// Parses and checks a plan. Error messages contain `file` as its name, and paths in the plan are relative to it.
     ///
     /// # Errors
     /// [`ConfigErrors`] with all mistakes, each with its line and key.

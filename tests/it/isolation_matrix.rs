@@ -13,7 +13,7 @@ use crate::support::node::Mode;
 
 mod actor;
 mod cells;
-mod entry;
+pub(crate) mod entry;
 mod oracle;
 mod stage;
 

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Section};
+use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, KNOWN_EXTENSIONS, Section};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, short};
-use glocal_fabric::inspect::date;
-use glocal_fabric::{bundle, issue};
+use glocal_fabric::inspect::{Certificate, date};
+use glocal_fabric::{bundle, issue, own_ca};
 use serde_json::{Value, json};
 
 use super::bundle_file;
@@ -104,6 +104,12 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
+    for ca in own_ca::certificates(section) {
+        lines.push(format!("    own CA  {}: {}", short(&ca.key_id), own_ca::describe(&ca)));
+    }
+    for extension in section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
+        lines.push(format!("    unknown extension {} of {} bytes", extension.kind, extension.bytes.len()));
+    }
     if !section.administrators.agents.is_empty() {
         lines.push(format!("    changed by {}", join(section.administrators.agents.iter())));
     }
@@ -193,15 +199,26 @@ pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
     rules.iter().map(rule).collect()
 }
 
+fn ca_document(ca: &Certificate) -> Value {
+    json!({
+        "key": ca.key_id.to_string(), "subject": own_ca::subject(ca), "fingerprint": ca.fingerprint.to_string(),
+        "not_before": date(ca.not_before), "not_after": date(ca.not_after),
+    })
+}
+
 fn section_document(section: &Section) -> Value {
     let issuers: Vec<Value> =
         section.issuers.iter().map(|i| json!({"key": i.key.to_string(), "regions": texts(&i.regions)})).collect();
+    let extensions: Vec<Value> =
+        section.extensions.iter().map(|e| json!({"type": e.kind, "critical": e.critical})).collect();
     let limits = &section.limits;
     json!({
         "tenant": section.tenant.as_str(),
         "weight": section.weight,
         "edges": texts(&section.edges),
         "issuers": issuers,
+        "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
+        "extensions": extensions,
         "grants": grants_document(&section.grants),
         "rules": rules_document(&section.rules),
         "administrators": texts(&section.administrators.agents),

@@ -10,7 +10,7 @@ use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_fabric::inspect::hex;
 use glocal_fabric::issue::read_certificates;
-use glocal_fabric::pki;
+use glocal_fabric::own_ca;
 use serde_json::{Value, json};
 
 use super::{Broker, DEADLINE, list, text, troubles};
@@ -23,10 +23,9 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
     let name = escape(file.as_os_str().as_encoded_bytes());
     let der = chain.first().with_context(|| format!("{name}: holds no certificate"))?;
     let leaf = leaf_name(der).map_err(|deny| anyhow::anyhow!("{name}: {}", deny.text("")))?;
-    let issuer = chain.iter().find(|ca| pki::is_signed_by(der, ca)).and_then(|ca| pki::key_id(ca).ok());
-    let issuer = issuer
+    let issuer = own_ca::issuer_in(&chain, der)
         .with_context(|| format!("{name}: lacks the certificate of its CA"))
-        .hint("append regions/<region>/ca.pem of the fabric directory to the file")?;
+        .hint("append regions/<region>/ca.pem of the fabric directory, or the tenant's own CA, to the file")?;
     let status = broker.answer("status", DEADLINE)?;
     let bundle = status.get("bundle").filter(|bundle| bundle.get("revocations").is_some());
     let bundle = bundle

@@ -1,5 +1,6 @@
 //! Compares existing files with the plan and makes the missing ones in memory.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
@@ -15,14 +16,16 @@ use rustls_pki_types::CertificateDer;
 use self::leaves::{Leaves, is_ageing};
 use self::signing::Known;
 use super::{Action, Applied, ApplyError, Item, Options, Write};
-use crate::bundle::{self, EPOCH, RegionKeys};
+use crate::bundle::{self, EPOCH, Issuers};
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::inspect::{date, inspect};
+use crate::own_ca::OwnCas;
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
 use crate::{former_defaults, issue, node_config};
 
 mod defaults;
+mod extensions;
 mod leaves;
 mod lifted;
 mod revoked;
@@ -142,8 +145,7 @@ impl Work<'_> {
     fn files(&mut self, authorities: &Authorities, known: &Known) -> Result<Option<Applied>, ApplyError> {
         let plan = self.plan;
         let Authorities { root, regions } = authorities;
-        let keys = regions.iter().map(|(region, authority)| Ok((region.clone(), pki::key_id(&authority.der)?)));
-        let keys = keys.collect::<Result<RegionKeys, PkiError>>()?;
+        let keys = self.issuers(authorities)?;
         let Some(envelope) = self.bundle(root, &keys, known)? else { return Ok(None) };
         let bundle = bundle::verify(&envelope, &root.roots()?, self.now);
         let bundle = bundle.map_err(FileError::at(&self.out.join("bundle/bundle.glocal")))?;
@@ -158,6 +160,7 @@ impl Work<'_> {
         let revocations = self.new_revocations(known.last(), &keys);
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
+        self.warn_of_extensions(known, &current.bundle);
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
         Ok(Some(Applied {
@@ -173,6 +176,16 @@ impl Work<'_> {
             resigner: plan.resigner.clone(),
             homes: homes.collect(),
         }))
+    }
+
+    /// Returns the keys of the region CAs, and reads the own CAs of tenants.
+    fn issuers(&self, Authorities { root, regions }: &Authorities) -> Result<Issuers, ApplyError> {
+        let keys = regions.iter().map(|(region, authority)| Ok((region.clone(), pki::key_id(&authority.der)?)));
+        let regions = keys.collect::<Result<BTreeMap<_, _>, PkiError>>()?;
+        let mut of_fabric = vec![pki::key_id(&root.der)?];
+        of_fabric.extend(regions.values());
+        let own = OwnCas::read(self.plan, &of_fabric).map_err(ApplyError::Conflicts)?;
+        Ok(Issuers { regions, own })
     }
 
     /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.

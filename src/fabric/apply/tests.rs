@@ -19,6 +19,7 @@ mod administrators;
 mod certificates;
 mod defaults;
 mod homes;
+mod own_ca;
 mod versions;
 
 const PLAN: &str = include_str!("tests/two-region.toml");

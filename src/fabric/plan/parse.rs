@@ -18,6 +18,7 @@ use glocal_core::quota::rate::RateLimits;
 use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
 
+use super::ca::{check_own_cas, read_ca};
 use super::controller::{check_controller, check_tenant_names};
 use super::names::{label_name, namespace_name, node_name, tenant_name};
 use super::omitted::{Omitted, QUOTA_WITHOUT_HOME, Quotas};
@@ -118,6 +119,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     check_controller(root, &plan);
     check_tenant_names(root, &plan);
     check_homes(&mut plan, &homes);
+    check_own_cas(root, &plan);
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);
     plan.warnings = std::mem::take(&mut root.at.remarks().warnings);
@@ -287,6 +289,7 @@ fn read_tenants<'a>(
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
+            ca: read_ca(table),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),
             sessions_max: table.number("sessions_max", 0..=u32::MAX).unwrap_or(0),
             limits: read_limits(table),
@@ -355,6 +358,11 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
         let name = name?;
         let place = place?;
         let owner = owner?;
+        if !owner.has_region_cas() {
+            let text =
+                "only its own CAs issue the agents of this tenant; add \"regions\" to its ca, or remove this agent";
+            table.at_key("tenant").report(text);
+        }
         if !seen.insert((owner.id.clone(), place.clone(), name.value.clone())) {
             let text = format!("agent '{}' of tenant '{}' in region '{place}' is declared twice", name.value, owner.id);
             name.report(text);

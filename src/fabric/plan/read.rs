@@ -121,6 +121,11 @@ impl<'a> Reader<'a> {
         Self { at, entries, known: RefCell::default() }
     }
 
+    /// Returns the directory of the file.
+    pub(super) fn directory(&self) -> &'a Path {
+        self.at.problems.file.parent().unwrap_or(Path::new(""))
+    }
+
     /// Returns an unchecked value, or `None` if the key is missing.
     pub(super) fn value(&self, key: &'static str) -> Option<At<'a, &'a RawValue>> {
         self.known.borrow_mut().insert(key);

@@ -20,7 +20,7 @@ const LIMITS: ClientLimits = ClientLimits { line_bytes_max: 1 << 16, payload_byt
 
 /// Protocol of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     Tls,
     Quic,
     Nats,
@@ -28,17 +28,17 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
-    pub(super) const ALL: [Self; 4] = [Self::Tls, Self::Quic, Self::Nats, Self::WebSocket];
+    pub(crate) const ALL: [Self; 4] = [Self::Tls, Self::Quic, Self::Nats, Self::WebSocket];
 }
 
 /// Session of one client. Subscriptions have numbers of the caller.
-pub(super) enum Entry {
+pub(crate) enum Entry {
     Native { client: Client, subscriptions: BTreeMap<u32, Subscription> },
     Nats(Nats),
 }
 
 impl Entry {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         fabric: &Fabric,
         node: &Listening,
         protocol: Protocol,
@@ -105,7 +105,7 @@ impl Entry {
         }
     }
 
-    pub(super) async fn publish(&mut self, class: Class, name: &str, reply: &str, payload: &str) {
+    pub(crate) async fn publish(&mut self, class: Class, name: &str, reply: &str, payload: &str) {
         match self {
             Self::Native { client, .. } => {
                 let reply = Some(reply.to_owned()).filter(|reply| !reply.is_empty());
@@ -138,7 +138,7 @@ pub(super) fn texts(message: &glocal_client::Message) -> (String, String) {
 }
 
 /// Session of a NATS client, over TCP or WebSocket.
-pub(super) struct Nats {
+pub(crate) struct Nats {
     stream: Box<dyn Stream>,
     is_web: bool,
     /// Received bytes of WebSocket frames.

@@ -322,7 +322,7 @@ pub(crate) struct Credential {
 }
 
 impl Credential {
-    fn read(certificate: &Path, key: &Path) -> Self {
+    pub(crate) fn read(certificate: &Path, key: &Path) -> Self {
         let pem = std::fs::read_to_string(certificate).unwrap();
         let key_pem = std::fs::read_to_string(key).unwrap();
         Self {

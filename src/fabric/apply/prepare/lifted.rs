@@ -9,12 +9,12 @@ use glocal_core::access::bundle::{Bundle, Section};
 
 use super::Work;
 use super::signing::Known;
-use crate::bundle::{RegionKeys, revocation};
+use crate::bundle::{Issuers, revocations_for};
 use crate::diff::{revocation_text, some};
 
 impl Work<'_> {
     /// Names the revocations that end with the `next` bundle, and those that stay although the plan lacks them.
-    pub(super) fn report_lifted(&mut self, known: &Known, next: &Bundle, keys: &RegionKeys) {
+    pub(super) fn report_lifted(&mut self, known: &Known, next: &Bundle, keys: &Issuers) {
         let of_nodes = known.bundles().flat_map(|earlier| &earlier.head().revocations);
         let lifted = of_nodes.filter(|one| !next.head().revocations.contains(one));
         let lifted: BTreeSet<_> = lifted.map(revocation_text).collect();
@@ -31,9 +31,9 @@ impl Work<'_> {
         }
     }
 
-    fn note_unplanned(&mut self, section: &Section, keys: &RegionKeys) {
+    fn note_unplanned(&mut self, section: &Section, keys: &Issuers) {
         let planned = self.plan.revocations.iter().filter(|planned| planned.tenant == section.tenant);
-        let planned: Vec<_> = planned.filter_map(|planned| revocation(planned, keys)).collect();
+        let planned: Vec<_> = planned.flat_map(|planned| revocations_for(planned, keys)).collect();
         let kept = some(section.revocations.iter().filter(|one| !planned.contains(one)).map(revocation_text));
         if !kept.is_empty() {
             self.notes

@@ -13,7 +13,7 @@ use glocal_settings::suggest;
 use super::Work;
 use super::leaves::Leaf;
 use crate::apply::{Hit, NewRevocation};
-use crate::bundle::{RegionKeys, revocation};
+use crate::bundle::{Issuers, revocations_for};
 use crate::inspect::{date, hex};
 use crate::plan::{RevocationPlan, Revoked};
 
@@ -24,17 +24,18 @@ const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the 
 
 impl Work<'_> {
     /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was meant.
-    pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &RegionKeys) -> Vec<NewRevocation> {
+    pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &Issuers) -> Vec<NewRevocation> {
         let mut found = Vec::new();
         for (index, planned) in self.plan.revocations.iter().enumerate() {
-            let Some(signed) = revocation(planned, keys) else { continue };
+            let signed = revocations_for(planned, keys);
             let is_of_nodes = planned.tenant == self.plan.operator;
-            if last.is_some_and(|last| contains(last, &planned.tenant, is_of_nodes, &signed)) {
+            if last.is_some_and(|last| signed.iter().all(|one| contains(last, &planned.tenant, is_of_nodes, one))) {
                 continue;
             }
             let is_meant =
                 |leaf: &&Leaf| leaf.name.tenant == planned.tenant || (is_of_nodes && leaf.name.node.is_some());
-            let hits = self.leaves.all.iter().filter(is_meant).filter(|leaf| signed.covers(&leaf.name, leaf.issuer));
+            let is_covered = |leaf: &&Leaf| signed.iter().any(|one| one.covers(&leaf.name, leaf.issuer));
+            let hits = self.leaves.all.iter().filter(is_meant).filter(is_covered);
             let is_resigner = |leaf: &Leaf| leaf.name.node.is_some() && leaf.name.node == self.plan.resigner;
             let hits_resigner = hits.clone().any(is_resigner);
             let hits: Vec<_> = hits.map(hit).collect();

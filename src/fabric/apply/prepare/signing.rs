@@ -12,7 +12,7 @@ use glocal_wire::bundle::{Envelope, decode_head};
 use super::super::{Above, ApplyError};
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
 use crate::bundle::{
-    self, BundleFileError, Changed, Contents, EPOCH, RegionKeys, Revocations, administered, may_lack_changes,
+    self, BundleFileError, Changed, Contents, EPOCH, Issuers, Revocations, administered, may_lack_changes,
 };
 use crate::files::{self, FileError, PUBLIC, SECRET};
 use crate::homes::Homes;
@@ -120,7 +120,7 @@ impl Work<'_> {
     pub(super) fn bundle(
         &mut self,
         root: &Authority,
-        keys: &RegionKeys,
+        keys: &Issuers,
         known: &Known,
     ) -> Result<Option<Envelope>, ApplyError> {
         let mut homes = known.homes.clone();
@@ -139,7 +139,7 @@ impl Work<'_> {
     fn signed(
         &mut self,
         root: &Authority,
-        keys: &RegionKeys,
+        keys: &Issuers,
         known: &Known,
         homes: &Homes,
     ) -> Result<Option<Envelope>, ApplyError> {

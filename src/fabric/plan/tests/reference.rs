@@ -54,7 +54,10 @@ const TABLES: &[(&str, &str, &[Key])] = &[
     ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[
         ["id", "name", REQUIRED, "`O=` in the certificates of its agents. `tn-shared`, without `regions`, stands for shared names."],
         ["name", "text", "none", "Real name of a tenant with an [opaque id](JOIN.md#hide-the-name-of-a-tenant). Only the controller knows it."],
-        ["regions", "list of regions", REQUIRED, "Regions whose CAs may issue its agents."],
+        ["regions", "list of regions", REQUIRED, "Regions of its agents. Their CAs issue the agents, unless `ca` says otherwise."],
+        ["ca", "list of files, and `\"regions\"`", "the region CAs",
+         "Certificates of its [own CAs](SECURITY.md#a-tenants-own-ca) in PEM or DER, relative to the plan's file. They replace the \
+          region CAs, unless the list has `\"regions\"`. Every apply reads the files. Not for superusers or the operator."],
         ["administrators", "list of `<region>/<agent>`", "`[]`",
          "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
@@ -110,7 +113,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
     ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`. An apply lists the certificates that a new\nrevocation hits.", &[
         ["tenant", "tenant", REQUIRED, "Tenant of the agents, or the `operator` for brokers."],
         ["region", "region", REQUIRED, "Region of the issuing CA."],
-        ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it."],
+        ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it. It also counts for each own CA of the tenant."],
         ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none", "Revokes the certificates that were issued before."],
         ["agent", "name", "all", "Restricts `before` to one agent."],
     ]),

@@ -144,6 +144,7 @@ fn agents_end_with_their_ca_unless_it_is_renewed() {
     let trust = judges(&fabric, &[&short]).trust;
     let chain = issue(&agent("acme", "region-a", "x"), &short).chain;
     let principal = trust.identify_client(&chain, unix_now()).unwrap();
+    assert_eq!(trust.retain_client(&chain, UnixTime(unix_now().0 - 1_000)), Err(Deny::CertNotYetValid));
     let later = UnixTime(unix_now().0 + 2_000);
     assert_eq!(trust.retain_client(&chain, later), Err(Deny::CertExpired));
     let renewed = next(&fabric, &trust, |section| set_cas(section, &[&long]));

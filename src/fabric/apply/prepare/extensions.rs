@@ -1,0 +1,69 @@
+//! Warnings about the extensions of sections: brokers that cannot read them, and own CAs that end.
+
+use glocal_core::access::bundle::{Bundle, Section};
+
+use super::Work;
+use super::leaves::is_ageing;
+use super::signing::Known;
+use crate::diff::some;
+use crate::inspect::date;
+use crate::own_ca;
+use crate::pki::BACKDATE_SECONDS;
+
+impl Work<'_> {
+    /// Warns of the effects of the `next` bundle's extensions.
+    pub(super) fn warn_of_extensions(&mut self, known: &Known, next: &Bundle) {
+        // A new fabric has no brokers yet.
+        if let Some(last) = known.last() {
+            self.warn_of_types(last, next);
+        }
+        for section in next.sections() {
+            self.warn_of_dates(section);
+        }
+    }
+
+    fn warn_of_types(&mut self, last: &Bundle, next: &Bundle) {
+        let mut extended = Vec::new();
+        let mut interrupted = Vec::new();
+        for section in next.sections() {
+            let types = section.critical_types();
+            let before = last.section(section.tenant.as_str()).map(Section::critical_types);
+            if types.iter().any(|kind| !before.as_ref().is_some_and(|before| before.contains(kind))) {
+                extended.push(&section.tenant);
+            }
+            if before.is_some_and(|before| before != types) {
+                interrupted.push(&section.tenant);
+            }
+        }
+        if !extended.is_empty() {
+            self.warnings.push(format!(
+                "brokers of older releases refuse the new section of {}, and every bundle file that contains it; \
+                 upgrade the brokers of this tenant first",
+                some(extended.into_iter())
+            ));
+        }
+        if !interrupted.is_empty() {
+            self.warnings.push(format!(
+                "the old section of {} ends as soon as a broker learns of this bundle. Until the new one arrives there, the \
+                 broker closes and refuses the tenant's sessions",
+                some(interrupted.into_iter())
+            ));
+        }
+    }
+
+    /// An expired CA is no conflict, because one tenant must not keep the operator from changing the fabric.
+    fn warn_of_dates(&mut self, section: &Section) {
+        let cas = own_ca::certificates(section);
+        for ca in &cas {
+            let is_renewed = cas.iter().any(|other| other.key_id == ca.key_id && other.not_after > ca.not_after);
+            let state = if ca.not_before.0 > self.now.0.saturating_add(BACKDATE_SECONDS) {
+                format!("is not valid before {}; brokers refuse its agents until then", date(ca.not_before))
+            } else if !is_renewed && is_ageing(ca.not_before, ca.not_after, self.now) {
+                format!("ends at {}, and its agents with it; ask for a new certificate of the CA", date(ca.not_after))
+            } else {
+                continue;
+            };
+            self.warnings.push(format!("own CA '{}' of tenant '{}' {state}", own_ca::subject(ca), section.tenant));
+        }
+    }
+}
