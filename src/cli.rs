@@ -15,25 +15,32 @@ mod check;
 mod completions;
 mod connect;
 mod context;
+mod control;
 mod demo;
 mod edges;
 mod fabric;
 mod failure;
+mod init;
 mod input;
+mod join;
 mod lines;
 mod message;
 mod output;
 mod pki;
 mod publish;
 mod reload;
+mod renew;
 mod reply;
 mod request;
+mod revoke;
 mod routes;
 mod run;
+mod site;
 mod status;
 mod stream;
 mod subscribe;
 mod tenant;
+mod token;
 mod units;
 mod whoami;
 
@@ -51,10 +58,9 @@ const STYLES: Styles = Styles::styled()
 const EXAMPLES: &str = "\
 Try it:
   glocal demo                              run a small mesh, with attacks that it refuses
-  glocal context add dev --server localhost:32010 --root root.pem \\
-         --cert agent.pem --key agent.key --use
-  glocal sub 'orders.>'                    in one terminal
-  glocal pub orders.new 'hello'            in another
+  glocal init                              make a fabric, and run its first broker
+  glocal sub 'orders.>'                    in a second terminal
+  glocal pub orders.new 'hello'            in a third
 
 Exit codes: 0 ok, 1 refused or failed, 2 wrong usage.";
 
@@ -73,11 +79,21 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Makes a fabric with its first broker, and starts it.
+    Init(init::Args),
+    /// Makes, lists and deletes the tokens with which brokers and agents join.
+    Token(token::Args),
+    /// Makes this machine a broker or an agent of a fabric, with a token.
+    Join(join::Args),
+    /// Renews the certificates of your contexts.
+    Renew(renew::Args),
+    /// Revokes the certificates of an agent or a broker.
+    Revoke(revoke::Args),
     /// Runs a broker from its configuration.
     Run(run::Args),
     /// Checks a broker's configuration without opening ports.
     Check(check::Args),
-    /// Makes certificates, the signed bundle and configurations from a plan.
+    /// Changes tenants, brokers and edges, by command or from a plan.
     Fabric(fabric::Args),
     /// Issues, shows and verifies single certificates.
     Pki(pki::Args),
@@ -145,6 +161,11 @@ pub(crate) fn main() -> ExitCode {
 
 fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
     match command {
+        Command::Init(args) => init::run(args),
+        Command::Token(args) => token::run(args),
+        Command::Join(args) => join::run(args),
+        Command::Renew(args) => renew::run(args),
+        Command::Revoke(args) => revoke::run(args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(args),
         Command::Fabric(args) => fabric::run(args),
@@ -209,7 +230,7 @@ mod tests {
     fn own_commands_have_examples_in_their_help() {
         let mut command = Cli::command();
         for name in
-            ["pub", "sub", "request", "reply", "tenant", "whoami", "context", "reload", "bench", "completions", "man"]
+            ["init", "token", "join", "renew", "revoke", "pub", "sub", "request", "reply", "tenant", "whoami", "context", "reload", "bench", "completions", "man"]
         {
             let help = command.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             assert!(help.contains("Examples:"), "{name}: {help}");

@@ -41,6 +41,11 @@ pub(crate) struct ConnectArgs {
 }
 
 impl ConnectArgs {
+    /// Returns true if a flag or the environment names an agent, so that it is not only the current context.
+    pub(crate) const fn names_agent(&self) -> bool {
+        self.context.is_some() || self.cert.is_some()
+    }
+
     /// Combines flags, environment and context.
     pub(crate) fn options(&self) -> anyhow::Result<ConnectOptions> {
         if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::access::pem::looks_like_key) {
@@ -71,7 +76,7 @@ impl ConnectArgs {
         if self.server.is_empty() && base.as_ref().is_none_or(|base| base.addresses.is_empty()) {
             return Err(usage(
                 "no broker address is given",
-                "pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
+                "run 'glocal init' or 'glocal join TOKEN'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
             ));
         }
         let mut options = match (base, &self.root) {
@@ -126,8 +131,15 @@ pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectO
 
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
+    super::renew::before_use(&options).await;
     let error = match Client::connect(options.clone()).await {
-        Ok(client) => return Ok(client),
+        Ok(client) => {
+            if options.reconnect.enabled {
+                // A command can outlast its certificate. The task ends with the command's runtime.
+                tokio::spawn(glocal_enroll::keep_renewed(options));
+            }
+            return Ok(client);
+        }
         Err(error) => error,
     };
     match advice_on_hosts(&options, &error).await.or_else(|| advice(&error).map(str::to_owned)) {
@@ -178,7 +190,7 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
          to a broker"
         }
         ConnectError::RefusedCertificate { reason, .. } if reason.contains("revoked") => {
-            "ask the operator for a new certificate; 'glocal pki verify --explain --bundle FILE' shows the revocation if \
+            "ask the operator for a new token or certificate; 'glocal pki verify --explain --bundle FILE' shows the revocation if \
              FILE is the broker's bundle"
         }
         ConnectError::RefusedCertificate { .. } => "'glocal pki verify --explain' shows why a certificate is refused",

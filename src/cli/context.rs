@@ -152,7 +152,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn add(store: &Store, args: AddArgs) -> anyhow::Result<ExitCode> {
     store.refuse_newer(&args.name)?;
-    if store.path(&args.name).exists() && !args.force {
+    if store.exists(&args.name) && !args.force {
         return Err(usage(
             format!("context '{}' exists", args.name),
             "pass --force to replace it, or choose another name",
@@ -293,6 +293,10 @@ impl Store {
         self.dir.join("contexts").join(format!("{name}.toml"))
     }
 
+    pub(crate) fn exists(&self, name: &str) -> bool {
+        self.path(name).exists()
+    }
+
     fn current_path(&self) -> PathBuf {
         self.dir.join("current-context")
     }
@@ -336,7 +340,7 @@ impl Store {
         write_private(&self.path(name), &format!("# A connection saved by 'glocal context add'.\n{text}"))
     }
 
-    fn set_current(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn set_current(&self, name: &str) -> anyhow::Result<()> {
         write_private(&self.current_path(), &format!("{name}\n"))
     }
 
@@ -366,7 +370,7 @@ impl Store {
     }
 
     /// Returns the names of all contexts, sorted.
-    fn names(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn names(&self) -> anyhow::Result<Vec<String>> {
         let dir = self.dir.join("contexts");
         let entries = match std::fs::read_dir(&dir) {
             Ok(entries) => entries,

@@ -1,4 +1,4 @@
-//! `glocal fabric`: makes certificates, the signed bundle and configurations from a readable plan.
+//! `glocal fabric`: changes a running fabric, or makes certificates, the signed bundle and configurations from a readable plan.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,10 +16,17 @@ use self::show::{show, texts};
 use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
 
+mod adopt;
+mod running;
 mod show;
 
 const EXAMPLES: &str = "\
-Examples:
+Examples, on the machine where 'glocal init' has run:
+  glocal fabric add tenant beta --regions hq,plant
+  glocal fabric add edge plant/b1 lab/b2 --tenants beta
+  glocal fabric remove broker lab/b2
+
+Examples with a plan, and files that you copy:
   glocal fabric plan mesh-configs/single.fabric.toml
   glocal fabric apply mesh-configs/single.fabric.toml --out certs/single
   glocal fabric show certs/single
@@ -38,6 +45,20 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Adds a tenant, a broker or an edge to the running fabric.
+    #[command(subcommand)]
+    Add(running::Add),
+    /// Removes a tenant, a broker or an edge from the running fabric.
+    #[command(visible_alias = "rm")]
+    Remove(running::RemoveArgs),
+    /// Lists the tenants of the running fabric, with the real names of opaque ids.
+    #[command(after_help = "Examples:\n  glocal fabric tenants\n  glocal fabric tenants --json | jq .id")]
+    Tenants(running::Common),
+    /// Renews the certificates of the region CAs and of the bundle key for five years. Keys stay.
+    #[command(after_help = "Examples:\n  glocal fabric renew-ca --root-key /media/safe/root.key")]
+    RenewCa(running::Common),
+    /// Gives a fabric with copied files a controller, so that machines can join and renew.
+    Adopt(adopt::Args),
     /// Shows the files that a plan would make; writes nothing.
     #[command(after_help = "\
 Examples:
@@ -55,9 +76,10 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Makes certificates, the signed bundle and a directory for each broker and agent.
+    /// Applies a plan to the running fabric. With --out, writes a directory for each broker and agent instead.
     #[command(after_help = "\
 Examples:
+  glocal fabric apply                    after a change of the controller's plan.toml
   glocal fabric apply fabric.toml --out certs/demo
   glocal fabric apply fabric.toml --out certs/demo --renew
   glocal fabric apply fabric.toml --out certs/demo --json | jq .bundle
@@ -69,16 +91,18 @@ After version 1, versions are multiples of 1000000. The re-signer uses the numbe
 always above its renewals. If tenants have administrators, the re-signer adds their latest changes to the new bundle.
 With --above and its file ('state/bundle.glocal' in its directory), apply adds them itself.")]
     Apply {
-        /// File of the plan.
-        file: PathBuf,
+        /// File of the plan; the controller's own by default.
+        file: Option<PathBuf>,
         /// Output directory; created if missing.
-        #[arg(long, value_name = "DIR", value_parser = new_path)]
-        out: PathBuf,
+        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "root_key", "upgraded"])]
+        out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
-        /// Prints one JSON document instead of progress lines.
-        #[arg(long)]
-        json: bool,
+        /// Also removes tenants, brokers and edges of the running fabric that the plan lacks.
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        common: running::Common,
     },
     /// Renews the bundle's signature: the same contents with the next version and new dates.
     #[command(after_help = "\
@@ -181,7 +205,13 @@ fn version(text: &str) -> Result<u64, String> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Plan { file, out, options, json } => plan(&file, out.as_deref(), options.into(), json),
-        Command::Apply { file, out, options, json } => run_apply(&file, &out, options.into(), json),
+        Command::Apply { file: Some(file), out: Some(out), options, common, .. } => run_apply(&file, &out, options.into(), common.json),
+        Command::Apply { file, options, yes, common, .. } => running::apply(file.as_deref(), options.above, yes, &common),
+        Command::Add(add) => running::add(add),
+        Command::Remove(args) => running::remove(&args),
+        Command::Tenants(common) => running::tenants(&common),
+        Command::RenewCa(common) => running::renew_authorities(&common),
+        Command::Adopt(args) => adopt::run(&args),
         Command::Sign { directory, days, above, json } => sign(&directory, days, above, json),
         Command::Diff { before, after, json } => diff(&before, &after, json),
         Command::Show { path, root, json } => show(&path, root.as_deref(), json),
@@ -214,6 +244,7 @@ fn all_at_once(lines: &str, hint: &str) -> anyhow::Error {
 fn refused(error: &glocal_fabric::ApplyError) -> anyhow::Error {
     let hint = match error {
         glocal_fabric::ApplyError::Conflicts(_) => "nothing was written; existing files are never overwritten",
+        glocal_fabric::ApplyError::HasController => "leave --out away, on the controller's machine",
         glocal_fabric::ApplyError::Busy(_) => "wait until it has finished",
         _ => "apply again to continue where it stopped",
     };

@@ -67,7 +67,8 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     switch_guards_off()?;
     descriptors::raise_limit();
     let threads = loaded.config.runtime_threads;
-    let prepared = glocal_node::prepare(loaded.config)?.with_overrides(define);
+    let Some(config) = caught_up(loaded.config, &define, &mut signals)? else { return Ok(ExitCode::SUCCESS) };
+    let prepared = glocal_node::prepare(config)?.with_overrides(define);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {
         runtime.worker_threads(threads);
@@ -78,6 +79,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let manager = manager.transpose().context("NOTIFY_SOCKET")?;
     runtime.block_on(async {
         let node = Node::start(prepared).await?;
+        glocal_controller::start(node.context())?;
         if let Some(manager) = manager.clone() {
             let context = node.context().clone();
             tokio::spawn(async move { manager.serve(&context, watchdog()).await });
@@ -115,6 +117,24 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     })?;
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the controller.
+fn caught_up(config: Config, define: &[(String, String)], signals: &mut Signals) -> anyhow::Result<Option<Config>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let has_changed = runtime.block_on(async {
+        tokio::select! {
+            // Without anything to wait for, no signal is taken from the running broker.
+            biased;
+            result = glocal_controller::catch_up(&config) => result.map(Some),
+            () = signals.leave() => Ok(None),
+        }
+    })?;
+    Ok(match has_changed {
+        Some(true) => Some(Config::load(&config.file, define, config::environment())?.config),
+        Some(false) => Some(config),
+        None => None,
+    })
 }
 
 /// Returns the time limit of the service manager's watchdog for this process, as in sd_watchdog_enabled(3).

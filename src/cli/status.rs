@@ -38,8 +38,8 @@ const STORE_ADVICE: &str = "next step: if streams.redb is from a later release, 
 /// Arguments that name a broker on this machine.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Broker {
-    /// State directory of the broker, `state_dir`.
-    #[arg(long, value_name = "DIR", required_unless_present = "socket", conflicts_with = "socket")]
+    /// State directory of the broker, `state_dir`; by default that of 'glocal init' or 'glocal join'.
+    #[arg(long, visible_alias = "dir", value_name = "DIR", conflicts_with = "socket")]
     state_dir: Option<PathBuf>,
 
     /// Path of the operators' socket.
@@ -50,7 +50,8 @@ pub(crate) struct Broker {
 impl Broker {
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
-        let socket = self.socket.or_else(|| Some(self.state_dir?.join(glocal_node::config::SOCKET)));
+        let default = || super::site::default_directory().filter(|directory| directory.is_dir());
+        let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_node::config::SOCKET)));
         socket.ok_or_else(|| usage("no broker given", "use --state-dir or --socket"))
     }
 
@@ -77,6 +78,11 @@ impl Broker {
 /// Requests the status of a broker on its operators' socket.
 pub(crate) fn ask(socket: &Path) -> std::io::Result<Value> {
     exchange(socket, "status", DEADLINE)
+}
+
+/// Makes a broker read its files again, and returns its report.
+pub(crate) fn reload(socket: &Path) -> std::io::Result<Value> {
+    exchange(socket, "reload", DEADLINE)
 }
 
 fn exchange(socket: &Path, request: &str, deadline: Duration) -> std::io::Result<Value> {

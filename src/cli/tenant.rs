@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{Client, Identity, Publish, RequestError};
-use glocal_core::access::bundle::{Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
+use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
+use glocal_core::access::bundle::{Revocation, Section, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::name::{Class, TenantId};
+use glocal_enroll::{Chain, Controller, EnrollError, api};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff;
 use glocal_fabric::inspect::hex;
@@ -31,6 +32,9 @@ Examples:
 The file has rules for your agents ([[rule]]), grants to other tenants ([[grant]]), revocations
 ([[revocation]]) and 'owner_only_replies', as in the plan of the fabric. You need the certificate
 of an agent that the plan lists under 'administrators' of its tenant.";
+
+/// Maximum time for each answer to a revocation.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `glocal tenant`.
 #[derive(Debug, clap::Args)]
@@ -89,30 +93,77 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Apply { file, common } => (common, Some(file), true),
     };
     block_on(async move {
-        let options = common.connect.options()?;
+        let desk = Desk::open(common.connect.options()?, common.timeout).await?;
+        let result = match file {
+            Some(file) => desk.change(&file, applies, common.json).await,
+            None => desk.show(common.json).await,
+        };
+        desk.close().await;
+        result
+    })
+}
+
+/// Adds a revocation to the administrator's own tenant. Returns the version of the bundle that has it.
+pub(super) fn revoke(options: &ConnectOptions, tenant: &TenantId, revocation: impl FnOnce() -> Revocation) -> anyhow::Result<u64> {
+    block_on(async {
+        let desk = Desk::open(options.clone(), REVOKE_TIMEOUT).await?;
+        anyhow::ensure!(desk.tenant == *tenant, "you can revoke only agents of '{}'", desk.tenant);
+        let TenantAnswer { digest: base, mut part, .. } = desk.ask(None).await?;
+        let revoked_at = now();
+        part.revocations.push(revocation());
+        let answer = desk.ask(Some(TenantChange { base, part })).await;
+        desk.close().await;
+        // A revocation covers the whole of its second, and would also hit the token that is made next.
+        while now().0 <= revoked_at.0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(answer?.version)
+    })
+}
+
+/// The way to the re-signer.
+enum Way {
+    /// Requests over any broker of the tenant.
+    Mesh(Client),
+    /// Calls to the controller, which the tenant's edges need not reach.
+    Port(Controller),
+}
+
+struct Desk {
+    way: Way,
+    tenant: TenantId,
+    identity: Identity,
+    timeout: Duration,
+}
+
+impl Desk {
+    async fn open(options: ConnectOptions, timeout: Duration) -> anyhow::Result<Self> {
         let Some(identity) = options.identity.clone() else {
             return Err(usage(
                 "requests are signed with a certificate's key",
                 "pass --cert and --key, or use a context",
             ));
         };
-        let desk = Desk { client: connect(options).await?, identity, timeout: common.timeout };
-        let result = match file {
-            Some(file) => desk.change(&file, applies, common.json).await,
-            None => desk.show(common.json).await,
-        };
-        desk.client.close().await;
-        result
-    })
-}
+        if let Ok(controller) = Controller::of(&options) {
+            super::renew::before_use(&options).await;
+            let tenant = Chain::of(&options)?.name().tenant.clone();
+            // A controller that is out of reach may still be at the end of an edge.
+            let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
+            if !matches!(probe, Err(EnrollError::Unreachable { .. })) {
+                return Ok(Self { way: Way::Port(Controller::of(&options)?), tenant, identity, timeout });
+            }
+        }
+        let client = connect(options).await?;
+        let tenant = TenantId::parse(&client.whoami().tenant)?;
+        Ok(Self { way: Way::Mesh(client), tenant, identity, timeout })
+    }
 
-struct Desk {
-    client: Client,
-    identity: Identity,
-    timeout: Duration,
-}
+    async fn close(self) {
+        if let Way::Mesh(client) = self.way {
+            client.close().await;
+        }
+    }
 
-impl Desk {
     async fn show(&self, json: bool) -> anyhow::Result<ExitCode> {
         let answer = self.ask(None).await?;
         let part = &answer.part;
@@ -133,8 +184,7 @@ impl Desk {
         let (base, part) = parse_part(&text, &name)?;
         let held = self.ask(None).await?;
         // Only the tenant's own part is compared.
-        let tenant = TenantId::parse(&self.client.whoami().tenant)?;
-        let before = Section::new(tenant, [0; 32]).with_part(held.part.clone(), 0);
+        let before = Section::new(self.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
         let mut lines = Vec::new();
         diff::sections(&mut lines, &before, &before.with_part(part.clone(), 0));
         if part.revocations.iter().any(|one| !held.part.revocations.contains(one)) {
@@ -159,14 +209,26 @@ impl Desk {
         Ok(if applies || lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Sends a signed request to the re-signer, over any broker.
+    /// Sends a signed request to the re-signer.
     async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
         let is_change = change.is_some();
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
-        let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
-        let reply = self.client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
-        decode_answer(reply.payload())?.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
+        let answer = match &self.way {
+            Way::Mesh(client) => {
+                let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
+                let reply = client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
+                decode_answer(reply.payload())?
+            }
+            Way::Port(controller) => {
+                let call = tokio::time::timeout(self.timeout, controller.post_bytes(api::TENANT, signed.encode()?));
+                match call.await {
+                    Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => return Err(advised(RequestError::Timeout, is_change)),
+                    Ok(answer) => decode_answer(&answer?)?,
+                }
+            }
+        };
+        answer.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
     }
 }
 

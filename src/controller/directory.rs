@@ -14,10 +14,12 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{Label, NodeId};
+use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, now};
 use glocal_fabric::bundle::{self, Revocations};
 use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
 use glocal_fabric::pki::Ca;
+use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
 
@@ -49,6 +51,12 @@ pub enum ChangeError {
     /// The plan was edited by hand.
     #[error("{} has changes that are not applied; run 'glocal fabric apply' first", .0.display())]
     NotApplied(PathBuf),
+    /// A broker would refuse a tenant's new section.
+    #[error(
+        "{0} would get a tenant with its own CA, but has not reported that its release knows these. Upgrade it; \
+         if it has copied files and is upgraded, pass --upgraded"
+    )]
+    OldBroker(NodeId),
     /// The new plan has another controller, or none.
     #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
     OtherController(NodeId),
@@ -79,6 +87,8 @@ pub struct Change {
     pub root_key: Option<Vec<u8>>,
     /// A bundle that is newer than the controller's.
     pub above: Option<Above>,
+    /// True if all brokers know the extensions of the new sections, whatever they have reported.
+    pub is_upgraded: bool,
 }
 
 /// Result of a change.
@@ -90,6 +100,8 @@ pub struct Changed {
     pub applied: Applied,
     /// Result for each file.
     pub events: Vec<Event>,
+    /// True if it revokes or removes anything. This covers the whole second of the change.
+    pub revokes: bool,
 }
 
 impl Directory {
@@ -217,7 +229,7 @@ impl Turn<'_> {
     /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, root_key, above } = change;
+        let Change { plan: new_text, mut revocations, root_key, above, is_upgraded } = change;
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let text = match &new_text {
             Some(text) => text.clone(),
@@ -230,8 +242,12 @@ impl Turn<'_> {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
         let mut removed = Removed::read(directory)?;
+        let mut revokes = !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
         if let Some(old) = &old {
-            removed.add(old, &plan, now());
+            revokes |= removed.add(old, &plan, now());
+            if !is_upgraded {
+                reports::check_extensions(directory, old, &plan)?;
+            }
         }
         revocations.add(&removed.revocations(&plan));
         let options = Options {
@@ -257,13 +273,29 @@ impl Turn<'_> {
         }
         let marker = directory.path(UNFINISHED);
         std::fs::remove_file(&marker).map_err(FileError::at(&marker))?;
-        Ok(Changed { plan, applied, events })
+        Ok(Changed { plan, applied, events, revokes })
     }
 
     /// Gives the controller the addresses that other brokers fetch.
     fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
         let Some(controller) = plan.controller() else { return Ok(()) };
         write_addresses(&self.directory.state, &addresses_of(plan, &controller.id)).map(drop)
+    }
+}
+
+/// Returns the settings for a broker's first configuration.
+#[must_use]
+pub fn settings_of(node: &NodePlan, operator: &str) -> NodeSettings {
+    NodeSettings {
+        role: node.role.as_str().to_owned(),
+        operator: operator.to_owned(),
+        listen: node.listen,
+        broker_port: node.broker_port,
+        quic_port: node.quic_port,
+        bridge_port: node.bridge_port,
+        nats_port: node.nats_port,
+        nats_ws_port: node.nats_ws_port,
+        ops_listen: node.ops_listen.clone(),
     }
 }
 

@@ -2,13 +2,19 @@
 //!
 //! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
 
+use glocal_core::access::bundle::Bundle;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::{BROKER_PORT_DEFAULT, NodeRole, TenantPlan, loopback};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
+pub use self::config::controller_config;
+pub use self::removals::removals;
 use crate::names::edge_name;
+
+mod config;
+mod removals;
 
 /// Port that NATS clients expect.
 pub const NATS_PORT_DEFAULT: u16 = 4222;
@@ -104,8 +110,14 @@ impl Draft {
         self.document.to_string()
     }
 
-    /// Makes the re-signer the controller.
-    pub fn make_controller(&mut self, node: &NodeId, enroll_port: u16) {
+    /// Makes a broker the controller. The homes of the last `bundle` are named, because they may have been defaults.
+    pub fn make_controller(&mut self, node: &NodeId, enroll_port: u16, bundle: &Bundle) {
+        for table in tables(&mut self.document, "tenant").filter(|table| !table.contains_key("home")) {
+            let section = table.get("id").and_then(Item::as_str).and_then(|id| bundle.section(id));
+            if let Some(terms) = section.and_then(|section| section.streams.as_ref()) {
+                table.insert("home", value(terms.home.to_string()));
+            }
+        }
         self.document.insert("resigner", value(node.to_string()));
         if let Some(table) = self.find("node", "name", &node.to_string()) {
             table.insert("enroll_port", value(i64::from(enroll_port)));

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use glocal_node::config::Config;
 use glocal_node::context::Context;
 
-pub use directory::Directory;
+pub use directory::{Directory, settings_of};
 
 /// Reason why a broker cannot start its part of enrolment.
 #[derive(Debug, thiserror::Error)]

@@ -40,13 +40,15 @@ impl Removed {
         directory.write(FILE, &self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0)).collect::<String>())
     }
 
-    /// Adds the tenants and brokers that the new plan lacks.
-    pub(super) fn add(&mut self, old: &Plan, new: &Plan, now: UnixTime) {
+    /// Adds the tenants and brokers that the new plan lacks. Returns true if there are any.
+    pub(super) fn add(&mut self, old: &Plan, new: &Plan, now: UnixTime) -> bool {
         let staying: std::collections::BTreeSet<_> = names(new).collect();
-        for name in names(old).filter(|name| !staying.contains(name)) {
+        let gone: Vec<_> = names(old).filter(|name| !staying.contains(name)).collect();
+        for name in &gone {
             // A certificate of this second must be covered, too.
-            self.0.insert(name, UnixTime(now.0 + 1));
+            self.0.insert(name.clone(), UnixTime(now.0 + 1));
         }
+        !gone.is_empty()
     }
 
     /// Returns the revocations for those that are in the plan again.

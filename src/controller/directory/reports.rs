@@ -2,13 +2,16 @@
 //!
 //! Commands read these files to learn which brokers have a change, and which extensions of sections they know.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::name::NodeId;
-use glocal_fabric::FileError;
+use glocal_core::access::bundle::OWN_CAS;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_fabric::bundle::tenants_of;
+use glocal_fabric::{FileError, Plan};
 use serde::{Deserialize, Serialize};
 
-use super::Directory;
+use super::{ChangeError, Directory};
 
 /// What a broker has said in its last call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,25 @@ pub(crate) fn note(directory: &Directory, node: &NodeId, report: &Report) -> Res
         return Ok(());
     }
     super::write(&path(directory, node), &serde_json::to_vec(report).unwrap_or_default())
+}
+
+/// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
+pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
+    for node in new.nodes.iter().filter(|node| node.enroll_port.is_none()) {
+        // Every release that can join knows this extension.
+        let knows = read(directory, &node.id).map_or(node.join, |report| report.extensions.contains(&OWN_CAS));
+        if !knows && !with_own_ca(new, &node.id).is_subset(&with_own_ca(old, &node.id)) {
+            return Err(ChangeError::OldBroker(node.id.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a broker's tenants that have their own CA.
+fn with_own_ca(plan: &Plan, node: &NodeId) -> BTreeSet<TenantId> {
+    let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
+    let all = plan.tenants.iter().filter(|tenant| !tenant.ca.is_empty()).map(|tenant| tenant.id.clone());
+    all.filter(|tenant| held.contains(tenant)).collect()
 }
 
 /// Deletes the report of a broker that will not call again, so that commands do not wait for it.

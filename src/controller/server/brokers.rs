@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::bundle::{Connection, Holding};
 use glocal_core::limits::FETCH_WAIT_SECONDS;
 use glocal_core::name::NodeId;
-use glocal_enroll::api::{Brokers, NodeFiles, NodeSettings};
+use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::inspect::hex;
@@ -22,7 +22,7 @@ use hyper::StatusCode;
 use tokio_util::sync::CancellationToken;
 
 use super::call::{Call, Response, json};
-use crate::directory::addresses_of;
+use crate::directory::{addresses_of, settings_of};
 use crate::directory::reports::{self, Report};
 use crate::issuer::Refusal;
 
@@ -113,17 +113,7 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Re
         bundle: BASE64_STANDARD.encode(bundle),
         addresses: addresses_of(plan, id),
         hosts: node.hosts.clone(),
-        settings: NodeSettings {
-            role: node.role.as_str().to_owned(),
-            operator: plan.operator.to_string(),
-            listen: node.listen,
-            broker_port: node.broker_port,
-            quic_port: node.quic_port,
-            bridge_port: node.bridge_port,
-            nats_port: node.nats_port,
-            nats_ws_port: node.nats_ws_port,
-            ops_listen: node.ops_listen.clone(),
-        },
+        settings: settings_of(node, plan.operator.as_str()),
     };
     files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));
     Ok(files)

@@ -1,0 +1,249 @@
+//! Changes of a running fabric on its controller's machine, and their way to the brokers.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use glocal_controller::Directory;
+use glocal_controller::directory::{Change, ChangeError, Changed, reports};
+use glocal_controller::edit::Draft;
+use glocal_controller::issuer::Issuer;
+use glocal_core::limits::PEM_BYTES_MAX;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_fabric::apply::now;
+use glocal_fabric::diff::{join, some};
+use glocal_fabric::{Action, Plan};
+use serde_json::{Value, json};
+
+use super::failure::with_hint;
+use super::output::{self, complain};
+use super::site::{Site, SiteArgs};
+use super::{status, usage};
+
+/// Longest wait for the brokers.
+const PATIENCE: Duration = Duration::from_secs(10);
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Flags of all commands that change a running fabric.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    pub(crate) site: SiteArgs,
+    /// Private key of the root, if you have taken it offline. Only a new region and 'fabric renew-ca' need it.
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    /// Gives a tenant its own CA, although a broker has not reported that it knows such sections.
+    #[arg(long)]
+    upgraded: bool,
+}
+
+/// The controller of this machine.
+pub(crate) struct Control {
+    pub(crate) site: Site,
+    pub(crate) directory: Directory,
+    root_key: Option<Vec<u8>>,
+    is_upgraded: bool,
+}
+
+/// The brokers that have a bundle.
+pub(crate) struct Spread {
+    version: u64,
+    confirmed: Vec<NodeId>,
+    /// Brokers that fetch their bundle, and have not fetched this one.
+    pending: Vec<NodeId>,
+    /// Brokers that have never fetched: they have not joined yet, or get their files by copy.
+    absent: Vec<NodeId>,
+    is_controller_running: bool,
+}
+
+impl ChangeArgs {
+    /// Returns the controller, or a usage error if this machine has none.
+    pub(crate) fn control(&self) -> anyhow::Result<Control> {
+        let control = self.control_at(self.site.site()?)?;
+        if control.directory.exists() {
+            return Ok(control);
+        }
+        Err(usage(
+            format!("there is no controller in '{}'", control.site.dir.display()),
+            "run this on the controller's machine, with sudo if it is a service, or with --dir. 'glocal init' makes a fabric",
+        ))
+    }
+
+    /// Returns the controller of a site, which need not exist yet.
+    pub(crate) fn control_at(&self, site: Site) -> anyhow::Result<Control> {
+        let read = |path: &PathBuf| {
+            let key = glocal_fabric::files::read_existing(path, PEM_BYTES_MAX);
+            key.with_context(|| format!("--root-key: cannot read '{}'", path.display()))
+        };
+        let root_key = self.root_key.as_ref().map(read).transpose()?;
+        Ok(Control { directory: site.directory(), site, root_key, is_upgraded: self.upgraded })
+    }
+}
+
+impl Control {
+    /// Returns a change that alters nothing yet.
+    pub(crate) fn change(&self) -> Change {
+        Change { root_key: self.root_key.clone(), is_upgraded: self.is_upgraded, ..Change::default() }
+    }
+
+    /// Edits the plan, and applies it.
+    pub(crate) fn edit(&self, edit: impl FnOnce(&mut Draft) -> anyhow::Result<()>) -> anyhow::Result<Changed> {
+        let turn = self.directory.turn()?;
+        let mut draft = turn.draft().map_err(advised)?;
+        edit(&mut draft)?;
+        turn.apply(Change { plan: Some(draft.text()), ..self.change() }).map_err(advised)
+    }
+
+    /// Runs a decision about tokens or certificates with the newest files.
+    pub(crate) fn decide<T>(&self, decision: impl FnOnce(Issuer<'_>) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let plan = self.directory.applied()?;
+        let bundle = self.directory.bundle()?;
+        decision(Issuer { directory: &self.directory, plan: &plan, bundle: &bundle, now: now() })
+    }
+
+    /// Makes the controller take a change, and waits for the brokers that follow it.
+    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Spread> {
+        let signed_at = now();
+        self.tell_remarks(changed);
+        let version = changed.applied.bundle_version;
+        let is_controller_running = self.site.is_running();
+        if is_controller_running {
+            self.await_controller(version)?;
+        }
+        let deadline = Instant::now() + PATIENCE;
+        let mut spread = self.survey(&changed.plan, version, is_controller_running);
+        while is_controller_running && !spread.pending.is_empty() && Instant::now() < deadline {
+            std::thread::sleep(LOOK);
+            spread = self.survey(&changed.plan, version, true);
+        }
+        // A revocation covers the whole of this second, and would also hit the token that is made next.
+        while changed.revokes && now() == signed_at {
+            std::thread::sleep(LOOK);
+        }
+        Ok(spread)
+    }
+
+    /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of JSON.
+    pub(crate) fn conclude(&self, changed: &Changed, done: &[String], details: Value, json: bool) -> anyhow::Result<ExitCode> {
+        let spread = self.spread(changed)?;
+        let mut document = spread.document();
+        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
+            document.extend(details);
+        }
+        output::print(json, &document, |out| {
+            out.lines(done)?;
+            out.lines(spread.lines())
+        })
+    }
+
+    fn await_controller(&self, version: u64) -> anyhow::Result<()> {
+        let deadline = Instant::now() + PATIENCE * 3;
+        loop {
+            // A busy controller may miss the time limit of its socket, and still take the bundle.
+            let report = status::reload(&self.site.socket()).unwrap_or_default();
+            let in_force = report.pointer("/bundle/1").and_then(Value::as_u64);
+            if in_force >= Some(version) {
+                return Ok(());
+            }
+            if in_force.is_some() || Instant::now() > deadline {
+                let refused = join(status::list(&report, "refused").iter().filter_map(Value::as_str));
+                let error = anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
+                return Err(with_hint(error, "'glocal status' shows its state; it takes the bundle as soon as it can"));
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    fn survey(&self, plan: &Plan, version: u64, is_controller_running: bool) -> Spread {
+        let mut spread = Spread { version, confirmed: Vec::new(), pending: Vec::new(), absent: Vec::new(), is_controller_running };
+        for node in &plan.nodes {
+            let list = match reports::read(&self.directory, &node.id) {
+                _ if node.enroll_port.is_some() && is_controller_running => &mut spread.confirmed,
+                _ if node.enroll_port.is_some() => &mut spread.pending,
+                Some(report) if report.version >= version => &mut spread.confirmed,
+                Some(_) => &mut spread.pending,
+                None => &mut spread.absent,
+            };
+            list.push(node.id.clone());
+        }
+        spread
+    }
+
+    fn tell_remarks(&self, changed: &Changed) {
+        for note in &changed.applied.notes {
+            complain("note", note);
+        }
+        let of_plan = changed.plan.warnings.iter().map(ToString::to_string);
+        for warning in of_plan.chain(changed.applied.warnings.iter().cloned()) {
+            complain("warning", &warning);
+        }
+        for event in changed.events.iter().filter(|event| event.action == Action::Updated && event.path.ends_with("node.toml")) {
+            let file = self.directory.path(&event.path);
+            complain("note", &format!("{} has changed; copy it to its broker, unless that runs from this file or has no [[edges]]", file.display()));
+        }
+    }
+}
+
+impl Spread {
+    fn document(&self) -> Value {
+        let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
+        json!({"version": self.version, "confirmed": names(&self.confirmed), "pending": names(&self.pending), "absent": names(&self.absent)})
+    }
+
+    /// Returns the lines that say which brokers have the bundle.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let version = self.version;
+        if !self.is_controller_running {
+            return vec![format!("bundle {version} is signed; it takes effect when the controller starts")];
+        }
+        let mut lines = vec![format!("bundle {version} is in force at {}", some(self.confirmed.iter()))];
+        if !self.pending.is_empty() {
+            lines.push(format!("no answer from {}: they fetch it when they reach the controller", join(self.pending.iter())));
+        }
+        if !self.absent.is_empty() {
+            lines.push(format!("not joined yet, or with copied files: {}", some(self.absent.iter())));
+        }
+        lines
+    }
+}
+
+/// Adds the next step to an error of a change.
+pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
+    let needs_root = error.to_string().contains("the private key of the root");
+    match error {
+        _ if needs_root => with_hint(error.into(), "nothing was changed; pass the root's key with --root-key FILE"),
+        ChangeError::Plan(_) | ChangeError::Apply(glocal_fabric::ApplyError::Conflicts(_)) => {
+            with_hint(error.into(), "nothing was changed; the lines are those of the changed plan")
+        }
+        ChangeError::File(_) | ChangeError::Apply(_) => with_hint(error.into(), "'glocal fabric apply' completes an interrupted change"),
+        other => other.into(),
+    }
+}
+
+/// Returns the id of a tenant that is given by its id or its real name.
+pub(crate) fn tenant_id(plan: &Plan, name: &str) -> anyhow::Result<TenantId> {
+    if let Some(tenant) = plan.tenant(name) {
+        return Ok(tenant.id.clone());
+    }
+    let known = plan.tenants.iter().map(|tenant| tenant.name.as_deref().unwrap_or(tenant.id.as_str()));
+    let error = anyhow::anyhow!("there is no tenant '{name}'; the tenants are: {}", some(known));
+    Err(with_hint(error, "'glocal fabric add tenant NAME' adds one"))
+}
+
+/// Works as [`tenant_id`] for a list.
+pub(crate) fn tenant_ids(plan: &Plan, names: &[String]) -> anyhow::Result<Vec<TenantId>> {
+    let mut seen = BTreeSet::new();
+    let mut ids = names.iter().map(|name| tenant_id(plan, name.trim())).collect::<anyhow::Result<Vec<_>>>()?;
+    ids.retain(|id| seen.insert(id.clone()));
+    Ok(ids)
+}
+
+/// Replaces the real name of a tenant in `<tenant>/<region>/<name>` by its id.
+pub(crate) fn with_tenant_id(plan: &Plan, agent: &str) -> anyhow::Result<String> {
+    let [name, region, tenant] = agent.rsplitn(3, '/').collect::<Vec<_>>()[..] else {
+        return Err(usage(format!("'{agent}' is not <tenant>/<region>/<name>"), "write it as acme/hq/press-7"));
+    };
+    Ok(format!("{}/{region}/{name}", tenant_id(plan, tenant)?))
+}

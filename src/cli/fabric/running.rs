@@ -1,0 +1,309 @@
+//! The commands of `glocal fabric` that change a running fabric, on its controller's machine.
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use glocal_controller::directory::{Change, write};
+use glocal_controller::edit::{Draft, NewTenant, removals};
+use glocal_controller::names::opaque_id;
+use glocal_core::name::{Label, NodeId};
+use glocal_fabric::apply::now;
+use glocal_fabric::diff::join;
+use glocal_fabric::inspect::{date, hex};
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::{self, Ca};
+use glocal_fabric::plan::{TenantPlan, label_name, node_name, tenant_name};
+use glocal_fabric::{Above, Plan, authorities};
+use serde_json::{Value, json};
+
+use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
+use crate::cli::failure::with_hint;
+use crate::cli::output::{self, Out, complain, note};
+use crate::cli::{WithHint as _, input, usage};
+
+/// Flags of all these commands.
+#[derive(Debug, clap::Args)]
+pub(super) struct Common {
+    #[command(flatten)]
+    pub(super) change: ChangeArgs,
+    /// Prints one JSON document.
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Add {
+    /// Adds a tenant, or further regions, administrators or CAs to one. The edges between its regions carry it.
+    #[command(after_help = "\
+Examples:
+  glocal fabric add tenant beta --regions hq,plant --administrators hq/boss
+  glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its agents
+  glocal fabric add tenant 'Delta Ltd' --opaque          brokers see only a random id")]
+    Tenant(TenantArgs),
+    /// Adds an edge, or further tenants to the edge between two brokers.
+    #[command(after_help = "Examples:\n  glocal fabric add edge plant/b1 lab/b2 --tenants acme,beta")]
+    Edge {
+        /// Broker that dials.
+        #[arg(value_parser = node_name)]
+        dial: NodeId,
+        /// Broker that accepts. The other one must reach its UDP port.
+        #[arg(value_parser = node_name)]
+        accept: NodeId,
+        /// Tenants that may cross the edge.
+        #[arg(long, value_name = "TENANT", value_delimiter = ',', required = true, alias = "tenant")]
+        tenants: Vec<String>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Adds a broker and prints its token, as 'glocal token create --broker' does.
+    #[command(after_help = "Examples:\n  glocal fabric add broker plant/b1 --host b1.example --tenants acme")]
+    Broker {
+        /// Name of the broker. A new region is added.
+        #[arg(value_name = "REGION/NAME", value_parser = node_name)]
+        name: NodeId,
+        #[command(flatten)]
+        broker: crate::cli::token::BrokerArgs,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TenantArgs {
+    /// Id of the tenant, the O= of its certificates. With --opaque, its real name.
+    name: String,
+    /// Regions of its agents; the controller's region by default.
+    #[arg(long, value_name = "REGION", value_delimiter = ',', value_parser = label_name, alias = "region")]
+    regions: Vec<Label>,
+    /// Agents that may make tokens, revoke, and change the tenant's rules.
+    #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
+    administrators: Vec<NodeId>,
+    /// Broker that stores its streams; by default the controller, or another broker of its regions.
+    #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
+    home: Option<NodeId>,
+    /// Certificate of the tenant's own CA, which then issues its agents instead of the regions' CAs.
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Gives the tenant a random id. Only the controller knows its name.
+    #[arg(long)]
+    opaque: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal fabric remove tenant beta
+  glocal fabric remove broker plant/b1
+  glocal fabric remove edge plant-b1--hq-broker          'glocal edges' shows the names
+
+The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home.")]
+pub(super) struct RemoveArgs {
+    /// Kind of the thing to remove.
+    #[arg(value_parser = ["tenant", "broker", "edge"])]
+    kind: String,
+    /// Its name.
+    name: String,
+    /// Does not ask on a terminal.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
+    match add {
+        Add::Tenant(args) => add_tenant(&args),
+        Add::Broker { name, broker, common } => crate::cli::token::add_broker(&name, &broker, &common.change, common.json),
+        Add::Edge { dial, accept, tenants, common } => {
+            let control = common.change.control()?;
+            control.site.as_owner(|| {
+                let changed = control.edit(|draft| Ok(draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?))?;
+                let edge = changed.plan.edges_of(&dial).find(|edge| edge.dial == accept || edge.accept == accept);
+                let edge = edge.context("the plan lacks the new edge")?;
+                let done = format!("edge {}: {} dials {} for {}", edge.name, edge.dial, edge.address, join(edge.tenants.iter()));
+                control.conclude(&changed, &[done], json!({"edge": edge.name.as_str()}), common.json)
+            })
+        }
+    }
+}
+
+fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
+    let control = args.common.change.control()?;
+    // Only certificates are copied, even if the file also has the CA's key.
+    let own_ca = args.ca.as_deref().map(read_certificates).transpose()?;
+    let own_ca: Option<String> = own_ca.map(|all| all.iter().map(|der| pki::to_pem(der)).collect());
+    control.site.as_owner(|| {
+        let changed = control.edit(|draft| {
+            let mut tenant = new_tenant(draft.before(), args)?;
+            if let Some(pem) = &own_ca {
+                let digest = glocal_pki::sha256(pem.as_bytes());
+                let file = format!("ca/{}-{}.pem", tenant.id, hex(digest.get(..4).unwrap_or_default()));
+                write(&control.directory.path(&file), pem.as_bytes())?;
+                tenant.ca = Some(file);
+            }
+            Ok(draft.add_tenant(&tenant)?)
+        })?;
+        let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
+        let document = tenant_document(&changed.plan, tenant);
+        let home = tenant.streams.as_ref().map_or_else(|| "no streams".to_owned(), |terms| format!("streams on {}", terms.home));
+        let edges = edges_of(&changed.plan, tenant);
+        let edges = if edges.is_empty() { "no edges".to_owned() } else { format!("edges {}", edges.join(", ")) };
+        let mut done = vec![format!("tenant {}: in {}; {home}; {edges}", tenant.id, join(tenant.regions.iter()))];
+        if own_ca.is_some() {
+            let root = control.directory.path("root/root.pem");
+            done.push(format!("its agents need O={} in their certificates, and {} to verify brokers", tenant.id, root.display()));
+        }
+        control.conclude(&changed, &done, document, args.common.json)
+    })
+}
+
+fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
+    let mut regions = args.regions.clone();
+    let id = match plan.tenant(&args.name) {
+        Some(known) if args.opaque && known.name.is_none() => {
+            return Err(usage(format!("'{}' exists, and an id never changes", known.id), "add a new tenant with --opaque"));
+        }
+        Some(known) => known.id.clone(),
+        None if args.opaque && !args.name.trim().is_empty() => opaque_id()?,
+        None => tenant_name(&args.name).map_err(|error| usage(error.to_string(), "with --opaque, the name can be any text"))?,
+    };
+    if regions.is_empty() && plan.tenant(&args.name).is_none() {
+        regions.extend(plan.controller().map(|controller| controller.id.region().clone()));
+    }
+    let name = args.opaque.then(|| args.name.clone());
+    Ok(NewTenant { id, name, regions, administrators: args.administrators.clone(), home: args.home.clone(), ca: None })
+}
+
+pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
+    let control = args.common.change.control()?;
+    let RemoveArgs { kind, name, .. } = args;
+    let edit = |draft: &mut Draft| match kind.as_str() {
+        "tenant" => tenant_id(draft.before(), name).map(|id| draft.remove_tenant(&id)),
+        "broker" => Ok(draft.remove_broker(&node_name(name)?)?),
+        _ => Ok(draft.remove_edge(&label_name(name)?)?),
+    };
+    control.site.as_owner(|| {
+        // The question is asked without the lock, which would stop the controller's renewals.
+        let mut draft = control.directory.turn()?.draft().map_err(advised)?;
+        edit(&mut draft)?;
+        let lost = removals(draft.before(), &control.directory.parse(&draft.text()).map_err(advised)?);
+        if !args.yes && is_interactive() {
+            confirm(&lost)?;
+        }
+        let changed = control.edit(edit)?;
+        let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
+        control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
+    })
+}
+
+fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && output::stderr_is_terminal()
+}
+
+/// Lists removals, and returns an error unless the user agrees on a terminal.
+fn confirm(lost: &[String]) -> anyhow::Result<()> {
+    for what in lost {
+        note(&format!("would remove {what}"));
+    }
+    if is_interactive() {
+        note("Go on? [y/N]");
+        let mut answer = String::new();
+        std::io::stdin().read_line(&mut answer)?;
+        if matches!(answer.trim(), "y" | "yes") {
+            return Ok(());
+        }
+    }
+    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to remove these"))
+}
+
+/// Applies a plan to the running fabric; by default the controller's own file.
+pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Common) -> anyhow::Result<ExitCode> {
+    let control = common.change.control().map_err(|error| match file {
+        Some(_) => usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller"),
+        None => error,
+    })?;
+    let given = file.map(input::read_plan_text).transpose()?;
+    control.site.as_owner(|| {
+        let directory = &control.directory;
+        let text = given.map_or_else(|| directory.edited_text(), Ok)?;
+        let new = directory.parse(&text).map_err(advised)?;
+        let lost = removals(&directory.applied()?, &new);
+        if !lost.is_empty() && !yes {
+            confirm(&lost)?;
+        }
+        let turn = directory.turn()?;
+        anyhow::ensure!(removals(&directory.applied()?, &new) == lost, "another command has changed the fabric meanwhile");
+        let before = directory.bundle().ok();
+        let changed = turn.apply(Change { plan: Some(text), above: Some(above), ..control.change() }).map_err(advised)?;
+        let after = directory.bundle()?;
+        drop(turn);
+        let differences = before.map(|before| glocal_fabric::diff::diff(&before, &after)).unwrap_or_default();
+        control.conclude(&changed, &differences, json!({"differences": differences}), common.json)
+    })
+}
+
+pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
+    let plan = common.change.control()?.directory.applied()?;
+    let mut out = Out::new();
+    let mut rows = Vec::new();
+    for tenant in &plan.tenants {
+        if common.json {
+            out.json(&tenant_document(&plan, tenant))?;
+            continue;
+        }
+        let name = tenant.name.clone().unwrap_or_else(|| tenant.id.to_string());
+        let home = tenant.streams.as_ref().map_or_else(|| "-".to_owned(), |terms| terms.home.to_string());
+        rows.push(vec![name, tenant.id.to_string(), join(tenant.regions.iter()), home, join(tenant.administrators.iter())]);
+    }
+    if !common.json {
+        out.table(&["NAME", "ID", "REGIONS", "HOME", "ADMINISTRATORS"], &rows)?;
+    }
+    out.finish()
+}
+
+fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
+    json!({
+        "id": tenant.id.as_str(),
+        "name": tenant.name.as_deref().unwrap_or(tenant.id.as_str()),
+        "regions": tenant.regions.iter().map(Label::as_str).collect::<Vec<_>>(),
+        "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
+        "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+        "edges": edges_of(plan, tenant),
+    })
+}
+
+fn edges_of(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
+    plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id)).map(|edge| edge.name.to_string()).collect()
+}
+
+pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
+    let control = common.change.control()?;
+    control.site.as_owner(|| {
+        let directory = control.directory.path("");
+        let root = open_root(&control).hint("pass the root's key with --root-key FILE")?;
+        let turn = control.directory.turn()?;
+        authorities::renew(&control.directory.applied()?, &directory, &root, now())?;
+        let changed = turn.apply(control.change()).map_err(advised)?;
+        drop(turn);
+
+        let renewed = authorities::list(&changed.plan, &directory)?;
+        let root_ends = glocal_fabric::inspect::inspect(root.der())?.not_after;
+        if renewed.iter().any(|one| one.ends > root_ends) {
+            complain("warning", &format!("the root ends at {}, and cannot be renewed; make a new fabric before then", date(root_ends)));
+        }
+        let done: Vec<_> = renewed.iter().map(|one| format!("renewed {} until {}", one.path.display(), date(one.ends))).collect();
+        let files: Vec<_> = renewed.iter().map(|one| json!({"path": one.path, "expires": date(one.ends)})).collect();
+        control.conclude(&changed, &done, json!({"renewed": files}), common.json)
+    })
+}
+
+fn open_root(control: &Control) -> anyhow::Result<Ca> {
+    let file = |name| control.directory.path(format!("root/{name}"));
+    let Some(key) = control.change().root_key else { return Ok(glocal_fabric::issue::open_ca(&file("root.pem"), &file("root.key"))?.0) };
+    let der = read_certificates(&file("root.pem"))?.into_iter().next().context("root/root.pem has no certificate")?;
+    pki::key_from_pem(&key).and_then(|key| Ca::new(der, key)).context("--root-key")
+}

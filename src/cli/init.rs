@@ -1,0 +1,265 @@
+//! `glocal init`: makes a fabric with one broker, which is its controller, and starts it.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use glocal_controller::directory::{Change, FABRIC};
+use glocal_controller::edit::{NewBroker, NewTenant, first_plan};
+use glocal_controller::settings_of;
+use glocal_core::name::{Label, NodeId, TenantId, check_host};
+use glocal_enroll::Token;
+use glocal_enroll::api::Purpose;
+use glocal_fabric::Plan;
+use glocal_fabric::diff::join;
+use glocal_fabric::pki::{self, PublicKey};
+use glocal_fabric::plan::{ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name};
+use serde_json::json;
+
+use super::control::{ChangeArgs, Control, advised};
+use super::failure::with_hint;
+use super::join::keys::{Keys, Stored};
+use super::output::{self, complain};
+use super::site::{Paths, Port, Site, SiteArgs, ports, quoted};
+use super::usage;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal init                                      a fabric on this machine only, to try things
+  glocal init --host hq.example --tenant acme      a fabric that other machines can join
+  glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
+
+It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
+As root with the package's service, it starts the service. Otherwise the broker runs in the foreground.
+If the fabric exists, the command only starts it, so a container can keep its command line.";
+
+/// Name of the first agent, which is an administrator of its tenant.
+const ADMINISTRATOR: &str = "admin";
+const TENANT_DEFAULT: &str = "main";
+
+/// Arguments of `glocal init`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Name or address that other machines dial; repeat for several. Without it, the broker listens on loopback.
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+    /// First tenants; 'main' by default.
+    #[arg(long = "tenant", value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
+    tenants: Vec<TenantId>,
+    /// Name of the broker.
+    #[arg(long, value_name = "REGION/NAME", default_value = "hq/broker", value_parser = node_name)]
+    name: NodeId,
+    /// Name of the fabric.
+    #[arg(long, value_name = "NAME", default_value = "glocal", value_parser = label_name)]
+    fabric: Label,
+    #[command(flatten)]
+    ports: PortArgs,
+    /// TCP port on which machines join and renew.
+    #[arg(long, value_name = "PORT", default_value_t = ENROLL_PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
+    enroll_port: u16,
+    #[command(flatten)]
+    site: SiteArgs,
+    /// Only writes the files.
+    #[arg(long)]
+    no_start: bool,
+    /// Prints one JSON document instead of the next steps.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Ports of a new broker.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct PortArgs {
+    /// Port of clients (TCP) and of other brokers (UDP); 32010 by default. QUIC gets the next one, and metrics the 70th after it.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65535))]
+    pub(crate) port: Option<u16>,
+    /// TCP port of NATS clients; 4222 by default.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) nats_port: Option<u16>,
+}
+
+/// Parses a host that others can dial.
+pub(crate) fn host(text: &str) -> Result<String, String> {
+    let host = check_host(text).map_err(|_| "a host name or an IP address is needed, without a port or a scheme")?;
+    if host.parse().is_ok_and(|address: std::net::IpAddr| address.is_unspecified()) {
+        return Err("nobody can dial this address; give this machine's name or address, and it listens on all".to_owned());
+    }
+    Ok(host.to_owned())
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let site = args.site.site()?;
+    let control = ChangeArgs::default().control_at(site.clone())?;
+    // Fails early if there is no place for the context.
+    let keys = Keys::open()?;
+    let is_new = !control.directory.exists();
+    let plan = if is_new { create(&args, &control)? } else { resume(&args, &control)? };
+    let node = plan.controller().context("the plan has no controller")?;
+    write_config(&site, node)?;
+    let context = first_context(&control, &keys, &plan, node)?;
+
+    let document = json!({
+        "fabric": plan.fabric.as_str(),
+        "broker": node.id.to_string(),
+        "dir": site.dir,
+        "config": site.config(),
+        "controller": plan.controller_address().map(|address| address.to_string()),
+        "context": context.as_ref().map(|stored| &stored.name),
+    });
+    output::print(args.json, &document, |out| out.line(&next_steps(&control, &plan, node, context.as_ref())))?;
+    if args.no_start {
+        site.tell_start();
+        return Ok(ExitCode::SUCCESS);
+    }
+    site.start(is_new)
+}
+
+fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
+    let site = &control.site;
+    if let Some(node) = site.configured_node()? {
+        let text = format!("'{}' already configures the broker {node}", site.config().display());
+        return Err(usage(text, "pass another --dir; or, for the broker of a fabric with copied files, run 'glocal fabric adopt'"));
+    }
+    let region = args.name.region();
+    let mut ids = args.tenants.clone();
+    if ids.is_empty() {
+        ids.push(tenant_name(TENANT_DEFAULT)?);
+    }
+    let tenant = |id| NewTenant { id, name: None, regions: vec![region.clone()], administrators: Vec::new(), home: None, ca: None };
+    let mut tenants: Vec<_> = ids.into_iter().map(tenant).collect();
+    if let Some(first) = tenants.first_mut() {
+        first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
+    }
+    let PortArgs { port, nats_port } = args.ports;
+    let broker = NewBroker { id: args.name.clone(), hosts: args.hosts.clone(), port, nats_port };
+    let text = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
+
+    let plan = control.directory.parse(&text).map_err(advised)?;
+    if !args.no_start {
+        check_ports(plan.controller().context("the plan has no controller")?)?;
+    }
+    site.create()?;
+    site.as_owner(|| {
+        let turn = control.directory.turn()?;
+        anyhow::ensure!(!control.directory.exists(), "another 'glocal init' has made a fabric here meanwhile");
+        Ok(turn.apply(Change { plan: Some(text), ..control.change() }).map_err(advised)?.plan)
+    })
+}
+
+/// Refuses ports that are in use, before they are in a plan and in certificates.
+fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
+    let mut all = ports(&settings_of(node, ""));
+    all.extend(node.enroll_port.map(|number| Port { key: "enroll_port", number, is_udp: false }));
+    let Some(taken) = all.iter().find(|port| port.is_taken(node.listen)) else { return Ok(()) };
+    let flag = match taken.key {
+        "nats_port" => "--nats-port",
+        "enroll_port" => "--enroll-port",
+        _ => "--port",
+    };
+    let error = anyhow::anyhow!("another program uses port {}, which would be this broker's {}", taken.number, taken.key);
+    Err(with_hint(error, format!("nothing was written; stop that program, or pass another {flag}")))
+}
+
+/// Completes an interrupted first call, and warns of flags that come too late.
+fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
+    let plan = control.site.as_owner(|| {
+        let turn = control.directory.turn()?;
+        if control.directory.is_unfinished() {
+            turn.apply(control.change()).map_err(advised)?;
+        }
+        Ok(control.directory.applied()?)
+    })?;
+    let node = plan.controller().context("the plan has no controller")?;
+    let differences = [
+        ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
+        ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
+        ("--port", args.ports.port.is_some_and(|port| port != node.broker_port)),
+        ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.nats_port)),
+    ];
+    for (flag, _) in differences.iter().filter(|(_, differs)| *differs) {
+        let dir = control.site.dir.display();
+        complain("warning", &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/JOIN.md says how to change it"));
+    }
+    Ok(plan)
+}
+
+fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
+    let file = |name| Path::new(FABRIC).join("nodes").join(node.directory()).join(name);
+    let paths = Paths { root: file("root.pem"), bundle: file("bundle.glocal"), certificate: file("node.pem"), key: file("node.key") };
+    let more = format!(
+        "\n# This broker is the controller.\n\
+         enroll_port = {}\nfabric_dir = {}\nbundle_signing_certificate = {}\nbundle_signing_key_file = {}\n",
+        node.enroll_port.unwrap_or(ENROLL_PORT_DEFAULT),
+        site.setting(FABRIC),
+        site.setting(file("bundle-signing.pem")),
+        site.setting(file("bundle-signing.key")),
+    );
+    site.write_config(&node.id, &settings_of(node, "operator"), &paths, &more)
+}
+
+/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that agent.
+fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
+    let root = control.site.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
+    let origin = format!("init-{}", glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default()));
+    if let Some(stored) = keys.find(&origin)? {
+        return Ok(Some(stored));
+    }
+    let place = NodeId::new(node.id.region().clone(), label_name(ADMINISTRATOR)?);
+    let Some(tenant) = plan.tenants.first().filter(|tenant| tenant.administrators.contains(&place)) else { return Ok(None) };
+    // This call needs no network, so a new key loses nothing.
+    keys.discard(&origin);
+    let key = PublicKey::of(&pki::key_from_pem(&keys.key(&origin)?)?)?;
+    let purpose = Purpose { broker: false, name: format!("{}/{place}", tenant.id) };
+    let chain = control.site.as_owner(|| {
+        control.decide(|issuer| {
+            let token: Token = issuer.create_token(purpose, 1, 60, None)?.token.parse()?;
+            Ok(issuer.enrol(&token.secret, place.region(), &key, "'glocal init'")?.1)
+        })
+    })?;
+    // Loopback works before the machine's name is in DNS.
+    let host = node.hosts.iter().find(|host| loopback(host).is_some()).or(node.hosts.first()).context("the broker has no host")?;
+    let address = |port| glocal_core::name::HostPort::new(host, port).map(|address| address.to_string());
+    let brokers = glocal_enroll::api::Brokers { servers: vec![address(node.broker_port)?], nats: node.nats_port.map(address).transpose()?.into_iter().collect() };
+    keys.store(&origin, None, &root, &chain, &brokers).map(Some)
+}
+
+fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&Stored>) -> String {
+    let dir = control.site.flag();
+    let region = node.id.region();
+    let tenant = plan.tenants.first().map_or("TENANT", |tenant| tenant.id.as_str());
+    let mut text = format!(
+        "Fabric '{}' is in {}, with the broker {} at {}.\nPorts: {} for clients, {} for NATS clients, {} to join.\n",
+        plan.fabric,
+        control.site.dir.display(),
+        node.id,
+        join(node.hosts.iter()),
+        node.broker_port,
+        node.nats_port.map_or_else(|| "none".to_owned(), |port| port.to_string()),
+        node.enroll_port.unwrap_or_default(),
+    );
+    if let Some(stored) = context {
+        text += &format!(
+            "\nThe context '{}' is an administrator of tenant '{tenant}'. Try:\n  \
+             glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders 'orders.>'\n",
+            stored.name
+        );
+    }
+    text += &format!(
+        "\nTo add a program or a site, make a token here, and run 'glocal join TOKEN' there:\n  \
+         glocal token create{dir} --agent {tenant}/{region}/worker\n  \
+         glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
+    );
+    if node.listen.is_loopback() {
+        text += "Only this machine can connect. For other machines, make a fabric with --host.\n";
+    }
+    let root_key = control.directory.path("root/root.key");
+    if root_key.exists() {
+        text += &format!(
+            "\nIn production, move {} to a safe place.\nOnly a new region needs it again, with --root-key FILE.\n",
+            quoted(&root_key)
+        );
+    }
+    text
+}

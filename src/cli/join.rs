@@ -1,0 +1,122 @@
+//! `glocal join`: makes this machine a broker or an agent of a fabric.
+
+use std::io::Read as _;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use glocal_enroll::{Applicant, EnrollError, Token};
+
+use super::connect::block_on;
+use super::failure::with_hint;
+use super::output::complain;
+use super::site::SiteArgs;
+use super::{context, usage};
+
+mod agent;
+mod broker;
+pub(super) mod keys;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal join glocal1,hq.example:32020,…           the line from 'glocal token create'
+  glocal join - < token.txt                        keeps the token out of the list of processes
+  glocal join TOKEN --name press --json | jq .cert
+
+An agent's token gives a context, and PEM files for NATS libraries. A broker's token starts a broker: the service, if you are root
+and have the package, otherwise in the foreground. The private key is made here, and never leaves this machine.
+You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
+
+/// Time for which a controller may be out of reach.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The same for one that answers, but is not ready. It waits up to a minute after its start.
+const NOT_READY_PATIENCE: Duration = Duration::from_secs(90);
+const PAUSE: Duration = Duration::from_millis(500);
+/// Largest input with a token, in bytes.
+const INPUT_BYTES_MAX: u64 = 4096;
+
+/// Arguments of `glocal join`.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// The token, or '-' to read it from standard input.
+    token: String,
+    /// Name of an agent's context; the agent's name by default.
+    #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
+    name: Option<String>,
+    #[command(flatten)]
+    site: SiteArgs,
+    /// Only writes the files of a broker.
+    #[arg(long)]
+    no_start: bool,
+    /// Prints one JSON document.
+    #[arg(long)]
+    json: bool,
+}
+
+impl std::fmt::Debug for Args {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Args").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let token = read_token(&args.token)?;
+    let id = token.secret.id();
+    // A machine that has joined needs no controller to start again.
+    if let Ok(site) = args.site.site()
+        && broker::has_joined(&site, &id)
+    {
+        return broker::start(&site, &args, false);
+    }
+    if let Ok(keys) = keys::Keys::open()
+        && let Some(stored) = keys.find(&id)?
+    {
+        return agent::show(&stored, args.json);
+    }
+
+    let applicant = block_on(patiently(|| Applicant::new(token.clone())))?;
+    if applicant.purpose().broker { broker::join(&applicant, &id, &args) } else { agent::join(&applicant, &id, &args) }
+}
+
+fn read_token(argument: &str) -> anyhow::Result<Token> {
+    let mut text = argument.to_owned();
+    if argument == "-" {
+        let mut bytes = Vec::new();
+        std::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+        text = glocal_core::text::decode(&bytes).map(|decoded| decoded.text).unwrap_or_default();
+    }
+    text.parse().map_err(|error: glocal_enroll::TokenError| usage(error.to_string(), "'glocal token create' prints a token"))
+}
+
+/// Repeats a call while the controller is out of reach, and says so.
+async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn() -> F) -> anyhow::Result<T> {
+    let began = Instant::now();
+    let mut told = String::new();
+    loop {
+        let error = match call().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { PATIENCE };
+        if !error.is_transient() || began.elapsed() > patience {
+            return Err(advised(error));
+        }
+        if told != error.to_string() {
+            told = error.to_string();
+            complain("note", &format!("{told}; trying for {} s", patience.as_secs()));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Adds the next step to an error of a call to the controller.
+pub(super) fn advised(error: EnrollError) -> anyhow::Error {
+    let hint = match &error {
+        EnrollError::Unreachable { .. } => "check that the controller runs, and that a firewall lets TCP pass to this port",
+        EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
+        EnrollError::Untrusted { .. } => "another server or fabric may be at this address, or a proxy that ends TLS",
+        _ => return error.into(),
+    };
+    with_hint(error.into(), hint)
+}

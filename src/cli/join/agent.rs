@@ -1,0 +1,77 @@
+//! The join of an agent: a context, and the lines for NATS libraries.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use glocal_enroll::Applicant;
+use glocal_enroll::api::{self, Brokers};
+use glocal_fabric::inspect::date;
+use serde_json::json;
+
+use super::keys::{Keys, Stored, agent_name};
+use super::{Args, patiently};
+use crate::cli::connect::block_on;
+use crate::cli::output::{self, complain};
+use crate::cli::site::quoted;
+
+pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Result<ExitCode> {
+    let keys = Keys::open()?;
+    let root = applicant.root_pem();
+    if let Some(name) = &args.name {
+        keys.check_name(name, &root, &applicant.purpose().name)?;
+    }
+    let key = keys.key(id)?;
+    let (chain, brokers) = block_on(async {
+        let enrolled = patiently(|| applicant.enrol(&key)).await?;
+        let brokers: Brokers = patiently(|| enrolled.controller.get(api::BROKERS)).await?;
+        Ok((enrolled.chain, brokers))
+    })?;
+    if brokers.servers.is_empty() {
+        complain("warning", "no region of this tenant has a broker yet, so commands need --server");
+    }
+    show(&keys.store(id, args.name.as_deref(), &root, &chain, &brokers)?, args.json)
+}
+
+pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
+    let name = stored.chain.name();
+    let urls = |addresses: &[String]| addresses.iter().map(|address| format!("tls://{address}")).collect::<Vec<_>>();
+    let nats = urls(&stored.brokers.nats);
+    let document = json!({
+        "context": stored.name,
+        "tenant": name.tenant.as_str(),
+        "region": name.region.as_ref().map(ToString::to_string),
+        "agent": name.agent.as_ref().map(ToString::to_string),
+        "expires": date(name.not_after),
+        "root": stored.root,
+        "cert": stored.certificate,
+        "key": stored.key,
+        "servers": urls(&stored.brokers.servers),
+        "nats": nats,
+    });
+    output::print(json, &document, |out| {
+        out.line(&format!("Joined as {}, with the context '{}'. Try 'glocal whoami'.", agent_name(&stored.chain), stored.name))?;
+        if let Some(url) = nats.first() {
+            out.line(&nats_lines(stored, url))?;
+        }
+        out.line(&format!(
+            "\nThe certificate lasts until {}. Commands renew it by themselves.\n\
+             For other programs, run 'glocal renew' daily, or keep 'glocal renew --watch' running.",
+            date(name.not_after)
+        ))
+    })
+}
+
+fn nats_lines(stored: &Stored, url: &str) -> String {
+    // A string of JSON is also one of Python, JavaScript and Go.
+    let literal = |path: &Path| json!(path.display().to_string()).to_string();
+    let [root, cert, key] = [&stored.root, &stored.certificate, &stored.key].map(|path| literal(path));
+    let [root_word, cert_word, key_word] = [&stored.root, &stored.certificate, &stored.key].map(|path| quoted(path));
+    let url_word = quoted(Path::new(url));
+    let url = json!(url);
+    format!(
+        "\nThe nats command:\n  export NATS_URL={url_word} NATS_CA={root_word}\n  export NATS_CERT={cert_word} NATS_KEY={key_word}\n\
+         Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n\
+         Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key} }};\n  const nc = await connect({{ servers: {url}, tls }});\n\
+         Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))"
+    )
+}

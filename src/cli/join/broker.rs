@@ -1,0 +1,95 @@
+//! The join of a broker: its files, its configuration and its start.
+//!
+//! The file with the token's id is written last. Until then, the key has a name of its own, and the command can be repeated.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use glocal_controller::directory::{write, write_addresses};
+use glocal_controller::follower::bundle_of;
+use glocal_core::name::NodeId;
+use glocal_enroll::Applicant;
+use glocal_enroll::api::{self, NodeFiles};
+use glocal_fabric::apply::now;
+use serde_json::json;
+
+use super::keys::key_in;
+use super::{Args, patiently};
+use crate::cli::connect::block_on;
+use crate::cli::site::{Paths, Site};
+use crate::cli::{output, usage};
+
+/// File with the id of the token with which the broker has joined.
+const JOINED: &str = "joined";
+const ROOT: &str = "root.pem";
+
+pub(super) fn has_joined(site: &Site, id: &str) -> bool {
+    std::fs::read_to_string(site.dir.join(JOINED)).is_ok_and(|known| known.trim() == id)
+}
+
+pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Result<ExitCode> {
+    let site = args.site.site()?;
+    let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
+    let root = applicant.root_pem();
+    check_site(&site, &node, &root)?;
+    site.create()?;
+    let new_key = site.dir.join(format!("joining-{id}.key"));
+    let key = site.as_owner(|| key_in(&new_key))?;
+    let (chain, files) = block_on(async {
+        let enrolled = patiently(|| applicant.enrol(&key)).await?;
+        let files: NodeFiles = patiently(|| enrolled.controller.get(api::NODE)).await?;
+        Ok((enrolled.chain, files))
+    })?;
+
+    let paths = Paths { root: ROOT.into(), bundle: "fetched.glocal".into(), certificate: "node.pem".into(), key: "node.key".into() };
+    site.as_owner(|| {
+        write(&site.dir.join(&paths.root), root.as_bytes())?;
+        write(&site.dir.join(&paths.bundle), &bundle_of(&files)?)?;
+        write(&site.dir.join(&paths.certificate), chain.to_pem().as_bytes())?;
+        write(&site.dir.join(&paths.key), key.as_bytes())?;
+        Ok(write_addresses(&site.dir, &files.addresses)?)
+    })?;
+    site.write_config(&node, &files.settings, &paths, "")?;
+    site.as_owner(|| {
+        write(&site.dir.join(JOINED), format!("{id}\n").as_bytes())?;
+        Ok(std::fs::remove_file(&new_key)?)
+    })?;
+
+    // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
+    while now() < chain.name().not_before {
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    start(&site, args, true)
+}
+
+/// Refuses a directory with another broker, before the token is used.
+fn check_site(site: &Site, node: &NodeId, root: &str) -> anyhow::Result<()> {
+    let dir = site.dir.display();
+    let refuse = |text: String, hint: &str| Err(usage(text, format!("{hint}; the token is not used")));
+    let known_root = std::fs::read_to_string(site.dir.join(ROOT)).ok();
+    if site.directory().exists() || known_root.as_ref().is_some_and(|known| known != root) {
+        return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
+    }
+    match site.configured_node()? {
+        Some(known) if known != *node => refuse(format!("'{dir}' belongs to the broker {known}, not to {node}"), "pass another --dir"),
+        Some(_) if known_root.is_none() => {
+            let text = format!("'{}' configures this broker with copied files", site.config().display());
+            refuse(text, "move that file away; stored messages stay")
+        }
+        _ if site.runs_by_hand() => refuse(format!("a broker is running in '{dir}'"), "stop it first"),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn start(site: &Site, args: &Args, has_new_files: bool) -> anyhow::Result<ExitCode> {
+    let config = site.config();
+    let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
+    let document = json!({"broker": node.to_string(), "dir": site.dir, "config": config});
+    output::print(args.json, &document, |out| out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display())))?;
+    if args.no_start {
+        site.tell_start();
+        return Ok(ExitCode::SUCCESS);
+    }
+    site.start(has_new_files)
+}

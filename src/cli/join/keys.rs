@@ -1,0 +1,182 @@
+//! Keys and certificates of agents that have joined, in `keys/<context>/` beside the contexts.
+//!
+//! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is complete. So
+//! an interrupted join finds its key again, and a repeated one finds its result.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use glocal_controller::directory::write;
+use glocal_core::name::Label;
+use glocal_enroll::Chain;
+use glocal_enroll::api::Brokers;
+use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
+use glocal_fabric::issue::read_certificates;
+use serde::{Deserialize, Serialize};
+
+use crate::cli::context::{Saved, Store};
+use crate::cli::usage;
+
+const KEY: &str = "agent.key";
+const CERTIFICATE: &str = "agent.pem";
+const ROOT: &str = "root.pem";
+const ORIGIN: &str = "origin.json";
+
+/// The folder of joined agents.
+pub(crate) struct Keys {
+    contexts: Store,
+    dir: PathBuf,
+}
+
+/// The token from which an agent's files came, and the brokers that the controller has named.
+#[derive(Serialize, Deserialize)]
+struct Origin {
+    token: String,
+    #[serde(flatten)]
+    brokers: Brokers,
+}
+
+/// An agent that has joined.
+pub(crate) struct Stored {
+    /// Name of its context.
+    pub(crate) name: String,
+    pub(crate) root: PathBuf,
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+    pub(crate) chain: Chain,
+    pub(crate) brokers: Brokers,
+}
+
+/// Returns the key in a file. Makes and syncs one if the file is missing.
+pub(super) fn key_in(file: &Path) -> anyhow::Result<String> {
+    let make = || {
+        files::make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
+        // Of two commands with one token, the first one's key stays.
+        match files::write(file, glocal_enroll::new_key()?.as_bytes(), SECRET, false) {
+            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error.into()),
+            _ => anyhow::Ok(std::fs::read_to_string(file)?),
+        }
+    };
+    make().with_context(|| format!("cannot write '{}'", file.display()))
+}
+
+impl Keys {
+    pub(crate) fn open() -> anyhow::Result<Self> {
+        let contexts = Store::open()?;
+        Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
+    }
+
+    /// Returns the agent that has joined with a token. Saves its context if that is missing.
+    pub(crate) fn find(&self, token: &str) -> anyhow::Result<Option<Stored>> {
+        for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.')) else {
+                continue;
+            };
+            let stored = self.stored(name, origin.brokers)?;
+            if !self.contexts.exists(&stored.name) {
+                self.save_context(&stored)?;
+            }
+            return Ok(Some(stored));
+        }
+        Ok(None)
+    }
+
+    /// Returns the key for a token.
+    pub(crate) fn key(&self, token: &str) -> anyhow::Result<String> {
+        key_in(&self.unfinished(token).join(KEY))
+    }
+
+    /// Deletes the key for a token that will give no certificate.
+    pub(crate) fn discard(&self, token: &str) {
+        // A key without a certificate does no harm.
+        let _ = std::fs::remove_dir_all(self.unfinished(token));
+    }
+
+    /// Refuses a name that the context of another agent has. `agent` is `<tenant>/<region>/<name>`.
+    pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
+        if self.is_free_for(name, root, agent) {
+            return Ok(());
+        }
+        Err(usage(format!("context '{name}' belongs to another agent"), "choose another --name; the token is not used"))
+    }
+
+    /// Stores the certificate for a token's key, and makes it the current context.
+    pub(crate) fn store(&self, token: &str, name: Option<&str>, root: &str, chain: &Chain, brokers: &Brokers) -> anyhow::Result<Stored> {
+        let unfinished = self.unfinished(token);
+        write(&unfinished.join(ROOT), root.as_bytes())?;
+        write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
+        write(&unfinished.join(ORIGIN), &serde_json::to_vec(&Origin { token: token.to_owned(), brokers: brokers.clone() })?)?;
+
+        let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
+        let dir = self.dir.join(&name);
+        // The same agent joins again, for example after a revocation. Its programs keep their paths.
+        if dir.exists() {
+            std::fs::remove_dir_all(&dir).with_context(|| format!("cannot replace '{}'", dir.display()))?;
+        }
+        std::fs::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
+        std::fs::File::open(&self.dir)?.sync_all()?;
+        let stored = self.stored(name, brokers.clone())?;
+        self.save_context(&stored)?;
+        Ok(stored)
+    }
+
+    fn free_name(&self, root: &str, chain: &Chain) -> String {
+        /// Leaves room for a number within the 63 bytes of a name.
+        const STEM_BYTES_MAX: usize = 56;
+        let mut name = chain.name().agent.as_ref().map_or("agent", Label::as_str).to_owned();
+        let stem: String = name.chars().take(STEM_BYTES_MAX).collect();
+        let mut number = 1;
+        while !self.is_free_for(&name, root, &agent_name(chain)) {
+            number += 1;
+            name = format!("{stem}-{number}");
+        }
+        name
+    }
+
+    /// Returns true if a name is unused, or that of the same agent of the same fabric.
+    fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
+        let dir = self.dir.join(name);
+        let is_context_ours = !self.contexts.exists(name) || self.contexts.load(name).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
+        let is_same_fabric = std::fs::read_to_string(dir.join(ROOT)).is_ok_and(|known| known == root);
+        let is_same_agent = chain_in(&dir).is_ok_and(|known| agent_name(&known) == agent);
+        is_context_ours && (!dir.exists() || (is_same_fabric && is_same_agent))
+    }
+
+    fn stored(&self, name: String, brokers: Brokers) -> anyhow::Result<Stored> {
+        let dir = self.dir.join(&name);
+        Ok(Stored { name, root: dir.join(ROOT), certificate: dir.join(CERTIFICATE), key: dir.join(KEY), chain: chain_in(&dir)?, brokers })
+    }
+
+    fn save_context(&self, stored: &Stored) -> anyhow::Result<()> {
+        let saved = Saved {
+            server: stored.brokers.servers.iter().map(|address| format!("tls://{address}")).collect(),
+            root: stored.root.clone(),
+            cert: Some(stored.certificate.clone()),
+            key: Some(stored.key.clone()),
+            node: None,
+        };
+        self.contexts.save(&stored.name, &saved)?;
+        self.contexts.set_current(&stored.name)
+    }
+
+    fn unfinished(&self, token: &str) -> PathBuf {
+        self.dir.join(format!(".{token}"))
+    }
+}
+
+/// Returns `<tenant>/<region>/<name>`.
+pub(crate) fn agent_name(chain: &Chain) -> String {
+    let name = chain.name();
+    let [region, agent] = [&name.region, &name.agent].map(|part| part.as_ref().map_or("-", Label::as_str));
+    format!("{}/{region}/{agent}", name.tenant)
+}
+
+fn origin(dir: &Path) -> Option<Origin> {
+    serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
+}
+
+fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
+    let file = dir.join(CERTIFICATE);
+    Chain::new(read_certificates(&file)?).with_context(|| format!("'{}' has no certificate of an agent", file.display()))
+}

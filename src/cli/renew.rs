@@ -1,0 +1,130 @@
+//! `glocal renew`, and the renewal that every command does before it connects.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use glocal_client::ConnectOptions;
+use glocal_enroll::{Chain, Renewal, keep_renewed, renew, renew_if_due};
+use glocal_fabric::apply::now;
+use glocal_fabric::inspect::date;
+use serde_json::json;
+
+use super::connect::{block_on, interrupted, saved_options};
+use super::context::{self, Store};
+use super::output::{Out, complain, note};
+use super::usage;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal renew                  renews the certificates of all your contexts that are due
+  glocal renew --watch          keeps running, and renews each in time
+  glocal renew press --force    renews one now
+
+A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its end. Key and names stay.
+Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now glocal-renew@USER.timer
+
+Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
+
+/// Longest delay of a command for a renewal, while its certificate still works.
+const EARLY_PATIENCE: Duration = Duration::from_secs(2);
+/// The same if it has expired.
+const LATE_PATIENCE: Duration = Duration::from_secs(20);
+/// Interval at which `--watch` looks for new contexts.
+const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
+
+/// Arguments of `glocal renew`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Contexts to renew; all by default.
+    #[arg(value_name = "CONTEXT", value_parser = context::name)]
+    names: Vec<String>,
+    /// Keeps running, and renews each certificate when it is due.
+    #[arg(long)]
+    watch: bool,
+    /// Also renews certificates that are not due.
+    #[arg(long)]
+    force: bool,
+    /// Prints one JSON object per context.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it matters.
+pub(super) async fn before_use(options: &ConnectOptions) {
+    let Ok(chain) = Chain::of(options) else { return };
+    let patience = if now() > chain.ends() { LATE_PATIENCE } else { EARLY_PATIENCE };
+    let failure = match tokio::time::timeout(patience, renew_if_due(options)).await {
+        Ok(Ok(_)) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the controller does not answer".to_owned(),
+    };
+    complain("warning", &format!("the certificate is valid until {}, and was not renewed: {failure}", date(chain.ends())));
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let store = Store::open()?;
+    let names = || if args.names.is_empty() { store.names() } else { Ok(args.names.clone()) };
+    if names()?.is_empty() && !args.watch {
+        return Err(usage("there is no context", "'glocal join TOKEN' makes one"));
+    }
+    block_on(async {
+        let mut out = Out::new();
+        let mut has_failed = false;
+        for name in names()? {
+            let result = renew_one(&store, &name, args.force).await;
+            has_failed |= result.is_err();
+            show(&mut out, &name, &result, args.json)?;
+        }
+        if args.watch {
+            note("watching; Ctrl-C ends this");
+            tokio::select! {
+                () = interrupted() => return Ok(ExitCode::SUCCESS),
+                error = watch(&store, names) => return error,
+            }
+        }
+        Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    })
+}
+
+async fn watch(store: &Store, names: impl Fn() -> anyhow::Result<Vec<String>>) -> anyhow::Result<ExitCode> {
+    loop {
+        let mut tasks = tokio::task::JoinSet::new();
+        for name in names()? {
+            if let Ok(options) = store.load(&name).and_then(|saved| saved_options(&name, saved)) {
+                tasks.spawn(keep_renewed(options));
+            }
+        }
+        tokio::time::sleep(NEW_CONTEXTS).await;
+    }
+}
+
+async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Renewal> {
+    let options = saved_options(name, store.load(name)?)?;
+    match renew_if_due(&options).await? {
+        Renewal::NotDue(_) if force => Ok(Renewal::Renewed(renew(&options).await?)),
+        other => Ok(other),
+    }
+}
+
+fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {
+    let (state, chain) = match result {
+        Ok(Renewal::Renewed(chain)) => ("renewed", Some(chain)),
+        Ok(Renewal::NotDue(chain)) => ("not due", Some(chain)),
+        Ok(Renewal::NotRenewable) => ("not renewable", None),
+        Err(_) => ("failed", None),
+    };
+    let error = result.as_ref().err().map(|error| format!("{error:#}"));
+    if json {
+        let [expires, due] = [Chain::ends, Chain::due].map(|time| chain.map(|chain| date(time(chain))));
+        out.json(&json!({"context": name, "result": state, "expires": expires, "due": due, "error": error}))?;
+    } else if let Some(error) = error {
+        complain("error", &format!("{name}: {error}"));
+    } else if let Some(chain) = chain {
+        out.line(&format!("{name}: {state}; valid until {}, next renewal from {}", date(chain.ends()), date(chain.due())))?;
+    } else {
+        out.line(&format!("{name}: {state}, because its certificate names no controller"))?;
+    }
+    out.flush()
+}

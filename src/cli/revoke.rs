@@ -1,0 +1,170 @@
+//! `glocal revoke`: ends all certificates of an agent or a broker, or those in a tenant's CRL.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use glocal_controller::directory::{Change, reports};
+use glocal_controller::names::Holder;
+use glocal_core::access::bundle::Revocation;
+use glocal_core::limits::PLAN_BYTES_MAX;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_enroll::api::TokenInfo;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::Revocations;
+use glocal_fabric::diff::{join, some};
+use glocal_fabric::plan::node_name;
+use serde_json::json;
+
+use super::control::{Control, advised, tenant_id, with_tenant_id};
+use super::output::{self, complain, counted};
+use super::token::{self, Actor, Common};
+use super::{tenant, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal revoke --agent acme/plant/press-7
+  glocal revoke --broker plant/b1
+  glocal revoke --tenant beta --crl beta.crl       for a tenant with its own CA
+
+Connections end at once, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
+A revocation cannot be taken back, but the name can join again with a new token.
+Away from the controller's machine, or with --context, an administrator can revoke agents of its own tenant.";
+
+/// Arguments of `glocal revoke`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
+pub(crate) struct Args {
+    /// Revokes all certificates that this agent has so far.
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
+    agent: Option<String>,
+    /// Revokes all certificates that this broker has so far.
+    #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
+    broker: Option<NodeId>,
+    /// Tenant whose own CA has signed the CRL.
+    #[arg(long, group = "holder", requires = "crl")]
+    tenant: Option<String>,
+    /// Revokes the certificates in this CRL, in PEM or DER.
+    #[arg(long, value_name = "FILE", requires = "tenant")]
+    crl: Option<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let Args { agent, broker, tenant, crl, common } = args;
+    let json = common.json;
+    if let Some(agent) = agent {
+        return match common.actor()? {
+            Actor::Operator(control) => control.site.as_owner(|| of_agent(&control, &agent, json)),
+            Actor::Administrator(options) => as_administrator(&options, &agent, json),
+        };
+    }
+    let control = common.change.control()?;
+    match (broker, tenant.zip(crl)) {
+        (Some(broker), _) => control.site.as_owner(|| of_broker(&control, &broker, json)),
+        (None, Some((tenant, file))) => of_crl(&control, &tenant, &file, json),
+        (None, None) => Err(usage("nothing to revoke", "pass --agent, --broker, or --tenant with --crl")),
+    }
+}
+
+/// Returns the revocation of all certificates of a name, up to the end of this second.
+fn all_of(place: &NodeId) -> Revocation {
+    Revocation::IssuedBefore { region: place.region().clone(), agent: Some(place.agent().clone()), before: UnixTime(now().0 + 1) }
+}
+
+fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
+    match Holder::agent(text) {
+        Ok(Holder::Agent(tenant, place)) => Ok((tenant, place)),
+        Ok(Holder::Broker(_)) => Err(usage("this is a broker", "use --broker")),
+        Err(mistake) => Err(usage(mistake, "name one agent, such as acme/plant/press-7; 'glocal token list --json' has the names")),
+    }
+}
+
+fn of_agent(control: &Control, agent: &str, json: bool) -> anyhow::Result<ExitCode> {
+    let turn = control.directory.turn()?;
+    let plan = control.directory.applied()?;
+    let name = with_tenant_id(&plan, agent)?;
+    let (tenant, place) = parse_agent(&name)?;
+    let regions = plan.tenant(tenant.as_str()).map_or(&[][..], |tenant| &tenant.regions);
+    anyhow::ensure!(regions.contains(place.region()), "'{tenant}' has no region '{}', only {}", place.region(), some(regions.iter()));
+    let revocations = Revocations { of_agents: [(tenant.clone(), vec![all_of(&place)])].into(), ..Revocations::default() };
+    let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+    drop(turn);
+
+    let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
+    let is_planned = plan.agents.iter().any(|one| one.tenant == tenant && NodeId::new(one.region.clone(), one.name.clone()) == place);
+    let enrolled = consequences(&tokens, &name, &place, is_planned);
+    control.conclude(&changed, &lines(&name, &enrolled), json!({"revoked": name, "enrolled_by_it": enrolled}), json)
+}
+
+fn as_administrator(options: &glocal_client::ConnectOptions, agent: &str, json: bool) -> anyhow::Result<ExitCode> {
+    let (tenant, place) = parse_agent(agent)?;
+    // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
+    let tokens = token::list(&Actor::Administrator(Box::new(options.clone()))).ok();
+    let version = tenant::revoke(options, &tenant, || all_of(&place))?;
+    let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place, false)).unwrap_or_default();
+    output::print(json, &json!({"version": version, "revoked": agent, "enrolled_by_it": enrolled}), |out| {
+        out.lines(lines(agent, &enrolled))?;
+        out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))
+    })
+}
+
+/// Warns of a name that nobody has, and of ways back in. Returns the agents that the agent's own tokens have enrolled.
+fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId, is_planned: bool) -> Vec<String> {
+    let own = || tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
+    if !is_planned && own().next().is_none() {
+        let known = tokens.iter().flat_map(|token| &token.enrolled).map(String::as_str);
+        let hint = glocal_settings::suggest(name, known).map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
+        complain("warning", &format!("no recent token has enrolled {name}, so check the name{hint}"));
+    }
+    for token in own().filter(|token| token.state == "open") {
+        let id = &token.id;
+        complain("warning", &format!("it has joined with token {id}, which is still open; 'glocal token delete {id}' ends that"));
+    }
+    let by_it = tokens.iter().filter(|token| token.by == Some(place.to_string()));
+    by_it.flat_map(|token| token.enrolled.clone()).collect()
+}
+
+fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
+    let mut lines = vec![format!("revoked {name}")];
+    if !enrolled.is_empty() {
+        lines.push(format!("its tokens have enrolled these agents, which stay valid: {}", join(enrolled.iter())));
+    }
+    lines
+}
+
+fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<ExitCode> {
+    let turn = control.directory.turn()?;
+    let plan = control.directory.applied()?;
+    let known = || some(plan.nodes.iter().map(|node| &node.id));
+    let node = plan.node(broker).with_context(|| format!("there is no broker '{broker}'; the brokers are: {}", known()))?;
+    anyhow::ensure!(node.enroll_port.is_none(), "{broker} is the controller; if its keys are stolen, make a new fabric");
+    let revocations = Revocations { of_brokers: vec![all_of(broker)], ..Revocations::default() };
+    let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+    drop(turn);
+    reports::forget(&control.directory, broker);
+    let done = [format!("revoked {broker}; 'glocal token create --broker {broker}' lets it join again")];
+    control.conclude(&changed, &done, json!({"revoked": broker.to_string()}), json)
+}
+
+fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
+    let shown = file.display();
+    let crl = glocal_fabric::files::read_existing(file, PLAN_BYTES_MAX).with_context(|| format!("cannot read '{shown}'"))?;
+    control.site.as_owner(|| {
+        let turn = control.directory.turn()?;
+        let tenant = tenant_id(&control.directory.applied()?, tenant)?;
+        let bundle = control.directory.bundle()?;
+        let section = bundle.section(tenant.as_str()).with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
+        let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
+        let new = listed.iter().filter(|one| !section.revocations.contains(one)).count();
+        let done = [format!("the CRL lists {}, {new} of them new", counted(listed.len(), "certificate"))];
+        let details = json!({"listed": listed.len(), "new": new});
+        let revocations = Revocations { of_agents: [(tenant, listed)].into(), ..Revocations::default() };
+        let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
+        drop(turn);
+        control.conclude(&changed, &done, details, json)
+    })
+}

@@ -1,0 +1,265 @@
+//! The broker of this machine: its directory, its configuration, its user and its start.
+//!
+//! With the package's service, the directory is `/var/lib/glocal`, and the configuration is in `/etc/glocal`. Otherwise all files are
+//! in one directory, which can be moved.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::Context as _;
+use glocal_controller::Directory;
+use glocal_controller::directory::FABRIC;
+use glocal_core::name::NodeId;
+use glocal_enroll::api::NodeSettings;
+use glocal_fabric::files::{self, PUBLIC, SECRET_DIRECTORY};
+use glocal_node::config::{Config, SOCKET};
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+
+use super::failure::new_path;
+use super::output::note;
+use super::{WithHint as _, usage};
+
+const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
+const SERVICE_CONFIG: &str = "/etc/glocal/node.toml";
+const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system"];
+
+/// The flag that names the broker's directory.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct SiteArgs {
+    /// Directory of this machine's broker, its state_dir; /var/lib/glocal for root, otherwise ~/.local/share/glocal.
+    #[arg(long, env = "GLOCAL_DIR", value_name = "DIR", value_parser = new_path)]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+/// The broker of this machine. It need not exist yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Site {
+    pub(crate) dir: PathBuf,
+    is_service: bool,
+}
+
+/// Files of a broker, relative to its directory.
+pub(crate) struct Paths {
+    pub(crate) root: PathBuf,
+    pub(crate) bundle: PathBuf,
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+}
+
+impl SiteArgs {
+    pub(crate) fn site(&self) -> anyhow::Result<Site> {
+        let dir = self.dir.clone().or_else(default_directory);
+        let dir = dir.ok_or_else(|| usage("no directory for the broker: HOME is not set", "pass --dir"))?;
+        let dir = std::path::absolute(dir)?;
+        let has_unit = UNIT_DIRECTORIES.iter().any(|units| Path::new(units).join("glocal.service").exists());
+        // A container can have the package, but no systemd.
+        let has_systemd = Path::new("/run/systemd/system").is_dir();
+        Ok(Site { is_service: geteuid().is_root() && dir == Path::new(SERVICE_DIRECTORY) && has_unit && has_systemd, dir })
+    }
+}
+
+/// Returns the directory of the broker if no flag names one.
+pub(crate) fn default_directory() -> Option<PathBuf> {
+    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    var("GLOCAL_DIR")
+        .or_else(|| geteuid().is_root().then(|| SERVICE_DIRECTORY.into()))
+        .or_else(|| Some(var("XDG_DATA_HOME")?.join("glocal")))
+        .or_else(|| Some(var("HOME")?.join(".local/share/glocal")))
+}
+
+impl Site {
+    /// Returns the files of a controller in this directory. They need not exist.
+    pub(crate) fn directory(&self) -> Directory {
+        Directory::new(self.dir.join(FABRIC), self.dir.clone())
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.dir.join(SOCKET)
+    }
+
+    pub(crate) fn config(&self) -> PathBuf {
+        if self.is_service { SERVICE_CONFIG.into() } else { self.dir.join("node.toml") }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        std::os::unix::net::UnixStream::connect(self.socket()).is_ok()
+    }
+
+    /// Returns true if a broker runs here that [`Self::start`] would not restart.
+    pub(crate) fn runs_by_hand(&self) -> bool {
+        !self.is_service && self.is_running()
+    }
+
+    /// Returns the flag that further commands need, with a space before it. It is empty for the default directory.
+    pub(crate) fn flag(&self) -> String {
+        if default_directory().as_ref() == Some(&self.dir) { String::new() } else { format!(" --dir {}", quoted(&self.dir)) }
+    }
+
+    /// Makes the directory, for the user that will run the broker.
+    pub(crate) fn create(&self) -> anyhow::Result<()> {
+        let dir = &self.dir;
+        // The broker would refuse the path only after the token is used.
+        if std::os::unix::net::SocketAddr::from_pathname(self.socket()).is_err() {
+            return Err(usage(format!("'{}' is too long for the path of a socket", dir.display()), "pass a shorter --dir"));
+        }
+        files::make_directory(dir, SECRET_DIRECTORY)
+            .with_context(|| format!("cannot make '{}'", dir.display()))
+            .hint("pass another --dir")?;
+        if self.is_service && dir.metadata()?.uid() == 0 {
+            succeed(Command::new("chown").arg("glocal:").arg(dir)).hint("the service needs the user 'glocal'")?;
+        }
+        Ok(())
+    }
+
+    /// Runs work on the directory as its owner. Files of root would lock the broker out, and the broker's user could make root
+    /// write anywhere.
+    pub(crate) fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        let Some((user, group)) = self.other_owner() else { return work() };
+        // In Linux, each thread has its own user. The calling thread stays root.
+        let as_owner = move || {
+            set_thread_groups(&[])?;
+            set_thread_gid(Gid::from_raw(group))?;
+            set_thread_uid(Uid::from_raw(user))?;
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(as_owner).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    }
+
+    /// Returns the user and group of the directory, if this process is root and the directory is not root's.
+    fn other_owner(&self) -> Option<(u32, u32)> {
+        let metadata = self.dir.metadata().ok()?;
+        (geteuid().is_root() && metadata.uid() != 0).then(|| (metadata.uid(), metadata.gid()))
+    }
+
+    /// Returns the broker that the configuration names, or `None` if there is no configuration.
+    pub(crate) fn configured_node(&self) -> anyhow::Result<Option<NodeId>> {
+        let file = self.config();
+        if !file.exists() {
+            return Ok(None);
+        }
+        Ok(Some(Config::load(&file, &[], [])?.config.node))
+    }
+
+    /// Formats a path below the directory as a value of the configuration.
+    pub(crate) fn setting(&self, path: impl AsRef<Path>) -> String {
+        let path = if self.is_service { self.dir.join(path) } else { path.as_ref().to_owned() };
+        toml::Value::String(path.display().to_string()).to_string()
+    }
+
+    /// Writes the first configuration. An existing one belongs to the operator, and stays.
+    pub(crate) fn write_config(&self, node: &NodeId, settings: &NodeSettings, paths: &Paths, more: &str) -> anyhow::Result<()> {
+        let file = self.config();
+        if file.exists() {
+            return Ok(());
+        }
+        let text = self.config_text(node, settings, paths)? + more;
+        let write = || {
+            files::make_directory(file.parent().unwrap_or(&self.dir), 0o755)?;
+            files::write(&file, text.as_bytes(), PUBLIC, false)?;
+            // The service must be able to read it, whatever the mask of this process is.
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(PUBLIC))
+        };
+        let write = || write().with_context(|| format!("cannot write '{}'", file.display()));
+        if self.is_service { write() } else { self.as_owner(write) }
+    }
+
+    fn config_text(&self, node: &NodeId, settings: &NodeSettings, paths: &Paths) -> anyhow::Result<String> {
+        let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
+        let mut text = format!(
+            "# Configuration of {node}. It is yours: Glocal never changes it. docs/CONFIG.md lists all keys.\n\
+             # Without [[edges]], the broker has the edges of the bundle.\n\n"
+        );
+        writeln!(text, "regionname = {}", quote(node.region().as_str()))?;
+        writeln!(text, "agentname = {}", quote(node.agent().as_str()))?;
+        for role in ["global", "region", "agent"] {
+            writeln!(text, "is_{role} = {}", settings.role == role)?;
+        }
+        writeln!(text, "tenant_id = {}\n", quote(&settings.operator))?;
+        writeln!(text, "listen_address = \"{}\"", settings.listen)?;
+        for Port { key, number, .. } in ports(settings) {
+            writeln!(text, "{key} = {number}")?;
+        }
+        writeln!(text, "ops_listen = {}\n", quote(&settings.ops_listen))?;
+        writeln!(text, "state_dir = {}", self.setting("."))?;
+        writeln!(text, "fabric_root = {}", self.setting(&paths.root))?;
+        writeln!(text, "bundle = {}", self.setting(&paths.bundle))?;
+        writeln!(text, "node_certificate = {}", self.setting(&paths.certificate))?;
+        writeln!(text, "node_key_file = {}", self.setting(&paths.key))?;
+        Ok(text)
+    }
+
+    /// Starts the service, or replaces this process by the broker. `has_new_files` restarts a service that is running.
+    pub(crate) fn start(&self, has_new_files: bool) -> anyhow::Result<ExitCode> {
+        if self.is_service {
+            let hint = "'journalctl -u glocal' shows the reason";
+            succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
+            succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"])).hint(hint)?;
+            note("The service 'glocal' is running. 'glocal status' shows its state.");
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.is_running() {
+            note("The broker is already running.");
+            return Ok(ExitCode::SUCCESS);
+        }
+        note("The broker now runs in this terminal, and Ctrl-C stops it. The same command starts it again.\n");
+        let mut broker = Command::new(std::env::current_exe()?);
+        broker.arg("run").arg("-c").arg(self.config());
+        if let Some((user, group)) = self.other_owner() {
+            broker.uid(user).gid(group);
+        }
+        Err(broker.exec()).context("cannot start the broker")
+    }
+
+    /// Tells how to start the broker later.
+    pub(crate) fn tell_start(&self) {
+        let command = if self.is_service { "systemctl start glocal".to_owned() } else { format!("glocal run -c {}", quoted(&self.config())) };
+        note(&format!("Start the broker with: {command}"));
+    }
+}
+
+/// A port of a broker.
+pub(crate) struct Port {
+    pub(crate) key: &'static str,
+    pub(crate) number: u16,
+    pub(crate) is_udp: bool,
+}
+
+/// Returns the ports at a broker's `listen_address`.
+pub(crate) fn ports(settings: &NodeSettings) -> Vec<Port> {
+    let all = [
+        ("broker_port", Some(settings.broker_port), false),
+        ("quic_port", Some(settings.quic_port), true),
+        ("bridge_port", Some(settings.bridge_port), true),
+        ("nats_port", settings.nats_port, false),
+        ("nats_ws_port", settings.nats_ws_port, false),
+    ];
+    all.into_iter().filter_map(|(key, number, is_udp)| Some(Port { key, number: number?, is_udp })).collect()
+}
+
+impl Port {
+    /// Returns true if another program has the port. The broker's start reports all other errors.
+    pub(crate) fn is_taken(&self, address: IpAddr) -> bool {
+        let address = (address, self.number);
+        let error = if self.is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
+        error.is_some_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+    }
+}
+
+/// Returns a path as one word of a shell.
+pub(crate) fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+@".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+fn succeed(command: &mut Command) -> anyhow::Result<()> {
+    let program = command.get_program().display().to_string();
+    let status = command.status().with_context(|| format!("cannot run {program}"))?;
+    anyhow::ensure!(status.success(), "{program} has failed ({status})");
+    Ok(())
+}

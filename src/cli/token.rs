@@ -1,0 +1,269 @@
+//! `glocal token`: makes, lists and deletes the tokens with which machines join.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use glocal_controller::edit::NewBroker;
+use glocal_controller::issuer::Issuer;
+use glocal_core::limits::TOKEN_SECONDS_MAX;
+use glocal_core::name::NodeId;
+use glocal_enroll::api::{self, CreatedToken, NewToken, Purpose, TokenInfo};
+use glocal_enroll::{Controller, Token};
+use glocal_fabric::plan::node_name;
+use serde_json::json;
+
+use super::connect::{ConnectArgs, block_on};
+use super::control::{ChangeArgs, Control, tenant_ids, with_tenant_id};
+use super::init::{PortArgs, host};
+use super::join::advised;
+use super::output::{self, Out, complain, counted, note};
+use super::{WithHint as _, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal token create --agent acme/plant/press-7                   valid once, for an hour
+  glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
+  glocal token create --broker plant/b1 --host b1.example --tenants acme
+  glocal token list
+  glocal token delete 3f9a1c07be42
+
+Run 'glocal join TOKEN' on the new machine. A token is a password: whoever has it first can join.
+On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.";
+
+/// Arguments of `glocal token`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Makes a token, and prints it. For a broker, it also adds the broker and its edge to the fabric.
+    #[command(after_help = EXAMPLES)]
+    Create(Box<CreateArgs>),
+    /// Lists tokens with their states, and the names that they have enrolled.
+    #[command(visible_alias = "ls", after_help = "Examples:\n  glocal token list\n  glocal token list --json | jq .enrolled")]
+    List(Common),
+    /// Ends a token. Those that have joined with it stay; 'glocal revoke' ends them.
+    #[command(visible_alias = "rm", after_help = "Examples:\n  glocal token delete 3f9a1c07be42")]
+    Delete {
+        /// Id from 'glocal token list', or the token itself.
+        id: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("holder").required(true))]
+struct CreateArgs {
+    /// Name of the agent. A final '*' becomes random letters.
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "port", "nats_port"])]
+    agent: Option<String>,
+    /// Name of the broker. A new region is added.
+    #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
+    broker: Option<NodeId>,
+    #[command(flatten)]
+    of_broker: BrokerArgs,
+    /// Number of agents that can join with it.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    uses: u32,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Flags of a new broker and its token.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BrokerArgs {
+    /// Name or address under which clients and brokers dial the broker; repeat for several. Without it, it listens on loopback.
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+    /// Tenants that get the broker's region and cross its edge. In a fabric with one tenant, that one by default.
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', alias = "tenant")]
+    tenants: Vec<String>,
+    /// Broker that the new one dials; the controller by default.
+    #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
+    via: Option<NodeId>,
+    #[command(flatten)]
+    ports: PortArgs,
+    /// Validity of the token, at most 30 days; a number alone means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = validity)]
+    ttl: Duration,
+}
+
+/// Flags of commands for both the operator and administrators.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Common {
+    /// Prints JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+    #[command(flatten)]
+    pub(crate) connect: ConnectArgs,
+}
+
+/// The role in which a command acts.
+pub(crate) enum Actor {
+    Operator(Control),
+    Administrator(Box<glocal_client::ConnectOptions>),
+}
+
+impl Common {
+    /// Returns the operator on the controller's machine, unless flags name an agent.
+    pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
+        if self.connect.names_agent() {
+            return Ok(Actor::Administrator(Box::new(self.connect.options()?)));
+        }
+        match self.change.control() {
+            Ok(control) => Ok(Actor::Operator(control)),
+            // Without a context, the missing controller is the more likely mistake.
+            Err(error) => self.connect.options().map(|options| Actor::Administrator(Box::new(options))).map_err(|_| error),
+        }
+    }
+}
+
+fn validity(text: &str) -> Result<Duration, String> {
+    super::units::duration(text, Duration::from_secs(TOKEN_SECONDS_MAX.unsigned_abs()))
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    match args.command {
+        Command::Create(args) => show_new(&create(&args)?, args.common.json),
+        Command::List(common) => show_list(&list(&common.actor()?)?, common.json),
+        Command::Delete { id, common } => delete(&id, &common),
+    }
+}
+
+/// Makes one call to the controller as an administrator.
+fn call<T>(
+    options: &glocal_client::ConnectOptions,
+    call: impl AsyncFnOnce(Controller) -> Result<T, glocal_enroll::EnrollError>,
+) -> anyhow::Result<T> {
+    block_on(async {
+        super::renew::before_use(options).await;
+        let controller = Controller::of(options)
+            .map_err(|_| anyhow::anyhow!("this context's certificate names no controller"))
+            .hint("use the context of an administrator that has joined with a token, or run this on the controller's machine")?;
+        call(controller).await.map_err(advised)
+    })
+}
+
+fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
+    if let Some(id) = &args.broker {
+        let control = args.common.change.control()?;
+        return control.site.as_owner(|| create_for_broker(&control, id, &args.of_broker, args.uses));
+    }
+    let agent = args.agent.clone().unwrap_or_default();
+    let uses = args.uses;
+    let ttl_s = args.of_broker.ttl.as_secs();
+    match args.common.actor()? {
+        Actor::Administrator(options) => {
+            call(&options, async |controller| controller.post(api::TOKENS, &NewToken { agent, uses, ttl_s }).await)
+        }
+        Actor::Operator(control) => control.site.as_owner(|| {
+            control.decide(|issuer| {
+                let purpose = Purpose { broker: false, name: with_tenant_id(issuer.plan, &agent)? };
+                Ok(issuer.create_token(purpose, uses, ttl_s, None)?)
+            })
+        }),
+    }
+}
+
+/// Runs `glocal fabric add broker`.
+pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, json: bool) -> anyhow::Result<ExitCode> {
+    let control = change.control()?;
+    show_new(&control.site.as_owner(|| create_for_broker(&control, id, args, 1))?, json)
+}
+
+fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u32) -> anyhow::Result<CreatedToken> {
+    let purpose = Purpose { broker: true, name: id.to_string() };
+    Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
+    let PortArgs { port, nats_port } = args.ports;
+    let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port };
+    let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
+    let changed = control.edit(|draft| {
+        let plan = draft.before();
+        let mut tenants = tenant_ids(plan, &args.tenants)?;
+        if tenants.is_empty() && plan.node(id).is_none() {
+            let [only] = plan.tenants.as_slice() else {
+                return Err(usage("--tenants is missing", "name the tenants of this broker; 'glocal fabric tenants' lists all"));
+            };
+            tenants.push(only.id.clone());
+        }
+        Ok(draft.add_broker(&broker, &tenants, args.via.as_ref())?)
+    })?;
+    for line in control.spread(&changed)?.lines() {
+        note(&line);
+    }
+    if has_joined {
+        complain("warning", &format!("{id} has joined before, and its old key stays valid; 'glocal revoke --broker {id}' ends it and this token"));
+    }
+    control.decide(|issuer| Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?))
+}
+
+/// Prints only the token to standard output, so that scripts can capture it.
+fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
+    let token: Token = created.token.parse()?;
+    let mut document = serde_json::to_value(created)?;
+    if let Some(fields) = document.as_object_mut() {
+        fields.insert("url".to_owned(), json!(glocal_pki::controller::url(&token.controller, &token.region)));
+        fields.insert("pin".to_owned(), json!(token.pin_base64()));
+        fields.insert("secret".to_owned(), json!(token.secret.reveal()));
+    }
+    let info = &created.info;
+    if !json {
+        let uses = counted(info.uses, "use");
+        note(&format!("Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' with:", info.id, info.purpose.name, info.expires));
+    }
+    output::print(json, &document, |out| out.line(&created.token))
+}
+
+/// Returns the tokens that an actor may see.
+pub(super) fn list(actor: &Actor) -> anyhow::Result<Vec<TokenInfo>> {
+    match actor {
+        Actor::Administrator(options) => call(options, async |controller| controller.get(api::TOKENS).await),
+        Actor::Operator(control) => control.site.as_owner(|| control.decide(|issuer| Ok(issuer.tokens(None)?))),
+    }
+}
+
+fn show_list(tokens: &[TokenInfo], json: bool) -> anyhow::Result<ExitCode> {
+    let mut out = Out::new();
+    if json {
+        for info in tokens {
+            out.json(&serde_json::to_value(info)?)?;
+        }
+        return out.finish();
+    }
+    let row = |info: &TokenInfo| {
+        let kind = if info.purpose.broker { "broker" } else { "agent" };
+        let used = format!("{}/{}", info.enrolled.len(), info.uses);
+        let by = info.by.as_deref().unwrap_or("operator");
+        [&info.id, kind, &info.purpose.name, &info.state, &used, &info.expires, by].map(str::to_owned).to_vec()
+    };
+    out.table(&["ID", "KIND", "NAME", "STATE", "USED", "EXPIRES", "BY"], &tokens.iter().map(row).collect::<Vec<_>>())?;
+    out.finish()
+}
+
+fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
+    let id = id.parse::<Token>().map_or_else(|_| id.to_owned(), |token| token.secret.id());
+    if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(usage("this is neither a token nor its id", "'glocal token list' shows the ids"));
+    }
+    let info: TokenInfo = match common.actor()? {
+        Actor::Administrator(options) => {
+            call(&options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)?
+        }
+        Actor::Operator(control) => control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, &id)?)))?,
+    };
+    output::print(common.json, &serde_json::to_value(&info)?, |out| {
+        out.line(&format!("token {id} for {} has ended", info.purpose.name))?;
+        match info.enrolled.len() {
+            0 => Ok(()),
+            count => out.line(&format!("{} that it has issued stay valid; 'glocal revoke' ends one", counted(count, "certificate"))),
+        }
+    })
+}

@@ -1,0 +1,38 @@
+//! The change of a broker's configuration that makes it the controller.
+
+use std::path::Path;
+
+use glocal_fabric::plan::NodePlan;
+use toml_edit::{DocumentMut, value};
+
+use super::EditError;
+
+/// Returns the configuration with `enroll_port`, and with the files in the fabric's directory, which every change keeps up to date.
+///
+/// # Errors
+/// [`EditError`] if the text is not TOML.
+pub fn controller_config(
+    text: &str,
+    fabric: &Path,
+    node: &NodePlan,
+    enroll_port: u16,
+    keeps_edges: bool,
+) -> Result<String, EditError> {
+    let not_toml = |_| EditError("a controller needs a configuration in TOML, as 'glocal fabric apply' writes it".to_owned());
+    let mut document: DocumentMut = text.parse().map_err(not_toml)?;
+    let path = |path: &Path| value(path.display().to_string());
+    let own = fabric.join("nodes").join(node.directory());
+    document.insert("bundle", path(&own.join("bundle.glocal")));
+    document.insert("node_certificate", path(&own.join("node.pem")));
+    document.insert("bundle_signing_certificate", path(&own.join("bundle-signing.pem")));
+    if !document.contains_key("bundle_signing_key") && !document.contains_key("bundle_signing_key_file") {
+        document.insert("bundle_signing_key_file", path(&own.join("bundle-signing.key")));
+    }
+    document.insert("fabric_dir", path(fabric));
+    document.insert("enroll_port", value(i64::from(enroll_port)));
+    // Without a list, the broker takes every new edge from the bundle.
+    if !keeps_edges {
+        document.remove("edges");
+    }
+    Ok(document.to_string())
+}

@@ -1,0 +1,44 @@
+//! The parts of a fabric that a new plan takes away.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_fabric::Plan;
+use glocal_fabric::diff::some;
+
+/// Returns what the `old` plan has and the `new` one lacks, in words.
+#[must_use]
+pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
+    let mut lost = Vec::new();
+    let tenants: BTreeMap<_, _> = new.tenants.iter().map(|tenant| (&tenant.id, tenant)).collect();
+    for tenant in &old.tenants {
+        let id = &tenant.id;
+        let Some(next) = tenants.get(id) else {
+            lost.push(format!("tenant {id}"));
+            continue;
+        };
+        for region in tenant.regions.iter().filter(|region| !next.regions.contains(region)) {
+            lost.push(format!("region {region} of tenant {id}"));
+        }
+        if let Some(terms) = &tenant.streams
+            && next.streams.as_ref().is_none_or(|next| next.home != terms.home)
+        {
+            lost.push(format!("home {} of tenant {id}", terms.home));
+        }
+    }
+    lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
+    for edge in &old.edges {
+        let Some(next) = new.edges.iter().find(|next| next.name == edge.name) else {
+            lost.push(format!("edge {}", edge.name));
+            continue;
+        };
+        let carried: BTreeSet<_> = next.tenants.iter().collect();
+        let dropped = some(edge.tenants.iter().filter(|id| tenants.contains_key(id) && !carried.contains(id)));
+        if !dropped.is_empty() {
+            lost.push(format!("{dropped} from edge {}", edge.name));
+        }
+    }
+    if let Some(address) = old.controller_address().filter(|address| Some(address) != new.controller_address().as_ref()) {
+        lost.push(format!("the controller's address {address}, at which all certificates renew"));
+    }
+    lost
+}
