@@ -229,9 +229,24 @@ mod tests {
     #[test]
     fn own_commands_have_examples_in_their_help() {
         let mut command = Cli::command();
-        for name in
-            ["init", "token", "join", "renew", "revoke", "pub", "sub", "request", "reply", "tenant", "whoami", "context", "reload", "bench", "completions", "man"]
-        {
+        for name in [
+            "init",
+            "token",
+            "join",
+            "renew",
+            "revoke",
+            "pub",
+            "sub",
+            "request",
+            "reply",
+            "tenant",
+            "whoami",
+            "context",
+            "reload",
+            "bench",
+            "completions",
+            "man",
+        ] {
             let help = command.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             assert!(help.contains("Examples:"), "{name}: {help}");
         }

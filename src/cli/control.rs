@@ -126,7 +126,13 @@ impl Control {
     }
 
     /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of JSON.
-    pub(crate) fn conclude(&self, changed: &Changed, done: &[String], details: Value, json: bool) -> anyhow::Result<ExitCode> {
+    pub(crate) fn conclude(
+        &self,
+        changed: &Changed,
+        done: &[String],
+        details: Value,
+        json: bool,
+    ) -> anyhow::Result<ExitCode> {
         let spread = self.spread(changed)?;
         let mut document = spread.document();
         if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
@@ -149,7 +155,8 @@ impl Control {
             }
             if in_force.is_some() || Instant::now() > deadline {
                 let refused = join(status::list(&report, "refused").iter().filter_map(Value::as_str));
-                let error = anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
+                let error =
+                    anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
                 return Err(with_hint(error, "'glocal status' shows its state; it takes the bundle as soon as it can"));
             }
             std::thread::sleep(LOOK);
@@ -157,7 +164,8 @@ impl Control {
     }
 
     fn survey(&self, plan: &Plan, version: u64, is_controller_running: bool) -> Spread {
-        let mut spread = Spread { version, confirmed: Vec::new(), pending: Vec::new(), absent: Vec::new(), is_controller_running };
+        let mut spread =
+            Spread { version, confirmed: Vec::new(), pending: Vec::new(), absent: Vec::new(), is_controller_running };
         for node in &plan.nodes {
             let list = match reports::read(&self.directory, &node.id) {
                 _ if node.enroll_port.is_some() && is_controller_running => &mut spread.confirmed,
@@ -179,9 +187,17 @@ impl Control {
         for warning in of_plan.chain(changed.applied.warnings.iter().cloned()) {
             complain("warning", &warning);
         }
-        for event in changed.events.iter().filter(|event| event.action == Action::Updated && event.path.ends_with("node.toml")) {
+        for event in
+            changed.events.iter().filter(|event| event.action == Action::Updated && event.path.ends_with("node.toml"))
+        {
             let file = self.directory.path(&event.path);
-            complain("note", &format!("{} has changed; copy it to its broker, unless that runs from this file or has no [[edges]]", file.display()));
+            complain(
+                "note",
+                &format!(
+                    "{} has changed; copy it to its broker, unless that runs from this file or has no [[edges]]",
+                    file.display()
+                ),
+            );
         }
     }
 }
@@ -200,10 +216,13 @@ impl Spread {
         }
         let mut lines = vec![format!("bundle {version} is in force at {}", some(self.confirmed.iter()))];
         if !self.pending.is_empty() {
-            lines.push(format!("no answer from {}: they fetch it when they reach the controller", join(self.pending.iter())));
+            lines.push(format!(
+                "no answer from {}: they fetch it when they reach the controller",
+                join(self.pending.iter())
+            ));
         }
         if !self.absent.is_empty() {
-            lines.push(format!("not joined yet, or with copied files: {}", some(self.absent.iter())));
+            lines.push(format!("not joined, or with copied files: {}", some(self.absent.iter())));
         }
         lines
     }
@@ -217,7 +236,9 @@ pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
         ChangeError::Plan(_) | ChangeError::Apply(glocal_fabric::ApplyError::Conflicts(_)) => {
             with_hint(error.into(), "nothing was changed; the lines are those of the changed plan")
         }
-        ChangeError::File(_) | ChangeError::Apply(_) => with_hint(error.into(), "'glocal fabric apply' completes an interrupted change"),
+        ChangeError::File(_) | ChangeError::Apply(_) => {
+            with_hint(error.into(), "'glocal fabric apply' completes an interrupted change")
+        }
         other => other.into(),
     }
 }

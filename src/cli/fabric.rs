@@ -205,8 +205,15 @@ fn version(text: &str) -> Result<u64, String> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Plan { file, out, options, json } => plan(&file, out.as_deref(), options.into(), json),
-        Command::Apply { file: Some(file), out: Some(out), options, common, .. } => run_apply(&file, &out, options.into(), common.json),
-        Command::Apply { file, options, yes, common, .. } => running::apply(file.as_deref(), options.above, yes, &common),
+        Command::Apply { file: Some(file), out: Some(out), options, common, .. } => {
+            run_apply(&file, &out, options.into(), common.json)
+        }
+        Command::Apply { options: ApplyArgs { renew_all: true, .. }, .. } => {
+            Err(super::usage("--renew-all needs --out", "with a controller, give these agents tokens instead"))
+        }
+        Command::Apply { file, options, yes, common, .. } => {
+            running::apply(file.as_deref(), options.above, yes, &common)
+        }
         Command::Add(add) => running::add(add),
         Command::Remove(args) => running::remove(&args),
         Command::Tenants(common) => running::tenants(&common),

@@ -83,7 +83,9 @@ pub(crate) struct PortArgs {
 pub(crate) fn host(text: &str) -> Result<String, String> {
     let host = check_host(text).map_err(|_| "a host name or an IP address is needed, without a port or a scheme")?;
     if host.parse().is_ok_and(|address: std::net::IpAddr| address.is_unspecified()) {
-        return Err("nobody can dial this address; give this machine's name or address, and it listens on all".to_owned());
+        return Err(
+            "nobody can dial this address; give this machine's name or address, and it listens on all".to_owned()
+        );
     }
     Ok(host.to_owned())
 }
@@ -120,14 +122,24 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let site = &control.site;
     if let Some(node) = site.configured_node()? {
         let text = format!("'{}' already configures the broker {node}", site.config().display());
-        return Err(usage(text, "pass another --dir; or, for the broker of a fabric with copied files, run 'glocal fabric adopt'"));
+        return Err(usage(
+            text,
+            "pass another --dir; or, for the broker of a fabric with copied files, run 'glocal fabric adopt'",
+        ));
     }
     let region = args.name.region();
     let mut ids = args.tenants.clone();
     if ids.is_empty() {
         ids.push(tenant_name(TENANT_DEFAULT)?);
     }
-    let tenant = |id| NewTenant { id, name: None, regions: vec![region.clone()], administrators: Vec::new(), home: None, ca: None };
+    let tenant = |id| NewTenant {
+        id,
+        name: None,
+        regions: vec![region.clone()],
+        administrators: Vec::new(),
+        home: None,
+        ca: None,
+    };
     let mut tenants: Vec<_> = ids.into_iter().map(tenant).collect();
     if let Some(first) = tenants.first_mut() {
         first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
@@ -158,7 +170,8 @@ fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
         "enroll_port" => "--enroll-port",
         _ => "--port",
     };
-    let error = anyhow::anyhow!("another program uses port {}, which would be this broker's {}", taken.number, taken.key);
+    let error =
+        anyhow::anyhow!("another program uses port {}, which would be this broker's {}", taken.number, taken.key);
     Err(with_hint(error, format!("nothing was written; stop that program, or pass another {flag}")))
 }
 
@@ -180,14 +193,22 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     ];
     for (flag, _) in differences.iter().filter(|(_, differs)| *differs) {
         let dir = control.site.dir.display();
-        complain("warning", &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/JOIN.md says how to change it"));
+        complain(
+            "warning",
+            &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/JOIN.md says how to change it"),
+        );
     }
     Ok(plan)
 }
 
 fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
     let file = |name| Path::new(FABRIC).join("nodes").join(node.directory()).join(name);
-    let paths = Paths { root: file("root.pem"), bundle: file("bundle.glocal"), certificate: file("node.pem"), key: file("node.key") };
+    let paths = Paths {
+        root: file("root.pem"),
+        bundle: file("bundle.glocal"),
+        certificate: file("node.pem"),
+        key: file("node.key"),
+    };
     let more = format!(
         "\n# This broker is the controller.\n\
          enroll_port = {}\nfabric_dir = {}\nbundle_signing_certificate = {}\nbundle_signing_key_file = {}\n",
@@ -202,12 +223,17 @@ fn write_config(site: &Site, node: &NodePlan) -> anyhow::Result<()> {
 /// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that agent.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
     let root = control.site.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
-    let origin = format!("init-{}", glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default()));
+    let origin = format!(
+        "init-{}",
+        glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default())
+    );
     if let Some(stored) = keys.find(&origin)? {
         return Ok(Some(stored));
     }
     let place = NodeId::new(node.id.region().clone(), label_name(ADMINISTRATOR)?);
-    let Some(tenant) = plan.tenants.first().filter(|tenant| tenant.administrators.contains(&place)) else { return Ok(None) };
+    let Some(tenant) = plan.tenants.first().filter(|tenant| tenant.administrators.contains(&place)) else {
+        return Ok(None);
+    };
     // This call needs no network, so a new key loses nothing.
     keys.discard(&origin);
     let key = PublicKey::of(&pki::key_from_pem(&keys.key(&origin)?)?)?;
@@ -219,9 +245,17 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         })
     })?;
     // Loopback works before the machine's name is in DNS.
-    let host = node.hosts.iter().find(|host| loopback(host).is_some()).or(node.hosts.first()).context("the broker has no host")?;
+    let host = node
+        .hosts
+        .iter()
+        .find(|host| loopback(host).is_some())
+        .or(node.hosts.first())
+        .context("the broker has no host")?;
     let address = |port| glocal_core::name::HostPort::new(host, port).map(|address| address.to_string());
-    let brokers = glocal_enroll::api::Brokers { servers: vec![address(node.broker_port)?], nats: node.nats_port.map(address).transpose()?.into_iter().collect() };
+    let brokers = glocal_enroll::api::Brokers {
+        servers: vec![address(node.broker_port)?],
+        nats: node.nats_port.map(address).transpose()?.into_iter().collect(),
+    };
     keys.store(&origin, None, &root, &chain, &brokers).map(Some)
 }
 
@@ -242,7 +276,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     if let Some(stored) = context {
         text += &format!(
             "\nThe context '{}' is an administrator of tenant '{tenant}'. Try:\n  \
-             glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders 'orders.>'\n",
+             glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders\n",
             stored.name
         );
     }

@@ -86,7 +86,8 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
         std::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
         text = glocal_core::text::decode(&bytes).map(|decoded| decoded.text).unwrap_or_default();
     }
-    text.parse().map_err(|error: glocal_enroll::TokenError| usage(error.to_string(), "'glocal token create' prints a token"))
+    text.parse()
+        .map_err(|error: glocal_enroll::TokenError| usage(error.to_string(), "'glocal token create' prints a token"))
 }
 
 /// Repeats a call while the controller is out of reach, and says so.
@@ -113,7 +114,9 @@ async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn(
 /// Adds the next step to an error of a call to the controller.
 pub(super) fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
-        EnrollError::Unreachable { .. } => "check that the controller runs, and that a firewall lets TCP pass to this port",
+        EnrollError::Unreachable { .. } => {
+            "check that the controller runs, and that a firewall lets TCP pass to this port"
+        }
         EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
         EnrollError::Untrusted { .. } => "another server or fabric may be at this address, or a proxy that ends TLS",
         _ => return error.into(),

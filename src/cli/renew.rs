@@ -59,7 +59,10 @@ pub(super) async fn before_use(options: &ConnectOptions) {
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the controller does not answer".to_owned(),
     };
-    complain("warning", &format!("the certificate is valid until {}, and was not renewed: {failure}", date(chain.ends())));
+    complain(
+        "warning",
+        &format!("the certificate is valid until {}, and was not renewed: {failure}", date(chain.ends())),
+    );
 }
 
 /// Runs the command.
@@ -122,7 +125,11 @@ fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool)
     } else if let Some(error) = error {
         complain("error", &format!("{name}: {error}"));
     } else if let Some(chain) = chain {
-        out.line(&format!("{name}: {state}; valid until {}, next renewal from {}", date(chain.ends()), date(chain.due())))?;
+        out.line(&format!(
+            "{name}: {state}; valid until {}, next renewal from {}",
+            date(chain.ends()),
+            date(chain.due())
+        ))?;
     } else {
         out.line(&format!("{name}: {state}, because its certificate names no controller"))?;
     }

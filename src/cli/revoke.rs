@@ -72,14 +72,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 /// Returns the revocation of all certificates of a name, up to the end of this second.
 fn all_of(place: &NodeId) -> Revocation {
-    Revocation::IssuedBefore { region: place.region().clone(), agent: Some(place.agent().clone()), before: UnixTime(now().0 + 1) }
+    Revocation::IssuedBefore {
+        region: place.region().clone(),
+        agent: Some(place.agent().clone()),
+        before: UnixTime(now().0 + 1),
+    }
 }
 
 fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     match Holder::agent(text) {
         Ok(Holder::Agent(tenant, place)) => Ok((tenant, place)),
         Ok(Holder::Broker(_)) => Err(usage("this is a broker", "use --broker")),
-        Err(mistake) => Err(usage(mistake, "name one agent, such as acme/plant/press-7; 'glocal token list --json' has the names")),
+        Err(mistake) => {
+            Err(usage(mistake, "name one agent, such as acme/plant/press-7; 'glocal token list --json' has the names"))
+        }
     }
 }
 
@@ -89,13 +95,22 @@ fn of_agent(control: &Control, agent: &str, json: bool) -> anyhow::Result<ExitCo
     let name = with_tenant_id(&plan, agent)?;
     let (tenant, place) = parse_agent(&name)?;
     let regions = plan.tenant(tenant.as_str()).map_or(&[][..], |tenant| &tenant.regions);
-    anyhow::ensure!(regions.contains(place.region()), "'{tenant}' has no region '{}', only {}", place.region(), some(regions.iter()));
-    let revocations = Revocations { of_agents: [(tenant.clone(), vec![all_of(&place)])].into(), ..Revocations::default() };
+    anyhow::ensure!(
+        regions.contains(place.region()),
+        "'{tenant}' has no region '{}', only {}",
+        place.region(),
+        some(regions.iter())
+    );
+    let revocations =
+        Revocations { of_agents: [(tenant.clone(), vec![all_of(&place)])].into(), ..Revocations::default() };
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);
 
     let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
-    let is_planned = plan.agents.iter().any(|one| one.tenant == tenant && NodeId::new(one.region.clone(), one.name.clone()) == place);
+    let is_planned = plan
+        .agents
+        .iter()
+        .any(|one| one.tenant == tenant && NodeId::new(one.region.clone(), one.name.clone()) == place);
     let enrolled = consequences(&tokens, &name, &place, is_planned);
     control.conclude(&changed, &lines(&name, &enrolled), json!({"revoked": name, "enrolled_by_it": enrolled}), json)
 }
@@ -117,12 +132,16 @@ fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId, is_planned: bo
     let own = || tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
     if !is_planned && own().next().is_none() {
         let known = tokens.iter().flat_map(|token| &token.enrolled).map(String::as_str);
-        let hint = glocal_settings::suggest(name, known).map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
+        let hint = glocal_settings::suggest(name, known)
+            .map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
         complain("warning", &format!("no recent token has enrolled {name}, so check the name{hint}"));
     }
     for token in own().filter(|token| token.state == "open") {
         let id = &token.id;
-        complain("warning", &format!("it has joined with token {id}, which is still open; 'glocal token delete {id}' ends that"));
+        complain(
+            "warning",
+            &format!("it has joined with token {id}, which is still open; 'glocal token delete {id}' ends that"),
+        );
     }
     let by_it = tokens.iter().filter(|token| token.by == Some(place.to_string()));
     by_it.flat_map(|token| token.enrolled.clone()).collect()
@@ -140,8 +159,12 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     let turn = control.directory.turn()?;
     let plan = control.directory.applied()?;
     let known = || some(plan.nodes.iter().map(|node| &node.id));
-    let node = plan.node(broker).with_context(|| format!("there is no broker '{broker}'; the brokers are: {}", known()))?;
-    anyhow::ensure!(node.enroll_port.is_none(), "{broker} is the controller; if its keys are stolen, make a new fabric");
+    let node =
+        plan.node(broker).with_context(|| format!("there is no broker '{broker}'; the brokers are: {}", known()))?;
+    anyhow::ensure!(
+        node.enroll_port.is_none(),
+        "{broker} is the controller; if its keys are stolen, make a new fabric"
+    );
     let revocations = Revocations { of_brokers: vec![all_of(broker)], ..Revocations::default() };
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);
@@ -152,12 +175,15 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
 
 fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let shown = file.display();
-    let crl = glocal_fabric::files::read_existing(file, PLAN_BYTES_MAX).with_context(|| format!("cannot read '{shown}'"))?;
+    let crl =
+        glocal_fabric::files::read_existing(file, PLAN_BYTES_MAX).with_context(|| format!("cannot read '{shown}'"))?;
     control.site.as_owner(|| {
         let turn = control.directory.turn()?;
         let tenant = tenant_id(&control.directory.applied()?, tenant)?;
         let bundle = control.directory.bundle()?;
-        let section = bundle.section(tenant.as_str()).with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
+        let section = bundle
+            .section(tenant.as_str())
+            .with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
         let new = listed.iter().filter(|one| !section.revocations.contains(one)).count();
         let done = [format!("the CRL lists {}, {new} of them new", counted(listed.len(), "certificate"))];

@@ -59,7 +59,10 @@ impl SiteArgs {
         let has_unit = UNIT_DIRECTORIES.iter().any(|units| Path::new(units).join("glocal.service").exists());
         // A container can have the package, but no systemd.
         let has_systemd = Path::new("/run/systemd/system").is_dir();
-        Ok(Site { is_service: geteuid().is_root() && dir == Path::new(SERVICE_DIRECTORY) && has_unit && has_systemd, dir })
+        Ok(Site {
+            is_service: geteuid().is_root() && dir == Path::new(SERVICE_DIRECTORY) && has_unit && has_systemd,
+            dir,
+        })
     }
 }
 
@@ -97,7 +100,11 @@ impl Site {
 
     /// Returns the flag that further commands need, with a space before it. It is empty for the default directory.
     pub(crate) fn flag(&self) -> String {
-        if default_directory().as_ref() == Some(&self.dir) { String::new() } else { format!(" --dir {}", quoted(&self.dir)) }
+        if default_directory().as_ref() == Some(&self.dir) {
+            String::new()
+        } else {
+            format!(" --dir {}", quoted(&self.dir))
+        }
     }
 
     /// Makes the directory, for the user that will run the broker.
@@ -105,7 +112,10 @@ impl Site {
         let dir = &self.dir;
         // The broker would refuse the path only after the token is used.
         if std::os::unix::net::SocketAddr::from_pathname(self.socket()).is_err() {
-            return Err(usage(format!("'{}' is too long for the path of a socket", dir.display()), "pass a shorter --dir"));
+            return Err(usage(
+                format!("'{}' is too long for the path of a socket", dir.display()),
+                "pass a shorter --dir",
+            ));
         }
         files::make_directory(dir, SECRET_DIRECTORY)
             .with_context(|| format!("cannot make '{}'", dir.display()))
@@ -127,7 +137,9 @@ impl Site {
             set_thread_uid(Uid::from_raw(user))?;
             work()
         };
-        std::thread::scope(|scope| scope.spawn(as_owner).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        std::thread::scope(|scope| {
+            scope.spawn(as_owner).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 
     /// Returns the user and group of the directory, if this process is root and the directory is not root's.
@@ -152,7 +164,13 @@ impl Site {
     }
 
     /// Writes the first configuration. An existing one belongs to the operator, and stays.
-    pub(crate) fn write_config(&self, node: &NodeId, settings: &NodeSettings, paths: &Paths, more: &str) -> anyhow::Result<()> {
+    pub(crate) fn write_config(
+        &self,
+        node: &NodeId,
+        settings: &NodeSettings,
+        paths: &Paths,
+        more: &str,
+    ) -> anyhow::Result<()> {
         let file = self.config();
         if file.exists() {
             return Ok(());
@@ -198,7 +216,8 @@ impl Site {
         if self.is_service {
             let hint = "'journalctl -u glocal' shows the reason";
             succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
-            succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"])).hint(hint)?;
+            succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"]))
+                .hint(hint)?;
             note("The service 'glocal' is running. 'glocal status' shows its state.");
             return Ok(ExitCode::SUCCESS);
         }
@@ -217,7 +236,11 @@ impl Site {
 
     /// Tells how to start the broker later.
     pub(crate) fn tell_start(&self) {
-        let command = if self.is_service { "systemctl start glocal".to_owned() } else { format!("glocal run -c {}", quoted(&self.config())) };
+        let command = if self.is_service {
+            "systemctl start glocal".to_owned()
+        } else {
+            format!("glocal run -c {}", quoted(&self.config()))
+        };
         note(&format!("Start the broker with: {command}"));
     }
 }

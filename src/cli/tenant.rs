@@ -104,7 +104,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Adds a revocation to the administrator's own tenant. Returns the version of the bundle that has it.
-pub(super) fn revoke(options: &ConnectOptions, tenant: &TenantId, revocation: impl FnOnce() -> Revocation) -> anyhow::Result<u64> {
+pub(super) fn revoke(
+    options: &ConnectOptions,
+    tenant: &TenantId,
+    revocation: impl FnOnce() -> Revocation,
+) -> anyhow::Result<u64> {
     block_on(async {
         let desk = Desk::open(options.clone(), REVOKE_TIMEOUT).await?;
         anyhow::ensure!(desk.tenant == *tenant, "you can revoke only agents of '{}'", desk.tenant);
@@ -217,13 +221,16 @@ impl Desk {
         let answer = match &self.way {
             Way::Mesh(client) => {
                 let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
-                let reply = client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
+                let reply =
+                    client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
                 decode_answer(reply.payload())?
             }
             Way::Port(controller) => {
                 let call = tokio::time::timeout(self.timeout, controller.post_bytes(api::TENANT, signed.encode()?));
                 match call.await {
-                    Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => return Err(advised(RequestError::Timeout, is_change)),
+                    Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => {
+                        return Err(advised(RequestError::Timeout, is_change));
+                    }
                     Ok(answer) => decode_answer(&answer?)?,
                 }
             }

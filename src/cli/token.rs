@@ -44,7 +44,10 @@ enum Command {
     #[command(after_help = EXAMPLES)]
     Create(Box<CreateArgs>),
     /// Lists tokens with their states, and the names that they have enrolled.
-    #[command(visible_alias = "ls", after_help = "Examples:\n  glocal token list\n  glocal token list --json | jq .enrolled")]
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  glocal token list\n  glocal token list --json | jq .enrolled"
+    )]
     List(Common),
     /// Ends a token. Those that have joined with it stay; 'glocal revoke' ends them.
     #[command(visible_alias = "rm", after_help = "Examples:\n  glocal token delete 3f9a1c07be42")]
@@ -120,7 +123,9 @@ impl Common {
         match self.change.control() {
             Ok(control) => Ok(Actor::Operator(control)),
             // Without a context, the missing controller is the more likely mistake.
-            Err(error) => self.connect.options().map(|options| Actor::Administrator(Box::new(options))).map_err(|_| error),
+            Err(error) => {
+                self.connect.options().map(|options| Actor::Administrator(Box::new(options))).map_err(|_| error)
+            }
         }
     }
 }
@@ -190,7 +195,10 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         let mut tenants = tenant_ids(plan, &args.tenants)?;
         if tenants.is_empty() && plan.node(id).is_none() {
             let [only] = plan.tenants.as_slice() else {
-                return Err(usage("--tenants is missing", "name the tenants of this broker; 'glocal fabric tenants' lists all"));
+                return Err(usage(
+                    "--tenants is missing",
+                    "name the tenants of this broker; 'glocal fabric tenants' lists all",
+                ));
             };
             tenants.push(only.id.clone());
         }
@@ -200,7 +208,12 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         note(&line);
     }
     if has_joined {
-        complain("warning", &format!("{id} has joined before, and its old key stays valid; 'glocal revoke --broker {id}' ends it and this token"));
+        complain(
+            "warning",
+            &format!(
+                "{id} has joined before, and its old key stays valid; 'glocal revoke --broker {id}' ends it and this token"
+            ),
+        );
     }
     control.decide(|issuer| Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?))
 }
@@ -217,7 +230,10 @@ fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
     let info = &created.info;
     if !json {
         let uses = counted(info.uses, "use");
-        note(&format!("Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' with:", info.id, info.purpose.name, info.expires));
+        note(&format!(
+            "Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' with:",
+            info.id, info.purpose.name, info.expires
+        ));
     }
     output::print(json, &document, |out| out.line(&created.token))
 }
@@ -257,13 +273,18 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
         Actor::Administrator(options) => {
             call(&options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)?
         }
-        Actor::Operator(control) => control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, &id)?)))?,
+        Actor::Operator(control) => {
+            control.site.as_owner(|| control.decide(|issuer| Ok(issuer.delete_token(None, &id)?)))?
+        }
     };
     output::print(common.json, &serde_json::to_value(&info)?, |out| {
         out.line(&format!("token {id} for {} has ended", info.purpose.name))?;
         match info.enrolled.len() {
             0 => Ok(()),
-            count => out.line(&format!("{} that it has issued stay valid; 'glocal revoke' ends one", counted(count, "certificate"))),
+            count => out.line(&format!(
+                "{} that it has issued stay valid; 'glocal revoke' ends one",
+                counted(count, "certificate")
+            )),
         }
     })
 }

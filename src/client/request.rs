@@ -68,7 +68,7 @@ impl Client {
         let prefix = tokio::time::timeout_at(deadline, mux(inner)).await.map_err(|_| RequestError::Timeout)??;
         let number = inner.number();
         let queue = Arc::new(Backlog::new(Buffering {
-            messages_max: replies_max.clamp(1, inner.options.buffering.messages_max),
+            messages_max: replies_max.min(inner.options.buffering.messages_max).max(1),
             overflow: Overflow::DropNewest,
             ..inner.options.buffering.clone()
         }));

@@ -184,6 +184,10 @@ impl Draft {
             let home = nearby.min_by_key(|node| **node != controller).cloned();
             describe_tenant(append(&mut self.document, "tenant"), tenant, home.as_ref());
         } else if let Some(table) = self.find("tenant", "id", tenant.id.as_str()) {
+            // A first CA of its own must not lock out the agents that the tenant already has.
+            if tenant.ca.is_some() && !table.contains_key("ca") {
+                extend(table, "ca", ["regions"]);
+            }
             extend_tenant(table, tenant);
         }
 

@@ -225,9 +225,13 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         let context = &controller.context;
         context.enrolment.refused.add(1);
         if context.logs_unknown_peer() {
-            let what = if path.ends_with(glocal_enroll::est::RENEW) { "renewal" } else { "enrolment" };
+            let what = match path.as_str() {
+                api::NODE => "fetch",
+                _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
+                _ => "enrolment",
+            };
             let text = glocal_core::text::printable(refusal.to_string().as_bytes());
-            tracing::warn!(remote = %peer.remote, "{what} refused: {text}");
+            tracing::warn!(parent: None, remote = %peer.remote, "{what} refused: {text}");
         }
         call::refused(&refusal)
     })

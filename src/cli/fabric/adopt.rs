@@ -52,7 +52,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let node = plan.node(&config.node).with_context(|| format!("the plan has no broker {}", config.node))?.clone();
 
     // The service overrides `state_dir`. Without the flag, only the configuration can say which directory is this broker's.
-    let state = args.common.change.site.dir.clone().filter(|dir| dir.join(glocal_node::config::SOCKET).exists() || dir.join("bundle.glocal").exists());
+    let state = args
+        .common
+        .change
+        .site
+        .dir
+        .clone()
+        .filter(|dir| dir.join(glocal_node::config::SOCKET).exists() || dir.join("bundle.glocal").exists());
     let site = SiteArgs { dir: Some(state.unwrap_or_else(|| config.state_dir.clone())) }.site()?;
     site.create()?;
     check_place(&site.dir, &fabric)?;
@@ -68,7 +74,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     let control = args.common.change.control_at(site.clone())?;
     let changed = site.as_owner(|| {
-        let changed = directory.turn()?.apply(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
+        let changed =
+            directory.turn()?.apply(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
         let link = site.dir.join(FABRIC);
         if !link.exists() {
             std::os::unix::fs::symlink(&fabric, &link).with_context(|| format!("cannot make '{}'", link.display()))?;
@@ -82,7 +89,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         complain("warning", warning);
     }
     if !is_as_written && !config.uses_edges_of_bundle {
-        complain("warning", &format!("{} keeps its [[edges]]; add each new edge there, or remove the list", args.config.display()));
+        complain(
+            "warning",
+            &format!("{} keeps its [[edges]]; add each new edge there, or remove the list", args.config.display()),
+        );
     }
     let is_certificate = |path: &Path| path.extension().is_some_and(|extension| extension == "pem");
     let renewed = changed.events.iter().filter(|event| event.action == Action::Updated && is_certificate(&event.path));

@@ -83,7 +83,7 @@ pub(super) struct TenantArgs {
     /// Broker that stores its streams; by default the controller, or another broker of its regions.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     home: Option<NodeId>,
-    /// Certificate of the tenant's own CA, which then issues its agents instead of the regions' CAs.
+    /// Certificate of the tenant's own CA, which issues its agents. An existing tenant also keeps the regions' CAs.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// Gives the tenant a random id. Only the controller knows its name.
@@ -117,14 +117,23 @@ pub(super) struct RemoveArgs {
 pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
     match add {
         Add::Tenant(args) => add_tenant(&args),
-        Add::Broker { name, broker, common } => crate::cli::token::add_broker(&name, &broker, &common.change, common.json),
+        Add::Broker { name, broker, common } => {
+            crate::cli::token::add_broker(&name, &broker, &common.change, common.json)
+        }
         Add::Edge { dial, accept, tenants, common } => {
             let control = common.change.control()?;
             control.site.as_owner(|| {
-                let changed = control.edit(|draft| Ok(draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?))?;
+                let changed = control
+                    .edit(|draft| Ok(draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?))?;
                 let edge = changed.plan.edges_of(&dial).find(|edge| edge.dial == accept || edge.accept == accept);
                 let edge = edge.context("the plan lacks the new edge")?;
-                let done = format!("edge {}: {} dials {} for {}", edge.name, edge.dial, edge.address, join(edge.tenants.iter()));
+                let done = format!(
+                    "edge {}: {} dials {} for {}",
+                    edge.name,
+                    edge.dial,
+                    edge.address,
+                    join(edge.tenants.iter())
+                );
                 control.conclude(&changed, &[done], json!({"edge": edge.name.as_str()}), common.json)
             })
         }
@@ -149,13 +158,20 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
         })?;
         let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
         let document = tenant_document(&changed.plan, tenant);
-        let home = tenant.streams.as_ref().map_or_else(|| "no streams".to_owned(), |terms| format!("streams on {}", terms.home));
+        let home = tenant
+            .streams
+            .as_ref()
+            .map_or_else(|| "no streams".to_owned(), |terms| format!("streams on {}", terms.home));
         let edges = edges_of(&changed.plan, tenant);
         let edges = if edges.is_empty() { "no edges".to_owned() } else { format!("edges {}", edges.join(", ")) };
         let mut done = vec![format!("tenant {}: in {}; {home}; {edges}", tenant.id, join(tenant.regions.iter()))];
         if own_ca.is_some() {
             let root = control.directory.path("root/root.pem");
-            done.push(format!("its agents need O={} in their certificates, and {} to verify brokers", tenant.id, root.display()));
+            done.push(format!(
+                "its agents need O={} in their certificates, and {} to verify brokers",
+                tenant.id,
+                root.display()
+            ));
         }
         control.conclude(&changed, &done, document, args.common.json)
     })
@@ -165,11 +181,15 @@ fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
     let mut regions = args.regions.clone();
     let id = match plan.tenant(&args.name) {
         Some(known) if args.opaque && known.name.is_none() => {
-            return Err(usage(format!("'{}' exists, and an id never changes", known.id), "add a new tenant with --opaque"));
+            return Err(usage(
+                format!("'{}' exists, and an id never changes", known.id),
+                "add a new tenant with --opaque",
+            ));
         }
         Some(known) => known.id.clone(),
         None if args.opaque && !args.name.trim().is_empty() => opaque_id()?,
-        None => tenant_name(&args.name).map_err(|error| usage(error.to_string(), "with --opaque, the name can be any text"))?,
+        None => tenant_name(&args.name)
+            .map_err(|error| usage(error.to_string(), "with --opaque, the name can be any text"))?,
     };
     if regions.is_empty() && plan.tenant(&args.name).is_none() {
         regions.extend(plan.controller().map(|controller| controller.id.region().clone()));
@@ -223,7 +243,9 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
 /// Applies a plan to the running fabric; by default the controller's own file.
 pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Common) -> anyhow::Result<ExitCode> {
     let control = common.change.control().map_err(|error| match file {
-        Some(_) => usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller"),
+        Some(_) => {
+            usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller")
+        }
         None => error,
     })?;
     let given = file.map(input::read_plan_text).transpose()?;
@@ -236,9 +258,13 @@ pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Commo
             confirm(&lost)?;
         }
         let turn = directory.turn()?;
-        anyhow::ensure!(removals(&directory.applied()?, &new) == lost, "another command has changed the fabric meanwhile");
+        anyhow::ensure!(
+            removals(&directory.applied()?, &new) == lost,
+            "another command has changed the fabric meanwhile"
+        );
         let before = directory.bundle().ok();
-        let changed = turn.apply(Change { plan: Some(text), above: Some(above), ..control.change() }).map_err(advised)?;
+        let changed =
+            turn.apply(Change { plan: Some(text), above: Some(above), ..control.change() }).map_err(advised)?;
         let after = directory.bundle()?;
         drop(turn);
         let differences = before.map(|before| glocal_fabric::diff::diff(&before, &after)).unwrap_or_default();
@@ -257,7 +283,13 @@ pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
         }
         let name = tenant.name.clone().unwrap_or_else(|| tenant.id.to_string());
         let home = tenant.streams.as_ref().map_or_else(|| "-".to_owned(), |terms| terms.home.to_string());
-        rows.push(vec![name, tenant.id.to_string(), join(tenant.regions.iter()), home, join(tenant.administrators.iter())]);
+        rows.push(vec![
+            name,
+            tenant.id.to_string(),
+            join(tenant.regions.iter()),
+            home,
+            join(tenant.administrators.iter()),
+        ]);
     }
     if !common.json {
         out.table(&["NAME", "ID", "REGIONS", "HOME", "ADMINISTRATORS"], &rows)?;
@@ -293,9 +325,13 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
         let renewed = authorities::list(&changed.plan, &directory)?;
         let root_ends = glocal_fabric::inspect::inspect(root.der())?.not_after;
         if renewed.iter().any(|one| one.ends > root_ends) {
-            complain("warning", &format!("the root ends at {}, and cannot be renewed; make a new fabric before then", date(root_ends)));
+            complain(
+                "warning",
+                &format!("the root ends at {}, and cannot be renewed; make a new fabric before then", date(root_ends)),
+            );
         }
-        let done: Vec<_> = renewed.iter().map(|one| format!("renewed {} until {}", one.path.display(), date(one.ends))).collect();
+        let done: Vec<_> =
+            renewed.iter().map(|one| format!("renewed {} until {}", one.path.display(), date(one.ends))).collect();
         let files: Vec<_> = renewed.iter().map(|one| json!({"path": one.path, "expires": date(one.ends)})).collect();
         control.conclude(&changed, &done, json!({"renewed": files}), common.json)
     })
@@ -303,7 +339,9 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
 
 fn open_root(control: &Control) -> anyhow::Result<Ca> {
     let file = |name| control.directory.path(format!("root/{name}"));
-    let Some(key) = control.change().root_key else { return Ok(glocal_fabric::issue::open_ca(&file("root.pem"), &file("root.key"))?.0) };
+    let Some(key) = control.change().root_key else {
+        return Ok(glocal_fabric::issue::open_ca(&file("root.pem"), &file("root.key"))?.0);
+    };
     let der = read_certificates(&file("root.pem"))?.into_iter().next().context("root/root.pem has no certificate")?;
     pki::key_from_pem(&key).and_then(|key| Ca::new(der, key)).context("--root-key")
 }

@@ -49,7 +49,11 @@ pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
         "nats": nats,
     });
     output::print(json, &document, |out| {
-        out.line(&format!("Joined as {}, with the context '{}'. Try 'glocal whoami'.", agent_name(&stored.chain), stored.name))?;
+        out.line(&format!(
+            "Joined as {}, with the context '{}'. Try 'glocal whoami'.",
+            agent_name(&stored.chain),
+            stored.name
+        ))?;
         if let Some(url) = nats.first() {
             out.line(&nats_lines(stored, url))?;
         }

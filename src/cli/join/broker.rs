@@ -42,7 +42,12 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
         Ok((enrolled.chain, files))
     })?;
 
-    let paths = Paths { root: ROOT.into(), bundle: "fetched.glocal".into(), certificate: "node.pem".into(), key: "node.key".into() };
+    let paths = Paths {
+        root: ROOT.into(),
+        bundle: "fetched.glocal".into(),
+        certificate: "node.pem".into(),
+        key: "node.key".into(),
+    };
     site.as_owner(|| {
         write(&site.dir.join(&paths.root), root.as_bytes())?;
         write(&site.dir.join(&paths.bundle), &bundle_of(&files)?)?;
@@ -72,7 +77,9 @@ fn check_site(site: &Site, node: &NodeId, root: &str) -> anyhow::Result<()> {
         return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
     }
     match site.configured_node()? {
-        Some(known) if known != *node => refuse(format!("'{dir}' belongs to the broker {known}, not to {node}"), "pass another --dir"),
+        Some(known) if known != *node => {
+            refuse(format!("'{dir}' belongs to the broker {known}, not to {node}"), "pass another --dir")
+        }
         Some(_) if known_root.is_none() => {
             let text = format!("'{}' configures this broker with copied files", site.config().display());
             refuse(text, "move that file away; stored messages stay")
@@ -86,7 +93,9 @@ pub(super) fn start(site: &Site, args: &Args, has_new_files: bool) -> anyhow::Re
     let config = site.config();
     let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
     let document = json!({"broker": node.to_string(), "dir": site.dir, "config": config});
-    output::print(args.json, &document, |out| out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display())))?;
+    output::print(args.json, &document, |out| {
+        out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display()))
+    })?;
     if args.no_start {
         site.tell_start();
         return Ok(ExitCode::SUCCESS);

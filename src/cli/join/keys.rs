@@ -70,7 +70,8 @@ impl Keys {
     pub(crate) fn find(&self, token: &str) -> anyhow::Result<Option<Stored>> {
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.')) else {
+            let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.'))
+            else {
                 continue;
             };
             let stored = self.stored(name, origin.brokers)?;
@@ -102,11 +103,21 @@ impl Keys {
     }
 
     /// Stores the certificate for a token's key, and makes it the current context.
-    pub(crate) fn store(&self, token: &str, name: Option<&str>, root: &str, chain: &Chain, brokers: &Brokers) -> anyhow::Result<Stored> {
+    pub(crate) fn store(
+        &self,
+        token: &str,
+        name: Option<&str>,
+        root: &str,
+        chain: &Chain,
+        brokers: &Brokers,
+    ) -> anyhow::Result<Stored> {
         let unfinished = self.unfinished(token);
         write(&unfinished.join(ROOT), root.as_bytes())?;
         write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
-        write(&unfinished.join(ORIGIN), &serde_json::to_vec(&Origin { token: token.to_owned(), brokers: brokers.clone() })?)?;
+        write(
+            &unfinished.join(ORIGIN),
+            &serde_json::to_vec(&Origin { token: token.to_owned(), brokers: brokers.clone() })?,
+        )?;
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
@@ -137,7 +148,8 @@ impl Keys {
     /// Returns true if a name is unused, or that of the same agent of the same fabric.
     fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
         let dir = self.dir.join(name);
-        let is_context_ours = !self.contexts.exists(name) || self.contexts.load(name).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
+        let is_context_ours =
+            !self.contexts.exists(name) || self.contexts.load(name).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
         let is_same_fabric = std::fs::read_to_string(dir.join(ROOT)).is_ok_and(|known| known == root);
         let is_same_agent = chain_in(&dir).is_ok_and(|known| agent_name(&known) == agent);
         is_context_ours && (!dir.exists() || (is_same_fabric && is_same_agent))
@@ -145,7 +157,14 @@ impl Keys {
 
     fn stored(&self, name: String, brokers: Brokers) -> anyhow::Result<Stored> {
         let dir = self.dir.join(&name);
-        Ok(Stored { name, root: dir.join(ROOT), certificate: dir.join(CERTIFICATE), key: dir.join(KEY), chain: chain_in(&dir)?, brokers })
+        Ok(Stored {
+            name,
+            root: dir.join(ROOT),
+            certificate: dir.join(CERTIFICATE),
+            key: dir.join(KEY),
+            chain: chain_in(&dir)?,
+            brokers,
+        })
     }
 
     fn save_context(&self, stored: &Stored) -> anyhow::Result<()> {
@@ -178,5 +197,6 @@ fn origin(dir: &Path) -> Option<Origin> {
 
 fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
     let file = dir.join(CERTIFICATE);
-    Chain::new(read_certificates(&file)?).with_context(|| format!("'{}' has no certificate of an agent", file.display()))
+    Chain::new(read_certificates(&file)?)
+        .with_context(|| format!("'{}' has no certificate of an agent", file.display()))
 }

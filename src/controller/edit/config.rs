@@ -18,7 +18,8 @@ pub fn controller_config(
     enroll_port: u16,
     keeps_edges: bool,
 ) -> Result<String, EditError> {
-    let not_toml = |_| EditError("a controller needs a configuration in TOML, as 'glocal fabric apply' writes it".to_owned());
+    let not_toml =
+        |_| EditError("a controller needs a configuration in TOML, as 'glocal fabric apply' writes it".to_owned());
     let mut document: DocumentMut = text.parse().map_err(not_toml)?;
     let path = |path: &Path| value(path.display().to_string());
     let own = fabric.join("nodes").join(node.directory());

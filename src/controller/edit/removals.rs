@@ -37,7 +37,8 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("{dropped} from edge {}", edge.name));
         }
     }
-    if let Some(address) = old.controller_address().filter(|address| Some(address) != new.controller_address().as_ref()) {
+    if let Some(address) = old.controller_address().filter(|address| Some(address) != new.controller_address().as_ref())
+    {
         lost.push(format!("the controller's address {address}, at which all certificates renew"));
     }
     lost

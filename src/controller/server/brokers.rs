@@ -22,8 +22,8 @@ use hyper::StatusCode;
 use tokio_util::sync::CancellationToken;
 
 use super::call::{Call, Response, json};
-use crate::directory::{addresses_of, settings_of};
 use crate::directory::reports::{self, Report};
+use crate::directory::{addresses_of, settings_of};
 use crate::issuer::Refusal;
 
 /// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most

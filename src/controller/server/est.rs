@@ -44,7 +44,7 @@ async fn enrol(mut call: Call, region: Label) -> Result<Vec<CertificateDer<'stat
     let (name, chain) = call.controller.decide(move |issuer| issuer.enrol(&secret, &region, &key, &from)).await?;
     call.controller.context.enrolment.enrolled.add(1);
     // A line for each certificate is the operator's record. Only holders of a token can cause one.
-    tracing::info!(%remote, token = secret.id(), "enrolled {name} until {}", chain.name().not_after);
+    tracing::info!(parent: None, %remote, token = secret.id(), "enrolled {name} until {}", chain.name().not_after);
     Ok(chain.certificates())
 }
 
@@ -58,7 +58,7 @@ async fn renew(mut call: Call, region: Label) -> Result<Vec<CertificateDer<'stat
     let context = &call.controller.context;
     context.enrolment.renewed.add(1);
     if context.logs_unknown_peer() {
-        tracing::info!(remote = %call.peer.remote, "renewed {holder} until {}", chain.name().not_after);
+        tracing::info!(parent: None, remote = %call.peer.remote, "renewed {holder} until {}", chain.name().not_after);
     }
     Ok(chain.certificates())
 }

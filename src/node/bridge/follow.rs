@@ -240,6 +240,10 @@ impl<'b> Follower<'b> {
             }
             return;
         }
+        // The controller or another neighbour may have brought this section, or a newer head, since it was requested.
+        if glocal_pki::sha256(&bytes) == digest && !self.context.reloader.holding().wants(&digest) {
+            return;
+        }
         match self.on_section(bytes, digest) {
             Ok(piece) => self.pieces.push(piece),
             Err(refused) => {

@@ -32,6 +32,12 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-store",
         ],
     ),
+    ("src/enroll/", "glocal-enroll", &["glocal-core", "glocal-pki", "glocal-client"]),
+    (
+        "src/controller/",
+        "glocal-controller",
+        &["glocal-core", "glocal-wire", "glocal-pki", "glocal-client", "glocal-enroll", "glocal-fabric", "glocal-node"],
+    ),
     ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine"]),
     (
         "",
@@ -44,6 +50,8 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-engine",
             "glocal-client",
             "glocal-fabric",
+            "glocal-enroll",
+            "glocal-controller",
             "glocal-load",
             "glocal-node",
         ],
@@ -54,15 +62,27 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
 const RESERVED: &[(&str, &[&str], &str)] = &[
     (
         "tokio",
-        &["glocal-client", "glocal-load", "glocal-node", "glocal-store", "glocal"],
+        &[
+            "glocal-client",
+            "glocal-enroll",
+            "glocal-controller",
+            "glocal-load",
+            "glocal-node",
+            "glocal-store",
+            "glocal",
+        ],
         "core, wire, engine, stream and sim know no runtime",
     ),
     ("quinn", &["glocal-client", "glocal-node", "glocal"], "sockets belong to node and client"),
-    ("rustls", &["glocal-client", "glocal-node", "glocal"], "TLS belongs to node and client"),
+    ("rustls", &["glocal-client", "glocal-enroll", "glocal-node", "glocal"], "TLS belongs to node and clients"),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
     ("redb", &["glocal-store"], "databases belong to one crate"),
     ("rand", &[], "seeds are arguments"),
-    ("rcgen", &["glocal-fabric"], "only the fabric tool makes certificates"),
+    (
+        "rcgen",
+        &["glocal-fabric", "glocal-enroll"],
+        "only the fabric tool makes certificates; a machine that joins makes its key",
+    ),
     ("bincode", &["glocal-wire"], "one codec, in one place, under a limit"),
     (
         "anyhow",
@@ -291,7 +311,7 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
     }
     report("early data and tickets are off", &breaches);
     assert_eq!(servers, ["src/node/trust/tls.rs"]);
-    assert_eq!(clients, ["src/client/tls.rs", "src/node/trust/tls.rs"]);
+    assert_eq!(clients, ["src/client/tls.rs", "src/enroll/pin.rs", "src/node/trust/tls.rs"]);
 }
 
 /// Case RB-61: by default, quinn does not limit the received bytes of a connection.

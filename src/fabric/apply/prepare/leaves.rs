@@ -25,6 +25,8 @@ const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];
 /// Number of directories between a searched one and its certificates, as in `nodes/<broker>/<tenant>/`.
 const SEARCH_DEPTH: usize = 2;
 
+const AGAIN: &str = "move it away, and it will be issued again";
+
 /// A certificate in the directory.
 pub(super) struct Leaf {
     pub(super) path: PathBuf,
@@ -63,7 +65,11 @@ impl Work<'_> {
         let pair = self.pair(
             Planned { path: path.clone(), what: format!("certificate of {what}") },
             Planned { path: key_path.clone(), what: format!("private key of {what}") },
-            |der| check_leaf(der, request, &ca.der),
+            |der| {
+                check_leaf(der, request, &ca.der)?;
+                // A controller renews a certificate whose hosts have changed.
+                if controller.is_some() { Ok(()) } else { check_hosts(der, request) }
+            },
             ca.signer("issued"),
             pki::new_key,
             |signer, key| {
@@ -97,7 +103,7 @@ impl Work<'_> {
                     leaf.path.display()
                 ));
             }
-        } else if self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, &der) {
+        } else if self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, &der, request) {
             if self.options.renew == Renew::Nothing {
                 self.leaves.due.insert((leaf.name.not_after, leaf.path.clone()));
             } else if let Some(write) = self.renewal(&leaf.name, &der, request, ca, bundle)?
@@ -184,10 +190,11 @@ impl Work<'_> {
         is_ageing(start, name.not_after, self.now)
     }
 
-    /// Returns true if a leaf does not name the plan's controller, or if the controller has issued it with a clock that was ahead.
-    fn is_outdated(&self, name: &LeafName, der: &[u8]) -> bool {
-        let controller = self.plan.controller_address();
-        controller.is_some() && (glocal_pki::controller::of(der) != controller || name.not_before > self.now)
+    /// Returns true if the plan has a controller, and the leaf names another one or other hosts, or is from a clock that was ahead.
+    fn is_outdated(&self, name: &LeafName, der: &CertificateDer<'_>, request: &LeafRequest) -> bool {
+        let Some(controller) = self.plan.controller_address() else { return false };
+        let has_other_names = glocal_pki::controller::of(der) != Some(controller) || check_hosts(der, request).is_err();
+        has_other_names || name.not_before > self.now
     }
 
     /// Returns the file with a new certificate for the key of `old`, or `None` after a conflict.
@@ -281,7 +288,6 @@ fn find_certificates(out: &Path, directory: &Path, depth: usize, paths: &mut BTr
 }
 
 fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, ca: &CertificateDer<'_>) -> Result<(), String> {
-    const AGAIN: &str = "move it away, and it will be issued again";
     let name = leaf_name(der).map_err(|deny| deny.text(""))?;
     let node = match &request.kind {
         LeafKind::Agent => None,
@@ -299,6 +305,10 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, ca: &CertificateD
     if !pki::is_signed_by(der, ca) {
         return Err(format!("is not issued by the present CA of region '{}'; {AGAIN}", request.region));
     }
+    Ok(())
+}
+
+fn check_hosts(der: &CertificateDer<'_>, request: &LeafRequest) -> Result<(), String> {
     let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
     let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));
     if let Some(host) = hosts.iter().find(|host| !is_named(host)) {

@@ -25,7 +25,8 @@ impl Work<'_> {
             let earlier: Vec<_> = known.bundles().filter_map(|of| of.section(section.tenant.as_str())).collect();
             self.warnings.extend(lifted_of_tenant(&earlier, section));
             self.warnings.extend(end_of_administrators(&earlier, section));
-            if section.administrators.revision > 0 {
+            // A controller keeps all revocations, so there is nothing to explain.
+            if section.administrators.revision > 0 && self.options.running.is_none() {
                 self.note_unplanned(section, keys);
             }
         }

@@ -1,0 +1,140 @@
+use glocal_fabric::pki::Ca;
+
+use super::*;
+use crate::directory::reports::{self, Report};
+use crate::edit::removals;
+
+fn add_plant(fabric: &Fabric) {
+    fabric.edit(|draft| draft.add_broker(&broker("plant/b1", "b1.example"), &[id("acme")], None).unwrap()).unwrap();
+}
+
+#[test]
+fn a_second_broker_keeps_comments_streams_and_its_key_at_home() {
+    let fabric = Fabric::new();
+    fabric.apply(&fabric.directory.edited_text().unwrap().replace("id = \"acme\"", "id = \"acme\" # pays")).unwrap();
+    add_plant(&fabric);
+    let text = fabric.directory.edited_text().unwrap();
+    let bundle = fabric.directory.bundle().unwrap();
+    let acme = bundle.section("acme").unwrap();
+    assert!(text.contains("# pays"));
+    assert_eq!(
+        (&acme.streams.as_ref().unwrap().home, acme.edges.len(), acme.issuers.len()),
+        (&node("hq/broker"), 1, 2)
+    );
+    assert!(!fabric.directory.path("nodes/plant-b1").exists());
+
+    add_plant(&fabric);
+    assert_eq!(fabric.directory.edited_text().unwrap(), text);
+    assert_eq!(fabric.directory.bundle().unwrap().head(), bundle.head(), "nothing is signed again");
+    let chain = fabric.enrol(0, &fabric.token("plant/b1"), &key()).unwrap();
+    assert!(glocal_pki::names_host(&chain.certificates()[0], &"b1.example".try_into().unwrap()));
+}
+
+#[test]
+fn a_tenant_crosses_only_the_edges_between_its_regions() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    for (name, regions) in [("both", &["hq", "plant"][..]), ("one", &["plant"])] {
+        fabric.edit(|draft| draft.add_tenant(&tenant(name, regions)).unwrap()).unwrap();
+    }
+    let plan = fabric.directory.applied().unwrap();
+    assert_eq!(plan.edges[0].tenants, [id("acme"), id("both")]);
+    assert_eq!(plan.tenant("one").unwrap().streams.as_ref().unwrap().home, node("plant/b1"));
+    assert_refused(
+        fabric.directory.turn().unwrap().draft().unwrap().remove_broker(&node("plant/b1")),
+        "stores the streams of one",
+    );
+
+    fabric.edit(|draft| draft.remove_tenant(&id("both"))).unwrap();
+    assert_eq!(removals(&plan, &fabric.directory.applied().unwrap()), ["tenant both"]);
+}
+
+#[test]
+fn an_old_plan_lifts_no_revocation() {
+    let fabric = Fabric::new();
+    let old_plan = fabric.directory.edited_text().unwrap();
+    add_plant(&fabric);
+    fabric.revoke("press", now());
+    fabric.apply(&old_plan).unwrap();
+    assert_eq!(fabric.directory.bundle().unwrap().section("acme").unwrap().revocations.len(), 1);
+}
+
+#[test]
+fn a_tenant_or_broker_that_comes_back_has_no_old_certificates() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    fabric.edit(|draft| draft.add_tenant(&tenant("beta", &["hq"])).unwrap()).unwrap();
+    let whole = fabric.directory.edited_text().unwrap();
+    let joined = ["beta/hq/a", "plant/b1", "acme/hq/a"].map(|name| {
+        let own = key();
+        (fabric.enrol(0, &fabric.token(name), &own).unwrap(), own)
+    });
+    fabric.edit(|draft| draft.remove_tenant(&id("beta"))).unwrap();
+    fabric.edit(|draft| draft.remove_broker(&node("plant/b1")).unwrap()).unwrap();
+    fabric.apply(&whole).unwrap();
+    let [of_tenant, of_broker, staying] = joined.map(|(chain, own)| fabric.renew(DAY, &chain, &own));
+    assert_refused(of_tenant, "cert-revoked");
+    assert_refused(of_broker, "cert-revoked");
+    staying.unwrap();
+}
+
+#[test]
+fn a_refused_change_writes_nothing() {
+    let fabric = Fabric::new();
+    let text = fabric.directory.edited_text().unwrap();
+    let root_key = std::fs::read(fabric.directory.path("root/root.key")).unwrap();
+    std::fs::remove_file(fabric.directory.path("root/root.key")).unwrap();
+    let mut draft = fabric.directory.turn().unwrap().draft().unwrap();
+    draft.add_broker(&broker("plant/b1", "b1.example"), &[], None).unwrap();
+    assert_refused(fabric.apply(&draft.text()), "the private key of the root");
+    assert_refused(fabric.apply(&text.replace("enroll_port = 32020", "")), "the controller must stay");
+    assert!(fabric.directory.edited_text().unwrap() == text && !fabric.directory.is_unfinished());
+
+    let change = Change { plan: Some(draft.text()), root_key: Some(root_key), ..Change::default() };
+    fabric.directory.turn().unwrap().apply(change).unwrap();
+    assert!(!fabric.directory.path("root/root.key").exists());
+}
+
+#[test]
+fn a_change_by_hand_waits_for_its_apply_and_stops_no_revocation() {
+    let fabric = Fabric::new();
+    std::fs::write(fabric.directory.plan_path(), "half an edit").unwrap();
+    assert_refused(fabric.edit(|_| {}), "changes that are not applied");
+    fabric.revoke("press", now());
+    assert_eq!(fabric.directory.edited_text().unwrap(), "half an edit");
+}
+
+#[test]
+fn a_controller_from_a_backup_does_not_sign_over_sections_that_it_lacks() {
+    let fabric = Fabric::new();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    fabric.revoke("press", now());
+    let newest = fabric.directory.path("../newest.glocal");
+    std::fs::rename(&signed, &newest).unwrap();
+    // A neighbour has brought the newest head, without the section.
+    let head = glocal_fabric::bundle::narrow(&glocal_fabric::bundle::read(&newest).unwrap(), &[], None).unwrap();
+    std::fs::write(fabric.directory.path("../bundle.glocal"), head.encode().unwrap()).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+
+    assert_refused(fabric.edit(|_| {}), "restored from a backup");
+    let change = Change { above: Some(glocal_fabric::Above::Bundle(newest)), ..Change::default() };
+    fabric.directory.turn().unwrap().apply(change).unwrap();
+    assert_eq!(fabric.directory.bundle().unwrap().section("acme").unwrap().revocations.len(), 1);
+}
+
+#[test]
+fn an_own_ca_waits_for_brokers_that_know_it() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    std::fs::write(fabric.directory.path("own.pem"), pki::to_pem(Ca::make(&label("own"), None, now()).unwrap().der()))
+        .unwrap();
+    let own = NewTenant { ca: Some("own.pem".to_owned()), ..tenant("beta", &["plant"]) };
+    let report =
+        |extensions| reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions }).unwrap();
+    report(Vec::new());
+    assert_refused(fabric.edit(|draft| draft.add_tenant(&own).unwrap()), "--upgraded");
+    report(vec![1]);
+    fabric.edit(|draft| draft.add_tenant(&own).unwrap()).unwrap();
+    assert_refused(fabric.token_by(0, "beta/plant/a", 1, None), "has its own CA");
+}
