@@ -4,6 +4,7 @@ use std::io::Read as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use glocal_core::limits::TOKEN_INPUT_BYTES_MAX;
 use glocal_enroll::{Applicant, EnrollError, Token};
 
 use super::connect::block_on;
@@ -31,8 +32,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The same for one that answers, but is not ready. It waits up to a minute after its start.
 const NOT_READY_PATIENCE: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(500);
-/// Largest input with a token, in bytes.
-const INPUT_BYTES_MAX: u64 = 4096;
 
 /// Arguments of `glocal join`.
 #[derive(clap::Args)]
@@ -83,7 +82,7 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
     let mut text = argument.to_owned();
     if argument == "-" {
         let mut bytes = Vec::new();
-        std::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+        std::io::stdin().take(TOKEN_INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
         text = glocal_core::text::decode(&bytes).map(|decoded| decoded.text).unwrap_or_default();
     }
     text.parse()

@@ -24,7 +24,7 @@ use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan,
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
 
 use self::removed::Removed;
-use crate::edit::{Draft, EditError};
+use crate::edit::{CaFile, Draft, EditError};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.
 pub const FABRIC: &str = "fabric";
@@ -184,6 +184,14 @@ impl Directory {
     pub fn authority(&self, region: &Label) -> Result<Ca, FileError> {
         let file = |name| self.path(format!("regions/{region}/{name}"));
         Ok(issue::open_ca(&file("ca.pem"), &file("ca.key"))?.0)
+    }
+
+    /// Stores the certificates of tenants' own CAs, for a plan that names them.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn add_own_cas(&self, files: &[CaFile]) -> Result<(), FileError> {
+        files.iter().try_for_each(|file| self.write(&file.path, &file.pem))
     }
 
     /// Waits until no other change is running. Creates the directory if it is missing.

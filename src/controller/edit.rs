@@ -10,10 +10,12 @@ use glocal_fabric::plan::{BROKER_PORT_DEFAULT, NodeRole, TenantPlan, loopback};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 pub use self::config::controller_config;
+pub use self::own_cas::{CaFile, with_own_cas};
 pub use self::removals::removals;
 use crate::names::edge_name;
 
 mod config;
+mod own_cas;
 mod removals;
 
 /// Port that NATS clients expect.

@@ -23,8 +23,7 @@ use crate::directory::{write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);
-/// Longest pause after a failed call. Commands wait ten seconds for brokers.
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::FETCH_PAUSE_SECONDS_MAX);
 
 /// Returns the bundle file in an answer.
 ///

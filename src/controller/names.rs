@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::Purpose;
 use glocal_fabric::pki::{self, PkiError};
@@ -84,11 +85,9 @@ fn letters<const N: usize>() -> Result<String, PkiError> {
 
 /// Returns the name of an edge that no other has.
 pub(crate) fn edge_name(dial: &NodeId, accept: &NodeId, is_taken: impl Fn(&str) -> bool) -> String {
-    /// Leaves room for a number within the 63 bytes of a name.
-    const BYTES_MAX: usize = 56;
     let part = |node: &NodeId| [node.region(), node.agent()].map(Label::as_str).join("-");
     let mut stem = format!("{}--{}", part(dial), part(accept));
-    stem.truncate(BYTES_MAX);
+    stem.truncate(NAME_STEM_BYTES_MAX);
     let mut name = stem.clone();
     let mut number = 1;
     while is_taken(&name) {

@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use glocal_core::limits::{CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
+use glocal_core::limits::{
+    CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, ENROLL_HEAD_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX,
+};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::api;
 use glocal_fabric::Plan;
@@ -43,8 +45,6 @@ use crate::issuer::{Issuer, Refusal};
 
 /// Number of threads that wait for the disk. One can list tokens while another enrols.
 const DISK_THREADS: usize = 4;
-/// Largest head of a request, in bytes. It is hyper's minimum.
-const HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Time limit for the request of a known peer. It includes the download of a large bundle.
 const KNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
 /// Time after which a bridge has surely brought its peer's head, in microseconds.
@@ -192,7 +192,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         async { Ok::<_, std::convert::Infallible>(answered.await) }
     });
     let mut builder = http1::Builder::new();
-    builder.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
+    builder.keep_alive(false).max_buf_size(ENROLL_HEAD_BYTES_MAX);
     let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
     match place.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use glocal_client::ConnectOptions;
-use glocal_core::limits::{BUNDLE_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
+use glocal_core::limits::{ENROLL_ANSWER_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
 use glocal_core::name::HostPort;
 use glocal_core::text::printable;
 use glocal_core::time::UnixTime;
@@ -25,8 +25,6 @@ use tokio_rustls::client::TlsStream;
 
 use crate::{Chain, EnrollError, Secret, Token, pin};
 
-/// Largest answer, in bytes: a bundle in base64, with its addresses.
-const ANSWER_BYTES_MAX: usize = 2 * BUNDLE_BYTES_MAX;
 /// Time limit of an answer. The controller holds back some of them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
 
@@ -177,7 +175,7 @@ async fn exchange(
         let status = response.status();
         let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
         let date = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(crate::unix_time);
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let body = Limited::new(response.into_body(), ENROLL_ANSWER_BYTES_MAX).collect().await?.to_bytes();
         Ok((status, Answer { body, date }))
     };
     // The connection ends when the sender is dropped. Its errors also reach the receiver.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::limits::{EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
 
 use crate::join::certify;
@@ -14,10 +15,6 @@ use crate::{Chain, Controller, EnrollError, est};
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);
-/// Longest pause between two attempts, in seconds.
-const PAUSE_SECONDS_MAX: i64 = 3_600;
-/// The same while the certificate has expired, because its agent is then out of service.
-const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 
 /// Result of [`renew_if_due`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +37,7 @@ pub async fn keep_renewed(options: ConnectOptions) {
             Ok(Renewal::NotDue(chain)) => {
                 pause_s = 1;
                 // Somebody may replace the file meanwhile.
-                chain.due().min(in_seconds(PAUSE_SECONDS_MAX))
+                chain.due().min(in_seconds(RENEWAL_PAUSE_SECONDS_MAX))
             }
             // The pause also grows here, because a wrong clock makes every new certificate look due.
             Ok(Renewal::Renewed(_)) => in_seconds(pause_s),
@@ -50,7 +47,7 @@ pub async fn keep_renewed(options: ConnectOptions) {
             }
         };
         let is_valid = Chain::of(&options).is_ok_and(|chain| crate::now() <= chain.ends());
-        pause_s = (pause_s * 2).min(if is_valid { PAUSE_SECONDS_MAX } else { EXPIRED_PAUSE_SECONDS_MAX });
+        pause_s = (pause_s * 2).min(if is_valid { RENEWAL_PAUSE_SECONDS_MAX } else { EXPIRED_PAUSE_SECONDS_MAX });
         sleep_until(next).await;
     }
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_controller::Directory;
 use glocal_controller::directory::{Change, FABRIC};
-use glocal_controller::edit::{Draft, controller_config};
+use glocal_controller::edit::{Draft, controller_config, with_own_cas};
 use glocal_fabric::plan::ENROLL_PORT_DEFAULT;
 use glocal_fabric::{Action, Plan, node_config};
 use glocal_node::config::Config;
@@ -64,6 +64,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     check_place(&site.dir, &fabric)?;
     let directory = Directory::new(fabric.clone(), site.dir.clone());
     let bundle = directory.bundle().context("--from is not the directory of an apply")?;
+    let (text, own_cas) = with_own_cas(&text, &args.plan)?;
     let mut draft = Draft::new(&text, plan)?;
     draft.make_controller(&config.node, args.enroll_port, &bundle);
 
@@ -74,6 +75,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     let control = args.common.change.control_at(site.clone())?;
     let changed = site.as_owner(|| {
+        directory.add_own_cas(&own_cas)?;
         let changed =
             directory.turn()?.apply(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
         let link = site.dir.join(FABRIC);

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{Change, write};
-use glocal_controller::edit::{Draft, NewTenant, removals};
+use glocal_controller::directory::Change;
+use glocal_controller::edit::{CaFile, Draft, NewTenant, removals, with_own_cas};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::join;
-use glocal_fabric::inspect::{date, hex};
+use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::plan::{TenantPlan, label_name, node_name, tenant_name};
@@ -142,18 +142,12 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
 
 fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
-    // Only certificates are copied, even if the file also has the CA's key.
-    let own_ca = args.ca.as_deref().map(read_certificates).transpose()?;
-    let own_ca: Option<String> = own_ca.map(|all| all.iter().map(|der| pki::to_pem(der)).collect());
+    let own_ca = args.ca.as_deref().map(CaFile::read).transpose()?;
     control.site.as_owner(|| {
         let changed = control.edit(|draft| {
-            let mut tenant = new_tenant(draft.before(), args)?;
-            if let Some(pem) = &own_ca {
-                let digest = glocal_pki::sha256(pem.as_bytes());
-                let file = format!("ca/{}-{}.pem", tenant.id, hex(digest.get(..4).unwrap_or_default()));
-                write(&control.directory.path(&file), pem.as_bytes())?;
-                tenant.ca = Some(file);
-            }
+            let ca = own_ca.as_ref().map(|file| file.path.clone());
+            let tenant = NewTenant { ca, ..new_tenant(draft.before(), args)? };
+            control.directory.add_own_cas(own_ca.as_slice())?;
             Ok(draft.add_tenant(&tenant)?)
         })?;
         let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
@@ -248,9 +242,11 @@ pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Commo
         }
         None => error,
     })?;
-    let given = file.map(input::read_plan_text).transpose()?;
+    let read = |file| anyhow::Ok(with_own_cas(&input::read_plan_text(file)?, file)?);
+    let (given, own_cas) = file.map(read).transpose()?.unzip();
     control.site.as_owner(|| {
         let directory = &control.directory;
+        directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
         let lost = removals(&directory.applied()?, &new);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use glocal_controller::directory::write;
+use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
@@ -133,10 +134,8 @@ impl Keys {
     }
 
     fn free_name(&self, root: &str, chain: &Chain) -> String {
-        /// Leaves room for a number within the 63 bytes of a name.
-        const STEM_BYTES_MAX: usize = 56;
         let mut name = chain.name().agent.as_ref().map_or("agent", Label::as_str).to_owned();
-        let stem: String = name.chars().take(STEM_BYTES_MAX).collect();
+        let stem: String = name.chars().take(NAME_STEM_BYTES_MAX).collect();
         let mut number = 1;
         while !self.is_free_for(&name, root, &agent_name(chain)) {
             number += 1;

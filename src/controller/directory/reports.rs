@@ -55,7 +55,7 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
 /// Returns a broker's tenants that have their own CA.
 fn with_own_ca(plan: &Plan, node: &NodeId) -> BTreeSet<TenantId> {
     let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
-    let all = plan.tenants.iter().filter(|tenant| !tenant.ca.is_empty()).map(|tenant| tenant.id.clone());
+    let all = plan.tenants.iter().filter(|tenant| tenant.has_own_ca()).map(|tenant| tenant.id.clone());
     all.filter(|tenant| held.contains(tenant)).collect()
 }
 

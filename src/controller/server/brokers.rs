@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::bundle::{Connection, Holding};
-use glocal_core::limits::FETCH_WAIT_SECONDS;
+use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
@@ -31,8 +31,6 @@ use crate::issuer::Refusal;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which a waiting request looks for a new plan. A plan can change addresses without changing the bundle.
 const LOOK: Duration = Duration::from_secs(2);
-/// Maximum number of types in a report.
-const EXTENSIONS_MAX: usize = 64;
 
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {

@@ -24,3 +24,17 @@ pub const CONTROLLER_SETTLE_SECONDS: u64 = 60;
 /// Time before the end of a region CA or a bundle key from which the controller warns, in seconds. Every certificate can then
 /// be renewed in its own time.
 pub const AUTHORITY_WARNING_SECONDS: i64 = 365 * 86_400;
+/// Largest head of a request on `enroll_port`, in bytes. It is the least that the HTTP library allows.
+pub const ENROLL_HEAD_BYTES_MAX: usize = 8 * 1024;
+/// Largest answer of a controller, in bytes: a bundle in base64, with its addresses.
+pub const ENROLL_ANSWER_BYTES_MAX: usize = 2 * super::BUNDLE_BYTES_MAX;
+/// Largest input with a token, in bytes. A token has at most 400 characters, and may be in UTF-16.
+pub const TOKEN_INPUT_BYTES_MAX: u64 = 4_096;
+/// Longest stem of a name that a command makes, in bytes. It leaves room for a number within the 63 bytes of a name.
+pub const NAME_STEM_BYTES_MAX: usize = 56;
+/// Longest pause of an agent between two attempts to renew, in seconds. It has a month for them.
+pub const RENEWAL_PAUSE_SECONDS_MAX: i64 = 3_600;
+/// The same while its certificate has expired, because the agent is then out of service.
+pub const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
+/// Longest pause of a broker after a failed call to its controller, in seconds. Commands wait ten seconds for brokers.
+pub const FETCH_PAUSE_SECONDS_MAX: u64 = 8;

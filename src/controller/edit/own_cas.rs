@@ -1,0 +1,54 @@
+//! Files of tenants' own CAs. A controller keeps copies, because every later change reads them again.
+
+use std::path::Path;
+
+use glocal_fabric::FileError;
+use glocal_fabric::inspect::hex;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::pki::to_pem;
+use toml_edit::{DocumentMut, Item};
+
+use super::{EditError, tables};
+
+/// The certificates of a CA, on their way into the controller's directory.
+#[derive(Clone, Debug)]
+pub struct CaFile {
+    /// Path below the directory. It depends on the contents, so a refused change cannot replace a file that is in use.
+    pub path: String,
+    /// The certificates in PEM form.
+    pub pem: String,
+}
+
+impl CaFile {
+    /// Reads the certificates in a file. A private key in it is left out.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn read(file: &Path) -> Result<Self, FileError> {
+        let pem: String = read_certificates(file)?.iter().map(|der| to_pem(der)).collect();
+        let digest = glocal_pki::sha256(pem.as_bytes());
+        Ok(Self { path: format!("ca/{}.pem", hex(digest.get(..8).unwrap_or_default())), pem })
+    }
+}
+
+/// Reads the CAs beside a plan from elsewhere. Returns the plan's text with the paths of their copies, and the copies. A file that is
+/// not there keeps its path: the plan may be a copy of the controller's own.
+///
+/// # Errors
+/// [`EditError`] if a file has no certificates.
+pub fn with_own_cas(text: &str, plan_file: &Path) -> Result<(String, Vec<CaFile>), EditError> {
+    let mut files = Vec::new();
+    // The parser of plans has better words for a text that is not TOML.
+    let Ok(mut document) = text.parse::<DocumentMut>() else { return Ok((text.to_owned(), files)) };
+    let lists = tables(&mut document, "tenant").filter_map(|table| table.get_mut("ca").and_then(Item::as_array_mut));
+    for entry in lists.flat_map(|list| list.iter_mut()) {
+        let Some(name) = entry.as_str().filter(|name| *name != "regions") else { continue };
+        let source = plan_file.parent().unwrap_or(Path::new("")).join(name);
+        if source.exists() {
+            let file = CaFile::read(&source).map_err(|error| EditError(error.to_string()))?;
+            *entry = file.path.as_str().into();
+            files.push(file);
+        }
+    }
+    Ok((if files.is_empty() { text.to_owned() } else { document.to_string() }, files))
+}
