@@ -26,6 +26,7 @@ mod join;
 mod lines;
 mod message;
 mod output;
+mod owner;
 mod pki;
 mod publish;
 mod reload;

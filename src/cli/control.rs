@@ -1,20 +1,20 @@
 //! Changes of a running fabric on its controller's machine, and their way to the brokers.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use glocal_controller::Directory;
-use glocal_controller::directory::{Change, ChangeError, Changed, reports};
+use glocal_controller::directory::{Change, ChangeError, Changed, Turn, reports};
 use glocal_controller::edit::Draft;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, some};
-use glocal_fabric::{Action, Plan};
+use glocal_fabric::{Action, Plan, pki};
 use serde_json::{Value, json};
 
 use super::failure::with_hint;
@@ -63,11 +63,12 @@ impl ChangeArgs {
     pub(crate) fn control(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.site.site()?)?;
         if control.directory.exists() {
+            control.check_root_key(self.root_key.as_deref())?;
             return Ok(control);
         }
         Err(usage(
             format!("there is no controller in '{}'", control.site.dir.display()),
-            "run this on the controller's machine, with sudo if it is a service, or with --dir. 'glocal init' makes a fabric",
+            "only the operator can do this, on the controller's machine: with sudo for the service, otherwise perhaps with --dir",
         ))
     }
 
@@ -88,9 +89,34 @@ impl Control {
         Change { root_key: self.root_key.clone(), is_upgraded: self.is_upgraded, ..Change::default() }
     }
 
+    fn check_root_key(&self, file: Option<&Path>) -> anyhow::Result<()> {
+        let (Some(file), Some(pem)) = (file, &self.root_key) else { return Ok(()) };
+        let key = pki::key_from_pem(pem).with_context(|| format!("--root-key: '{}'", file.display()))?;
+        let roots = glocal_fabric::issue::read_certificates(&self.directory.path("root/root.pem"))?;
+        let fits = roots.iter().any(|root| pki::key_fits(&key, root));
+        anyhow::ensure!(fits, "--root-key: '{}' is not the key of this fabric's root", file.display());
+        Ok(())
+    }
+
+    /// Waits until no other change is running, and until a controller that has just started knows the newest bundle.
+    pub(crate) fn turn(&self) -> anyhow::Result<Turn<'_>> {
+        let is_settling =
+            || status::ask(&self.site.socket()).is_ok_and(|status| status.get("settling") == Some(&Value::Bool(true)));
+        let began = Instant::now();
+        let mut has_told = false;
+        while is_settling() {
+            if !has_told && began.elapsed() > Duration::from_secs(2) {
+                complain("note", "the controller has just started, and waits up to a minute for a neighbour's bundle");
+                has_told = true;
+            }
+            std::thread::sleep(LOOK * 4);
+        }
+        Ok(self.directory.turn()?)
+    }
+
     /// Edits the plan, and applies it.
     pub(crate) fn edit(&self, edit: impl FnOnce(&mut Draft) -> anyhow::Result<()>) -> anyhow::Result<Changed> {
-        let turn = self.directory.turn()?;
+        let turn = self.turn()?;
         let mut draft = turn.draft().map_err(advised)?;
         edit(&mut draft)?;
         turn.apply(Change { plan: Some(draft.text()), ..self.change() }).map_err(advised)
@@ -136,6 +162,7 @@ impl Control {
         let spread = self.spread(changed)?;
         let mut document = spread.document();
         if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
+            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
             document.extend(details);
         }
         output::print(json, &document, |out| {
@@ -222,7 +249,10 @@ impl Spread {
             ));
         }
         if !self.absent.is_empty() {
-            lines.push(format!("not joined, or with copied files: {}", some(self.absent.iter())));
+            lines.push(format!(
+                "not reached, because not joined, revoked, or with copied files: {}",
+                some(self.absent.iter())
+            ));
         }
         lines
     }
@@ -233,11 +263,12 @@ pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
     let needs_root = error.to_string().contains("the private key of the root");
     match error {
         _ if needs_root => with_hint(error.into(), "nothing was changed; pass the root's key with --root-key FILE"),
-        ChangeError::Plan(_) | ChangeError::Apply(glocal_fabric::ApplyError::Conflicts(_)) => {
-            with_hint(error.into(), "nothing was changed; the lines are those of the changed plan")
+        ChangeError::Plan(_) => {
+            with_hint(error.into(), "nothing was changed; line numbers count in the plan with this change")
         }
+        ChangeError::Apply(glocal_fabric::ApplyError::Conflicts(_)) => with_hint(error.into(), "nothing was changed"),
         ChangeError::File(_) | ChangeError::Apply(_) => {
-            with_hint(error.into(), "'glocal fabric apply' completes an interrupted change")
+            with_hint(error.into(), "remove the cause, and run the same command again")
         }
         other => other.into(),
     }
@@ -250,7 +281,7 @@ pub(crate) fn tenant_id(plan: &Plan, name: &str) -> anyhow::Result<TenantId> {
     }
     let known = plan.tenants.iter().map(|tenant| tenant.name.as_deref().unwrap_or(tenant.id.as_str()));
     let error = anyhow::anyhow!("there is no tenant '{name}'; the tenants are: {}", some(known));
-    Err(with_hint(error, "'glocal fabric add tenant NAME' adds one"))
+    Err(with_hint(error, "'glocal fabric tenants' lists all"))
 }
 
 /// Works as [`tenant_id`] for a list.

@@ -227,7 +227,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         "init-{}",
         glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default())
     );
-    if let Some(stored) = keys.find(&origin)? {
+    if let Some(stored) = keys.find(&origin, None)? {
         return Ok(Some(stored));
     }
     let place = NodeId::new(node.id.region().clone(), label_name(ADMINISTRATOR)?);
@@ -286,7 +286,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );
     if node.listen.is_loopback() {
-        text += "Only this machine can connect. For other machines, make a fabric with --host.\n";
+        text += "Only this machine can connect. For other machines, use --host, or open this fabric as docs/JOIN.md says.\n";
     }
     let root_key = control.directory.path("root/root.key");
     if root_key.exists() {

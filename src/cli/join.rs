@@ -69,7 +69,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return broker::start(&site, &args, false);
     }
     if let Ok(keys) = keys::Keys::open()
-        && let Some(stored) = keys.find(&id)?
+        && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
         return agent::show(&stored, args.json);
     }
@@ -85,12 +85,27 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
         std::io::stdin().take(TOKEN_INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
         text = glocal_core::text::decode(&bytes).map(|decoded| decoded.text).unwrap_or_default();
     }
-    text.parse()
-        .map_err(|error: glocal_enroll::TokenError| usage(error.to_string(), "'glocal token create' prints a token"))
+    text.parse().map_err(|error: glocal_enroll::TokenError| {
+        usage(error.to_string(), "'glocal token create' prints a token; 'glocal join - < FILE' reads one from a file")
+    })
 }
 
 /// Repeats a call while the controller is out of reach, and says so.
 async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn() -> F) -> anyhow::Result<T> {
+    repeat(call, PATIENCE).await
+}
+
+/// Repeats a call while the controller answers that it is not ready. One that is out of reach is an error at once.
+pub(super) async fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
+    call: impl Fn() -> F,
+) -> anyhow::Result<T> {
+    repeat(call, Duration::ZERO).await
+}
+
+async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
+    call: impl Fn() -> F,
+    out_of_reach: Duration,
+) -> anyhow::Result<T> {
     let began = Instant::now();
     let mut told = String::new();
     loop {
@@ -98,7 +113,7 @@ async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn(
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { PATIENCE };
+        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { out_of_reach };
         if !error.is_transient() || began.elapsed() > patience {
             return Err(advised(error));
         }
@@ -111,8 +126,11 @@ async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn(
 }
 
 /// Adds the next step to an error of a call to the controller.
-pub(super) fn advised(error: EnrollError) -> anyhow::Error {
+fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
+        EnrollError::Unreachable { address, .. } if glocal_fabric::plan::loopback(address.host()).is_some() => {
+            "check that the controller runs; with a loopback address, it must be on this machine"
+        }
         EnrollError::Unreachable { .. } => {
             "check that the controller runs, and that a firewall lets TCP pass to this port"
         }

@@ -4,13 +4,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::ConnectOptions;
-use glocal_enroll::{Chain, Renewal, keep_renewed, renew, renew_if_due};
+use glocal_enroll::{Chain, Controller, Renewal, api, keep_renewed, renew, renew_if_due};
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::connect::{block_on, interrupted, saved_options};
 use super::context::{self, Store};
+use super::join::keys::Keys;
+use super::join::when_ready;
 use super::output::{Out, complain, note};
 use super::usage;
 
@@ -21,14 +23,15 @@ Examples:
   glocal renew press --force    renews one now
 
 A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its end. Key and names stay.
+A context from 'glocal join' also gets the current brokers of its region.
 Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now glocal-renew@USER.timer
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 
 /// Longest delay of a command for a renewal, while its certificate still works.
 const EARLY_PATIENCE: Duration = Duration::from_secs(2);
-/// The same if it has expired.
-const LATE_PATIENCE: Duration = Duration::from_secs(20);
+/// The same if it has expired. A controller waits up to a minute after its start.
+const LATE_PATIENCE: Duration = Duration::from_secs(70);
 /// Interval at which `--watch` looks for new contexts.
 const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
 
@@ -53,16 +56,14 @@ pub(crate) struct Args {
 /// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it matters.
 pub(super) async fn before_use(options: &ConnectOptions) {
     let Ok(chain) = Chain::of(options) else { return };
-    let patience = if now() > chain.ends() { LATE_PATIENCE } else { EARLY_PATIENCE };
-    let failure = match tokio::time::timeout(patience, renew_if_due(options)).await {
+    let (patience, verb) =
+        if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
+    let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
         Ok(Ok(_)) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the controller does not answer".to_owned(),
     };
-    complain(
-        "warning",
-        &format!("the certificate is valid until {}, and was not renewed: {failure}", date(chain.ends())),
-    );
+    complain("warning", &format!("the certificate {verb} {}, and was not renewed: {failure}", date(chain.ends())));
 }
 
 /// Runs the command.
@@ -105,10 +106,21 @@ async fn watch(store: &Store, names: impl Fn() -> anyhow::Result<Vec<String>>) -
 
 async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Renewal> {
     let options = saved_options(name, store.load(name)?)?;
-    match renew_if_due(&options).await? {
-        Renewal::NotDue(_) if force => Ok(Renewal::Renewed(renew(&options).await?)),
-        other => Ok(other),
+    let attempt = || async {
+        match renew_if_due(&options).await? {
+            Renewal::NotDue(_) if force => renew(&options).await.map(Renewal::Renewed),
+            other => Ok(other),
+        }
+    };
+    let renewal = when_ready(attempt).await?;
+    // The certificate is valid, so a controller that is down is no failure.
+    if let Ok(controller) = Controller::of(&options)
+        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.get(api::BROKERS)).await
+        && Keys::open()?.update_brokers(name, brokers)?
+    {
+        complain("note", &format!("{name}: its region has other brokers now; 'glocal context show {name}' lists them"));
     }
+    Ok(renewal)
 }
 
 fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{Change, reports};
+use glocal_controller::directory::{Change, reports, tokens};
 use glocal_controller::names::Holder;
 use glocal_core::access::bundle::Revocation;
 use glocal_core::limits::PLAN_BYTES_MAX;
@@ -18,6 +18,7 @@ use glocal_fabric::plan::node_name;
 use serde_json::json;
 
 use super::control::{Control, advised, tenant_id, with_tenant_id};
+use super::failure::with_hint;
 use super::output::{self, complain, counted};
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
@@ -48,18 +49,21 @@ pub(crate) struct Args {
     /// Revokes the certificates in this CRL, in PEM or DER.
     #[arg(long, value_name = "FILE", requires = "tenant")]
     crl: Option<PathBuf>,
+    /// Revokes an agent even if its name looks like a misspelt one.
+    #[arg(long, requires = "agent")]
+    force: bool,
     #[command(flatten)]
     common: Common,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { agent, broker, tenant, crl, common } = args;
+    let Args { agent, broker, tenant, crl, force, common } = args;
     let json = common.json;
     if let Some(agent) = agent {
         return match common.actor()? {
-            Actor::Operator(control) => control.site.as_owner(|| of_agent(&control, &agent, json)),
-            Actor::Administrator(options) => as_administrator(&options, &agent, json),
+            Actor::Operator(control) => control.site.as_owner(|| of_agent(&control, &agent, force, json)),
+            Actor::Administrator(options) => as_administrator(&options, &agent, force, json),
         };
     }
     let control = common.change.control()?;
@@ -89,8 +93,8 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     }
 }
 
-fn of_agent(control: &Control, agent: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let turn = control.directory.turn()?;
+fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::Result<ExitCode> {
+    let turn = control.turn()?;
     let plan = control.directory.applied()?;
     let name = with_tenant_id(&plan, agent)?;
     let (tenant, place) = parse_agent(&name)?;
@@ -101,42 +105,66 @@ fn of_agent(control: &Control, agent: &str, json: bool) -> anyhow::Result<ExitCo
         place.region(),
         some(regions.iter())
     );
+    let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
+    // The controller cannot know the agents of a tenant's own CA.
+    if !force && plan.tenant(tenant.as_str()).is_some_and(|tenant| !tenant.has_own_ca()) {
+        let mut known = tokens::issued_names(&control.directory)?;
+        known.extend(plan.agents.iter().map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name)));
+        check_spelling(&name, &tokens, known)?;
+    }
     let revocations =
         Revocations { of_agents: [(tenant.clone(), vec![all_of(&place)])].into(), ..Revocations::default() };
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);
-
-    let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
-    let is_planned = plan
-        .agents
-        .iter()
-        .any(|one| one.tenant == tenant && NodeId::new(one.region.clone(), one.name.clone()) == place);
-    let enrolled = consequences(&tokens, &name, &place, is_planned);
+    let enrolled = consequences(&tokens, &name, &place);
     control.conclude(&changed, &lines(&name, &enrolled), json!({"revoked": name, "enrolled_by_it": enrolled}), json)
 }
 
-fn as_administrator(options: &glocal_client::ConnectOptions, agent: &str, json: bool) -> anyhow::Result<ExitCode> {
+fn as_administrator(
+    options: &glocal_client::ConnectOptions,
+    agent: &str,
+    force: bool,
+    json: bool,
+) -> anyhow::Result<ExitCode> {
     let (tenant, place) = parse_agent(agent)?;
     // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
     let tokens = token::list(&Actor::Administrator(Box::new(options.clone()))).ok();
+    if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
+        check_spelling(agent, tokens, Vec::new())?;
+    }
     let version = tenant::revoke(options, &tenant, || all_of(&place))?;
-    let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place, false)).unwrap_or_default();
+    let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place)).unwrap_or_default();
     output::print(json, &json!({"version": version, "revoked": agent, "enrolled_by_it": enrolled}), |out| {
         out.lines(lines(agent, &enrolled))?;
         out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))
     })
 }
 
-/// Warns of a name that nobody has, and of ways back in. Returns the agents that the agent's own tokens have enrolled.
-fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId, is_planned: bool) -> Vec<String> {
-    let own = || tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
-    if !is_planned && own().next().is_none() {
-        let known = tokens.iter().flat_map(|token| &token.enrolled).map(String::as_str);
-        let hint = glocal_settings::suggest(name, known)
-            .map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
-        complain("warning", &format!("no recent token has enrolled {name}, so check the name{hint}"));
+/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script would believe that this one is revoked.
+fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> anyhow::Result<()> {
+    for token in tokens {
+        known.push(token.purpose.name.clone());
+        known.extend_from_slice(&token.enrolled);
     }
-    for token in own().filter(|token| token.state == "open") {
+    if known.iter().any(|one| one == name) {
+        return Ok(());
+    }
+    // The same tenant and region would make all short names look similar.
+    let (place, agent) = name.rsplit_once('/').unwrap_or_default();
+    let neighbours =
+        known.iter().filter_map(|one| one.strip_prefix(place)?.strip_prefix('/')).filter(|one| !one.ends_with('*'));
+    let Some(similar) = glocal_settings::suggest(agent, neighbours) else {
+        complain("warning", &format!("no known token has enrolled {name}, so check the name"));
+        return Ok(());
+    };
+    let error = anyhow::anyhow!("no known token has enrolled {name}; did you mean {place}/{similar}?");
+    Err(with_hint(error, "nothing was revoked; if the name is right, pass --force"))
+}
+
+/// Warns of ways back in. Returns the agents that the agent's own tokens have enrolled.
+fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String> {
+    let own = tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
+    for token in own.filter(|token| token.state == "open") {
         let id = &token.id;
         complain(
             "warning",
@@ -144,19 +172,23 @@ fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId, is_planned: bo
         );
     }
     let by_it = tokens.iter().filter(|token| token.by == Some(place.to_string()));
-    by_it.flat_map(|token| token.enrolled.clone()).collect()
+    let names: std::collections::BTreeSet<_> = by_it.flat_map(|token| token.enrolled.clone()).collect();
+    names.into_iter().collect()
 }
 
 fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
     let mut lines = vec![format!("revoked {name}")];
     if !enrolled.is_empty() {
-        lines.push(format!("its tokens have enrolled these agents, which stay valid: {}", join(enrolled.iter())));
+        lines.push(format!(
+            "its tokens have enrolled these agents, which this does not revoke: {}",
+            join(enrolled.iter())
+        ));
     }
     lines
 }
 
 fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<ExitCode> {
-    let turn = control.directory.turn()?;
+    let turn = control.turn()?;
     let plan = control.directory.applied()?;
     let known = || some(plan.nodes.iter().map(|node| &node.id));
     let node =
@@ -169,6 +201,10 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);
     reports::forget(&control.directory, broker);
+    complain(
+        "note",
+        &format!("stop {broker} if you can: until its bundle expires, it serves its own clients by the old rules"),
+    );
     let done = [format!("revoked {broker}; 'glocal token create --broker {broker}' lets it join again")];
     control.conclude(&changed, &done, json!({"revoked": broker.to_string()}), json)
 }
@@ -178,7 +214,7 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
     let crl =
         glocal_fabric::files::read_existing(file, PLAN_BYTES_MAX).with_context(|| format!("cannot read '{shown}'"))?;
     control.site.as_owner(|| {
-        let turn = control.directory.turn()?;
+        let turn = control.turn()?;
         let tenant = tenant_id(&control.directory.applied()?, tenant)?;
         let bundle = control.directory.bundle()?;
         let section = bundle

@@ -17,11 +17,11 @@ use glocal_core::name::NodeId;
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::files::{self, PUBLIC, SECRET_DIRECTORY};
 use glocal_node::config::{Config, SOCKET};
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+use rustix::process::geteuid;
 
 use super::failure::new_path;
 use super::output::note;
+use super::owner::{as_owner, other_owner};
 use super::{WithHint as _, usage};
 
 const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
@@ -126,26 +126,9 @@ impl Site {
         Ok(())
     }
 
-    /// Runs work on the directory as its owner. Files of root would lock the broker out, and the broker's user could make root
-    /// write anywhere.
+    /// Runs work on the directory as its owner.
     pub(crate) fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
-        let Some((user, group)) = self.other_owner() else { return work() };
-        // In Linux, each thread has its own user. The calling thread stays root.
-        let as_owner = move || {
-            set_thread_groups(&[])?;
-            set_thread_gid(Gid::from_raw(group))?;
-            set_thread_uid(Uid::from_raw(user))?;
-            work()
-        };
-        std::thread::scope(|scope| {
-            scope.spawn(as_owner).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    }
-
-    /// Returns the user and group of the directory, if this process is root and the directory is not root's.
-    fn other_owner(&self) -> Option<(u32, u32)> {
-        let metadata = self.dir.metadata().ok()?;
-        (geteuid().is_root() && metadata.uid() != 0).then(|| (metadata.uid(), metadata.gid()))
+        as_owner(&self.dir, work)
     }
 
     /// Returns the broker that the configuration names, or `None` if there is no configuration.
@@ -228,7 +211,7 @@ impl Site {
         note("The broker now runs in this terminal, and Ctrl-C stops it. The same command starts it again.\n");
         let mut broker = Command::new(std::env::current_exe()?);
         broker.arg("run").arg("-c").arg(self.config());
-        if let Some((user, group)) = self.other_owner() {
+        if let Some((user, group)) = other_owner(&self.dir) {
             broker.uid(user).gid(group);
         }
         Err(broker.exec()).context("cannot start the broker")

@@ -52,7 +52,7 @@ impl Broker {
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
         let default = || super::site::default_directory().filter(|directory| directory.is_dir());
         let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_node::config::SOCKET)));
-        socket.ok_or_else(|| usage("no broker given", "use --state-dir or --socket"))
+        socket.ok_or_else(|| usage("no broker given", "use --state-dir, which is also --dir, or --socket"))
     }
 
     /// Returns the broker's answer to a request on its operators' socket.

@@ -9,13 +9,13 @@ use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, CreatedToken, NewToken, Purpose, TokenInfo};
 use glocal_enroll::{Controller, Token};
-use glocal_fabric::plan::node_name;
+use glocal_fabric::plan::{loopback, node_name};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on};
 use super::control::{ChangeArgs, Control, tenant_ids, with_tenant_id};
 use super::init::{PortArgs, host};
-use super::join::advised;
+use super::join::when_ready;
 use super::output::{self, Out, complain, counted, note};
 use super::{WithHint as _, usage};
 
@@ -146,14 +146,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Makes one call to the controller as an administrator.
 fn call<T>(
     options: &glocal_client::ConnectOptions,
-    call: impl AsyncFnOnce(Controller) -> Result<T, glocal_enroll::EnrollError>,
+    call: impl AsyncFn(&Controller) -> Result<T, glocal_enroll::EnrollError>,
 ) -> anyhow::Result<T> {
     block_on(async {
         super::renew::before_use(options).await;
         let controller = Controller::of(options)
             .map_err(|_| anyhow::anyhow!("this context's certificate names no controller"))
-            .hint("use the context of an administrator that has joined with a token, or run this on the controller's machine")?;
-        call(controller).await.map_err(advised)
+            .hint("use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir")?;
+        when_ready(|| call(&controller)).await
     })
 }
 
@@ -166,9 +166,9 @@ fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
     let uses = args.uses;
     let ttl_s = args.of_broker.ttl.as_secs();
     match args.common.actor()? {
-        Actor::Administrator(options) => {
-            call(&options, async |controller| controller.post(api::TOKENS, &NewToken { agent, uses, ttl_s }).await)
-        }
+        Actor::Administrator(options) => call(&options, async |controller| {
+            controller.post(api::TOKENS, &NewToken { agent: agent.clone(), uses, ttl_s }).await
+        }),
         Actor::Operator(control) => control.site.as_owner(|| {
             control.decide(|issuer| {
                 let purpose = Purpose { broker: false, name: with_tenant_id(issuer.plan, &agent)? };
@@ -192,6 +192,11 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let changed = control.edit(|draft| {
         let plan = draft.before();
+        let is_closed = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
+        if let Some(host) = args.hosts.iter().find(|host| is_closed && loopback(host).is_none()) {
+            let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
+            return Err(error).hint("docs/JOIN.md says how to open the fabric to other machines");
+        }
         let mut tenants = tenant_ids(plan, &args.tenants)?;
         if tenants.is_empty() && plan.node(id).is_none() {
             let [only] = plan.tenants.as_slice() else {
@@ -215,7 +220,15 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             ),
         );
     }
-    control.decide(|issuer| Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?))
+    control.decide(|issuer| {
+        for open in issuer.tokens(None)?.iter().filter(|token| token.purpose == purpose && token.state == "open") {
+            complain(
+                "warning",
+                &format!("token {0} for {id} is still open; 'glocal token delete {0}' ends it", open.id),
+            );
+        }
+        Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?)
+    })
 }
 
 /// Prints only the token to standard output, so that scripts can capture it.
@@ -229,6 +242,9 @@ fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
     }
     let info = &created.info;
     if !json {
+        if loopback(token.controller.host()).is_some() {
+            complain("note", "the controller is on loopback, so this token works only on this machine");
+        }
         let uses = counted(info.uses, "use");
         note(&format!(
             "Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' with:",
@@ -281,10 +297,9 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
         out.line(&format!("token {id} for {} has ended", info.purpose.name))?;
         match info.enrolled.len() {
             0 => Ok(()),
-            count => out.line(&format!(
-                "{} that it has issued stay valid; 'glocal revoke' ends one",
-                counted(count, "certificate")
-            )),
+            count => {
+                out.line(&format!("it has issued {}, which only 'glocal revoke' ends", counted(count, "certificate")))
+            }
         }
     })
 }

@@ -5,6 +5,7 @@
 
 mod removed;
 pub mod reports;
+mod restored;
 pub mod tokens;
 
 use std::fs::{File, OpenOptions};
@@ -24,7 +25,8 @@ use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan,
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
 
 use self::removed::Removed;
-use crate::edit::{CaFile, Draft, EditError};
+pub use self::restored::Missed;
+use crate::edit::{CaFile, Draft, EditError, cut_off};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.
 pub const FABRIC: &str = "fabric";
@@ -51,6 +53,17 @@ pub enum ChangeError {
     /// The plan was edited by hand.
     #[error("{} has changes that are not applied; run 'glocal fabric apply' first", .0.display())]
     NotApplied(PathBuf),
+    /// The directory may be older than the fabric, and the controller has not checked this yet.
+    #[error(
+        "this directory was copied or restored, and other brokers may have a newer bundle. Start the controller first. If its \
+         bundle has expired, run 'glocal fabric apply --above FILE' with the bundle.glocal of another broker"
+    )]
+    Copied,
+    /// The directory is older than the fabric.
+    #[error(
+        "the fabric has changes that this directory lacks, as after a restore: {0}. Repeat them in plan.toml, and run 'glocal fabric apply'"
+    )]
+    Outdated(String),
     /// A broker would refuse a tenant's new section.
     #[error(
         "{0} would get a tenant with its own CA, but has not reported that its release knows these. Upgrade it; \
@@ -89,6 +102,8 @@ pub struct Change {
     pub above: Option<Above>,
     /// True if all brokers know the extensions of the new sections, whatever they have reported.
     pub is_upgraded: bool,
+    /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
+    pub is_repair: bool,
 }
 
 /// Result of a change.
@@ -171,9 +186,8 @@ impl Directory {
     /// # Errors
     /// [`FileError`].
     pub fn bundle(&self) -> Result<Bundle, FileError> {
-        let read = |path: &Path| bundle::unverified(&bundle::read(path)?).map_err(FileError::at(path));
-        let signed = read(&self.path("bundle/bundle.glocal"))?;
-        let in_force = self.in_force().map(|path| read(&path)).transpose()?;
+        let signed = read_bundle(&self.path("bundle/bundle.glocal"))?;
+        let in_force = self.in_force().map(|path| read_bundle(&path)).transpose()?;
         Ok(in_force.filter(|in_force| in_force.head().version > signed.head().version).unwrap_or(signed))
     }
 
@@ -237,7 +251,8 @@ impl Turn<'_> {
     /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, root_key, above, is_upgraded } = change;
+        let Change { plan: new_text, mut revocations, root_key, above, is_upgraded, is_repair } = change;
+        let above = above.unwrap_or(Above::Version(0));
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let text = match &new_text {
             Some(text) => text.clone(),
@@ -250,16 +265,18 @@ impl Turn<'_> {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
         let mut removed = Removed::read(directory)?;
-        let mut revokes = !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        let missed = self.check_age(old.as_ref(), &above, is_repair)?;
+        let mut revokes = removed.add(missed, now());
+        revokes |= !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
         if let Some(old) = &old {
-            revokes |= removed.add(old, &plan, now());
+            revokes |= removed.add(removed::lacking(old, &plan), now());
             if !is_upgraded {
                 reports::check_extensions(directory, old, &plan)?;
             }
         }
         revocations.add(&removed.revocations(&plan));
         let options = Options {
-            above: above.unwrap_or(Above::Version(0)),
+            above,
             renew: Renew::Planned,
             running: Some(Running { in_force: directory.in_force(), revocations, root_key }),
         };
@@ -273,8 +290,10 @@ impl Turn<'_> {
         }
         directory.write(APPLIED_PLAN, &text)?;
         let mut events = Vec::new();
-        let applied =
+        let mut applied =
             glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
+        applied.warnings.extend(old.iter().flat_map(|old| cut_off(old, &plan)));
+        directory.renew_stamp()?;
         self.write_own_addresses(&plan)?;
         for gone in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
             reports::forget(directory, &gone.id);
@@ -284,11 +303,36 @@ impl Turn<'_> {
         Ok(Changed { plan, applied, events, revokes })
     }
 
+    /// Refuses to sign from a backup, unless the operator repairs it. Returns the tenants and brokers whose removal it has missed.
+    fn check_age(&self, old: Option<&Plan>, above: &Above, is_repair: bool) -> Result<Vec<String>, ChangeError> {
+        let further = match above {
+            Above::Version(0) if old.is_some_and(|old| self.directory.is_copy(old)) => return Err(ChangeError::Copied),
+            Above::Version(_) => None,
+            Above::Bundle(file) => Some(file.as_path()),
+        };
+        match self.directory.missed(further)? {
+            None => Ok(Vec::new()),
+            Some(missed) if is_repair => Ok(missed.removed),
+            Some(missed) => Err(missed.into()),
+        }
+    }
+
     /// Gives the controller the addresses that other brokers fetch.
     fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
         let Some(controller) = plan.controller() else { return Ok(()) };
         write_addresses(&self.directory.state, &addresses_of(plan, &controller.id)).map(drop)
     }
+}
+
+impl From<Missed> for ChangeError {
+    fn from(missed: Missed) -> Self {
+        let shown = glocal_fabric::diff::some(missed.differences.iter());
+        Self::Outdated(if shown.is_empty() { "tenants whose sections have not arrived".to_owned() } else { shown })
+    }
+}
+
+fn read_bundle(path: &Path) -> Result<Bundle, FileError> {
+    bundle::unverified(&bundle::read(path)?).map_err(FileError::at(path))
 }
 
 /// Returns the settings for a broker's first configuration.

@@ -11,11 +11,13 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
+pub(crate) use self::reach::cut_off;
 pub use self::removals::removals;
 use crate::names::edge_name;
 
 mod config;
 mod own_cas;
+mod reach;
 mod removals;
 
 /// Port that NATS clients expect.
@@ -337,7 +339,9 @@ fn describe_broker(table: &mut Table, broker: &NewBroker, role: NodeRole) {
 
 fn set_given(table: &mut Table, broker: &NewBroker) {
     if !broker.hosts.is_empty() {
-        table.remove("hosts");
+        if let Some(hosts) = table.get_mut("hosts").and_then(Item::as_array_mut) {
+            hosts.clear();
+        }
         extend(table, "hosts", broker.hosts.iter().map(String::as_str));
         // Programs on the broker's own machine then work without DNS.
         if broker.hosts.iter().all(|host| loopback(host).is_none()) {

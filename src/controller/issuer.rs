@@ -169,8 +169,11 @@ impl Issuer<'_> {
         admitted.map_err(|reason| match reason {
             Deny::BundleExpired => Refusal::NotReady("the controller's bundle has expired".to_owned()),
             Deny::UnknownTenant => Refusal::Forbidden(format!("the fabric has no tenant '{tenant}'")),
+            Deny::IssuerBinding if self.plan.tenant(tenant.as_str()).is_some_and(|tenant| !tenant.has_region_cas()) => {
+                Refusal::Forbidden(format!("'{tenant}' has its own CA, which issues its agents"))
+            }
             Deny::IssuerBinding if leaf.node.is_none() => Refusal::Forbidden(format!(
-                "the CA of region '{region}' may not issue agents of '{tenant}': the tenant lacks this region, or has its own CA"
+                "'{tenant}' has no agents in region '{region}'; 'glocal fabric add tenant {tenant} --regions {region}' adds it"
             )),
             other => Refusal::of_certificate(other),
         })

@@ -87,6 +87,7 @@ pub fn start(context: &Context) -> Result<(), StartError> {
         }
     }
     let controller = Arc::new(server::Controller::new(context.clone(), directory, plan));
+    context.enrolment.set_settling(true);
     let address = settings.listen;
     server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
     context.tasks.spawn(upkeep::run(controller));

@@ -48,9 +48,15 @@ pub(crate) async fn run(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut next_renewal = Time::IMMEDIATELY;
     let mut next_warnings = Time::IMMEDIATELY;
+    let mut compared = std::sync::Weak::new();
     let mut next_sweep = Time::IMMEDIATELY;
     loop {
         let now = context.clock.now();
+        if context.enrolment.is_settling() && controller.is_settled() {
+            // Commands fail with a clear error if the stamp cannot be written.
+            let _ = controller.decide(|issuer| Ok(issuer.directory.renew_stamp()?)).await;
+            context.enrolment.set_settling(false);
+        }
         if !needs_renewal(&controller) {
             context.enrolment.set_warning("renewal", None);
         } else if now >= next_renewal {
@@ -62,6 +68,13 @@ pub(crate) async fn run(controller: Arc<Controller>) {
                     .set_warning("renewal", Some(format!("the controller cannot renew its own files: {error}")));
             }
             context.reloader.reload(context).await;
+        }
+        // The bundle can be large, so it is compared with the directory only when it has changed.
+        let in_force = Arc::downgrade(&context.reloader.holding());
+        if !in_force.ptr_eq(&compared) {
+            compared = in_force;
+            let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
+            context.enrolment.set_warning("restore", missed.map(|missed| ChangeError::from(missed).to_string()));
         }
         if now >= next_warnings {
             next_warnings = now.plus_millis(WARNINGS_MS);
@@ -92,7 +105,7 @@ fn needs_renewal(controller: &Controller) -> bool {
     let Some(chain) = Chain::new(trust.identity().chain().to_vec()) else { return false };
     // With expired files there are no bridges, so no neighbour can bring a newer bundle first.
     let has_expired = now > chain.ends() || trust.bundle().state(now) > BundleState::Ageing;
-    has_expired || (now >= chain.due() && controller.is_settled())
+    has_expired || (now >= chain.due() && !controller.context.enrolment.is_settling())
 }
 
 fn plan_warning(directory: &Directory) -> Option<String> {

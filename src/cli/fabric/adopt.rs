@@ -64,6 +64,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     check_place(&site.dir, &fabric)?;
     let directory = Directory::new(fabric.clone(), site.dir.clone());
     let bundle = directory.bundle().context("--from is not the directory of an apply")?;
+    if let Some(resigner) = bundle.head().resigner.as_ref().filter(|resigner| **resigner != config.node) {
+        let text = format!("'{}' configures {}, but the re-signer is {resigner}", args.config.display(), config.node);
+        return Err(usage(text, "pass the re-signer's configuration; nothing was changed"));
+    }
     let (text, own_cas) = with_own_cas(&text, &args.plan)?;
     let mut draft = Draft::new(&text, plan)?;
     draft.make_controller(&config.node, args.enroll_port, &bundle);

@@ -10,11 +10,11 @@ use glocal_controller::edit::{CaFile, Draft, NewTenant, removals, with_own_cas};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::join;
+use glocal_fabric::diff::{join, some};
 use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, Ca};
-use glocal_fabric::plan::{TenantPlan, label_name, node_name, tenant_name};
+use glocal_fabric::plan::{EdgePlan, TenantPlan, label_name, node_name, tenant_name};
 use glocal_fabric::{Above, Plan, authorities};
 use serde_json::{Value, json};
 
@@ -98,15 +98,18 @@ pub(super) struct TenantArgs {
 Examples:
   glocal fabric remove tenant beta
   glocal fabric remove broker plant/b1
-  glocal fabric remove edge plant-b1--hq-broker          'glocal edges' shows the names
+  glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
 
 The certificates of a tenant or a broker end for good, even if you add it again. Stored messages stay at their home.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
     #[arg(value_parser = ["tenant", "broker", "edge"])]
     kind: String,
-    /// Its name.
+    /// Its name. For an edge, also the first of its two brokers.
     name: String,
+    /// The second broker of an edge.
+    #[arg(value_name = "BROKER", value_parser = node_name)]
+    peer: Option<NodeId>,
     /// Does not ask on a terminal.
     #[arg(short, long)]
     yes: bool,
@@ -194,24 +197,61 @@ fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
 
 pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
-    let RemoveArgs { kind, name, .. } = args;
+    let RemoveArgs { kind, name, peer, .. } = args;
+    if peer.is_some() && kind != "edge" {
+        return Err(usage(format!("only one {kind} can be removed at a time"), "run the command for each"));
+    }
     let edit = |draft: &mut Draft| match kind.as_str() {
         "tenant" => tenant_id(draft.before(), name).map(|id| draft.remove_tenant(&id)),
         "broker" => Ok(draft.remove_broker(&node_name(name)?)?),
-        _ => Ok(draft.remove_edge(&label_name(name)?)?),
+        _ => Ok(draft.remove_edge(&edge_of(draft.before(), name, peer.as_ref())?)?),
     };
     control.site.as_owner(|| {
         // The question is asked without the lock, which would stop the controller's renewals.
-        let mut draft = control.directory.turn()?.draft().map_err(advised)?;
+        let mut draft = control.turn()?.draft().map_err(advised)?;
         edit(&mut draft)?;
         let lost = removals(draft.before(), &control.directory.parse(&draft.text()).map_err(advised)?);
         if !args.yes && is_interactive() {
             confirm(&lost)?;
         }
         let changed = control.edit(edit)?;
+        tell_remains(draft.before(), kind, name);
         let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
         control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
     })
+}
+
+/// Returns the edge with this name, or the one between two brokers.
+fn edge_of(plan: &Plan, name: &str, peer: Option<&NodeId>) -> anyhow::Result<Label> {
+    let is_meant = |edge: &&EdgePlan| match peer {
+        None => edge.name.as_str() == name,
+        Some(peer) => [[&edge.dial, &edge.accept], [&edge.accept, &edge.dial]]
+            .iter()
+            .any(|[a, b]| a.to_string() == name && *b == peer),
+    };
+    let known = || some(plan.edges.iter().map(|edge| &edge.name));
+    let edge = plan
+        .edges
+        .iter()
+        .find(is_meant)
+        .with_context(|| format!("there is no such edge; the edges are: {}", known()))?;
+    Ok(edge.name.clone())
+}
+
+/// Tells what a removal cannot end.
+fn tell_remains(plan: &Plan, kind: &str, name: &str) {
+    if kind == "broker" {
+        complain("note", &format!("stop {name}: until its bundle expires, it serves its own clients by the old rules"));
+    } else if let Some(tenant) = plan.tenant(name).filter(|_| kind == "tenant")
+        && let Some(terms) = &tenant.streams
+    {
+        let id = &tenant.id;
+        let home = &terms.home;
+        let text = format!(
+            "its stored messages stay on {home}, also for a new tenant '{id}'; 'glocal stream erase {id}' there deletes them"
+        );
+        complain("note", &text);
+    }
 }
 
 fn is_interactive() -> bool {
@@ -231,7 +271,7 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
             return Ok(());
         }
     }
-    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to remove these"))
+    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to go on"))
 }
 
 /// Applies a plan to the running fabric; by default the controller's own file.
@@ -249,18 +289,30 @@ pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Commo
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
+        // A controller that has just started may be about to learn of changes that the directory has missed.
+        drop(control.turn()?);
         let lost = removals(&directory.applied()?, &new);
-        if !lost.is_empty() && !yes {
-            confirm(&lost)?;
+        let further = match &above {
+            Above::Bundle(file) => Some(file.as_path()),
+            Above::Version(_) => None,
+        };
+        let missed = directory.missed(further)?;
+        for difference in missed.iter().flat_map(|missed| &missed.differences) {
+            note(&format!("since this directory's last apply: {difference}"));
         }
-        let turn = directory.turn()?;
+        if (!lost.is_empty() || missed.is_some()) && !yes {
+            let undone = missed.as_ref().map(|missed| missed.undone_by(&new)).unwrap_or_default();
+            confirm(&[lost.clone(), undone].concat())?;
+        }
+        let turn = control.turn()?;
         anyhow::ensure!(
             removals(&directory.applied()?, &new) == lost,
             "another command has changed the fabric meanwhile"
         );
         let before = directory.bundle().ok();
-        let changed =
-            turn.apply(Change { plan: Some(text), above: Some(above), ..control.change() }).map_err(advised)?;
+        let changed = turn
+            .apply(Change { plan: Some(text), above: Some(above), is_repair: missed.is_some(), ..control.change() })
+            .map_err(advised)?;
         let after = directory.bundle()?;
         drop(turn);
         let differences = before.map(|before| glocal_fabric::diff::diff(&before, &after)).unwrap_or_default();
@@ -313,7 +365,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
     control.site.as_owner(|| {
         let directory = control.directory.path("");
         let root = open_root(&control).hint("pass the root's key with --root-key FILE")?;
-        let turn = control.directory.turn()?;
+        let turn = control.turn()?;
         authorities::renew(&control.directory.applied()?, &directory, &root, now())?;
         let changed = turn.apply(control.change()).map_err(advised)?;
         drop(turn);

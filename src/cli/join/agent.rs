@@ -8,7 +8,7 @@ use glocal_enroll::api::{self, Brokers};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
-use super::keys::{Keys, Stored, agent_name};
+use super::keys::{Keys, Stored, agent_name, urls};
 use super::{Args, patiently};
 use crate::cli::connect::block_on;
 use crate::cli::output::{self, complain};
@@ -34,7 +34,6 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
 
 pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
     let name = stored.chain.name();
-    let urls = |addresses: &[String]| addresses.iter().map(|address| format!("tls://{address}")).collect::<Vec<_>>();
     let nats = urls(&stored.brokers.nats);
     let document = json!({
         "context": stored.name,

@@ -17,7 +17,8 @@ use serde_json::json;
 use super::keys::key_in;
 use super::{Args, patiently};
 use crate::cli::connect::block_on;
-use crate::cli::site::{Paths, Site};
+use crate::cli::failure::with_hint;
+use crate::cli::site::{Paths, Port, Site, ports};
 use crate::cli::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
@@ -33,6 +34,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
     let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
     let root = applicant.root_pem();
     check_site(&site, &node, &root)?;
+    let is_first = !site.config().exists();
     site.create()?;
     let new_key = site.dir.join(format!("joining-{id}.key"));
     let key = site.as_owner(|| key_in(&new_key))?;
@@ -64,6 +66,15 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
     // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
     while now() < chain.name().not_before {
         std::thread::sleep(Duration::from_millis(200));
+    }
+    let taken = ports(&files.settings).into_iter().find(|port| port.is_taken(files.settings.listen));
+    if let Some(Port { key, number, .. }) = taken.filter(|_| is_first && !args.no_start) {
+        let config = site.config();
+        let hint = format!(
+            "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",
+            config.display()
+        );
+        return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
     start(&site, args, true)
 }

@@ -16,7 +16,7 @@ use glocal_fabric::issue::read_certificates;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::context::{Saved, Store};
-use crate::cli::usage;
+use crate::cli::{owner, usage};
 
 const KEY: &str = "agent.key";
 const CERTIFICATE: &str = "agent.pem";
@@ -67,17 +67,21 @@ impl Keys {
         Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
     }
 
-    /// Returns the agent that has joined with a token. Saves its context if that is missing.
-    pub(crate) fn find(&self, token: &str) -> anyhow::Result<Option<Stored>> {
+    /// Returns the agent that has joined with a token. With a `wanted` name, only that context counts: a token may have several uses.
+    pub(crate) fn find(&self, token: &str, wanted: Option<&str>) -> anyhow::Result<Option<Stored>> {
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.'))
             else {
                 continue;
             };
+            if wanted.is_some_and(|wanted| wanted != name) {
+                continue;
+            }
             let stored = self.stored(name, origin.brokers)?;
+            // The last step of the join may have been interrupted.
             if !self.contexts.exists(&stored.name) {
-                self.save_context(&stored)?;
+                self.as_owner(|| self.save_context(&stored))?;
             }
             return Ok(Some(stored));
         }
@@ -86,7 +90,7 @@ impl Keys {
 
     /// Returns the key for a token.
     pub(crate) fn key(&self, token: &str) -> anyhow::Result<String> {
-        key_in(&self.unfinished(token).join(KEY))
+        self.as_owner(|| key_in(&self.unfinished(token).join(KEY)))
     }
 
     /// Deletes the key for a token that will give no certificate.
@@ -105,6 +109,39 @@ impl Keys {
 
     /// Stores the certificate for a token's key, and makes it the current context.
     pub(crate) fn store(
+        &self,
+        token: &str,
+        name: Option<&str>,
+        root: &str,
+        chain: &Chain,
+        brokers: &Brokers,
+    ) -> anyhow::Result<Stored> {
+        self.as_owner(|| self.store_as_owner(token, name, root, chain, brokers))
+    }
+
+    /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if they are new.
+    pub(crate) fn update_brokers(&self, name: &str, brokers: Brokers) -> anyhow::Result<bool> {
+        let dir = self.dir.join(name);
+        let saved = self.contexts.load(name)?;
+        let Some(known) = origin(&dir).filter(|known| saved.server == urls(&known.brokers.servers)) else {
+            return Ok(false);
+        };
+        if known.brokers == brokers || brokers.servers.is_empty() {
+            return Ok(false);
+        }
+        self.as_owner(|| {
+            self.contexts.save(name, &Saved { server: urls(&brokers.servers), ..saved })?;
+            write(&dir.join(ORIGIN), &serde_json::to_vec(&Origin { brokers, ..known })?)?;
+            Ok(true)
+        })
+    }
+
+    /// With sudo, the contexts may be in the home directory of another user.
+    fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
+    }
+
+    fn store_as_owner(
         &self,
         token: &str,
         name: Option<&str>,
@@ -168,7 +205,7 @@ impl Keys {
 
     fn save_context(&self, stored: &Stored) -> anyhow::Result<()> {
         let saved = Saved {
-            server: stored.brokers.servers.iter().map(|address| format!("tls://{address}")).collect(),
+            server: urls(&stored.brokers.servers),
             root: stored.root.clone(),
             cert: Some(stored.certificate.clone()),
             key: Some(stored.key.clone()),
@@ -188,6 +225,11 @@ pub(crate) fn agent_name(chain: &Chain) -> String {
     let name = chain.name();
     let [region, agent] = [&name.region, &name.agent].map(|part| part.as_ref().map_or("-", Label::as_str));
     format!("{}/{region}/{agent}", name.tenant)
+}
+
+/// Returns addresses with the scheme of TLS over TCP.
+pub(super) fn urls(addresses: &[String]) -> Vec<String> {
+    addresses.iter().map(|address| format!("tls://{address}")).collect()
 }
 
 fn origin(dir: &Path) -> Option<Origin> {

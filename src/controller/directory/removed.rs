@@ -40,10 +40,8 @@ impl Removed {
         directory.write(FILE, &self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0)).collect::<String>())
     }
 
-    /// Adds the tenants and brokers that the new plan lacks. Returns true if there are any.
-    pub(super) fn add(&mut self, old: &Plan, new: &Plan, now: UnixTime) -> bool {
-        let staying: std::collections::BTreeSet<_> = names(new).collect();
-        let gone: Vec<_> = names(old).filter(|name| !staying.contains(name)).collect();
+    /// Notes the removal of tenants and brokers. Returns true if there are any.
+    pub(super) fn add(&mut self, gone: Vec<String>, now: UnixTime) -> bool {
         for name in &gone {
             // A certificate of this second must be covered, too.
             self.0.insert(name.clone(), UnixTime(now.0 + 1));
@@ -73,6 +71,12 @@ impl Removed {
         }
         revocations
     }
+}
+
+/// Returns the tenants and brokers of the old plan that the new one lacks.
+pub(super) fn lacking(old: &Plan, new: &Plan) -> Vec<String> {
+    let staying: std::collections::BTreeSet<_> = names(new).collect();
+    names(old).filter(|name| !staying.contains(name)).collect()
 }
 
 fn names(plan: &Plan) -> impl Iterator<Item = String> {

@@ -7,13 +7,14 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::identity::KeyId;
+use glocal_core::access::identity::{KeyId, leaf_name};
 use glocal_core::format;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_enroll::api::Purpose;
 use glocal_fabric::FileError;
 use glocal_fabric::files;
 use glocal_fabric::inspect::hex;
+use glocal_fabric::issue::read_certificates;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +117,18 @@ pub(crate) fn create(directory: &Directory, digest: String, terms: Terms) -> Res
 /// Returns true if a key has been certified under any token.
 pub(crate) fn is_issued(directory: &Directory, key: KeyId) -> bool {
     issued_path(directory, key).exists()
+}
+
+/// Returns the names of all agents that have ever joined, as `<tenant>/<region>/<name>`.
+///
+/// # Errors
+/// [`FileError`] if the directory cannot be read.
+pub fn issued_names(directory: &Directory) -> Result<Vec<String>, FileError> {
+    let name = |path: &PathBuf| {
+        let leaf = leaf_name(read_certificates(path).ok()?.first()?).ok()?;
+        Some(format!("{}/{}/{}", leaf.tenant, leaf.region?, leaf.agent?))
+    };
+    Ok(entries(&directory.path("issued"))?.iter().filter_map(name).collect())
 }
 
 /// Marks a key as certified, unless it is.

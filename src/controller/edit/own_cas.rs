@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use glocal_core::access::identity::certificate_facts;
 use glocal_fabric::FileError;
 use glocal_fabric::inspect::hex;
 use glocal_fabric::issue::read_certificates;
@@ -25,7 +26,13 @@ impl CaFile {
     /// # Errors
     /// [`FileError`].
     pub fn read(file: &Path) -> Result<Self, FileError> {
-        let pem: String = read_certificates(file)?.iter().map(|der| to_pem(der)).collect();
+        let certificates = read_certificates(file)?;
+        if !certificates.iter().all(|der| certificate_facts(der).is_ok_and(|facts| facts.authority)) {
+            return Err(FileError::at(file)(
+                "has a certificate that is not a CA's; give the CA that issues the agents",
+            ));
+        }
+        let pem: String = certificates.iter().map(|der| to_pem(der)).collect();
         let digest = glocal_pki::sha256(pem.as_bytes());
         Ok(Self { path: format!("ca/{}.pem", hex(digest.get(..8).unwrap_or_default())), pem })
     }

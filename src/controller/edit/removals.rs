@@ -26,6 +26,12 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         }
     }
     lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
+    for node in &old.nodes {
+        let Some(next) = new.node(&node.id) else { continue };
+        for host in node.hosts.iter().filter(|host| !next.hosts.contains(host)) {
+            lost.push(format!("host {host} of broker {}, which its agents may dial", node.id));
+        }
+    }
     for edge in &old.edges {
         let Some(next) = new.edges.iter().find(|next| next.name == edge.name) else {
             lost.push(format!("edge {}", edge.name));

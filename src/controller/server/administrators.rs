@@ -34,7 +34,7 @@ impl Administrator {
         let (Some(place), Some(leaf), Some(issuer)) =
             (place.filter(|place| listed.contains(place)), leaf, principal.issuer())
         else {
-            let text = format!("{principal} is no administrator of its tenant; the operator names them in the plan");
+            let text = format!("this agent is no administrator of '{tenant}'; the operator names them in the plan");
             return Err(Refusal::Forbidden(text));
         };
 

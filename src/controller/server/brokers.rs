@@ -3,6 +3,7 @@
 //! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here,
 //! which is answered when its files change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,14 +71,22 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
         let holding = controller.context.reloader.holding();
         // The change for which a broker waits may be its own revocation.
         admitted_broker(call)?;
-        let files = files_of(&plan, &holding, node)?;
-        if call.parameter("tag") != Some(&files.tag) {
-            return Ok(files);
+        if has_same_edges(&plan, &holding, node) {
+            let files = files_of(&plan, &holding, node)?;
+            if call.parameter("tag") != Some(&files.tag) {
+                return Ok(files);
+            }
         }
         while Arc::ptr_eq(&plan, &controller.plan()) && Arc::ptr_eq(&holding, &controller.context.reloader.holding()) {
             let _ = tokio::time::timeout(LOOK, changes.changed()).await;
         }
     }
+}
+
+/// The plan is ahead of the bundle during a change, and behind it after a restore. A broker must not lose addresses then.
+fn has_same_edges(plan: &Plan, holding: &Holding, node: &NodeId) -> bool {
+    let planned: BTreeSet<_> = plan.edges_of(node).map(|edge| &edge.name).collect();
+    planned == holding.bundle().edges_of(node).map(|edge| &edge.name).collect()
 }
 
 fn admitted_broker(call: &Call) -> Result<NodeId, Refusal> {
@@ -95,7 +104,7 @@ fn report(call: &Call) -> Option<Report> {
 
 fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Refusal> {
     let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
-    let tenants: std::collections::BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
+    let tenants: BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
     let pieces = holding.pieces().filter(|piece| tenants.contains(&piece.section.tenant));
     let signed = holding.signed();
     let sections = pieces.map(|piece| piece.bytes.to_vec()).collect();

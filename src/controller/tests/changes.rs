@@ -138,3 +138,48 @@ fn an_own_ca_waits_for_brokers_that_know_it() {
     fabric.edit(|draft| draft.add_tenant(&own).unwrap()).unwrap();
     assert_refused(fabric.token_by(0, "beta/plant/a", 1, None), "has its own CA");
 }
+
+#[test]
+fn a_directory_from_a_backup_undoes_no_change_by_itself() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    fabric.edit(|draft| draft.add_tenant(&tenant("gone", &["hq"])).unwrap()).unwrap();
+    let own = key();
+    let of_removed = fabric.enrol(0, &fabric.token("gone/hq/a"), &own).unwrap();
+    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
+    let [directory, backup] = [fabric.directory.path(""), fabric.directory.path("../backup")];
+    assert!(std::process::Command::new("cp").arg("-a").args([&directory, &backup]).status().unwrap().success());
+    fabric.edit(|draft| draft.remove_tenant(&id("gone"))).unwrap();
+    fabric.edit(|draft| draft.add_tenant(&tenant("late", &["hq"])).unwrap()).unwrap();
+    let newest = std::fs::read(fabric.directory.path("bundle/bundle.glocal")).unwrap();
+    let in_force = backup.canonicalize().unwrap().with_file_name("bundle.glocal");
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(in_force.with_file_name("backup"), in_force.with_file_name("fabric")).unwrap();
+
+    let renew = |is_repair| fabric.directory.turn().unwrap().apply(Change { is_repair, ..Change::default() });
+    assert_refused(renew(true), "was copied or restored");
+    // The controller starts, and a neighbour brings the newest bundle.
+    std::fs::write(in_force, newest).unwrap();
+    fabric.directory.renew_stamp().unwrap();
+    assert_refused(renew(false), "+ tenant late");
+    let missed = fabric.directory.missed(None).unwrap().unwrap();
+    assert_eq!(missed.undone_by(&fabric.directory.applied().unwrap()), ["tenant late"]);
+    renew(true).unwrap();
+    assert_refused(fabric.renew(DAY, &of_removed, &own), "cert-revoked");
+}
+
+#[test]
+fn a_removal_names_the_brokers_that_it_cuts_off() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    let behind = broker("lab/b2", "b2.example");
+    fabric.edit(|draft| draft.add_broker(&behind, &[id("acme")], Some(&node("plant/b1"))).unwrap()).unwrap();
+    let turn = fabric.directory.turn().unwrap();
+    let mut draft = turn.draft().unwrap();
+    draft.remove_broker(&node("plant/b1")).unwrap();
+    let warnings = turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings;
+    assert!(
+        warnings.len() == 1 && warnings[0].starts_with("this cuts off lab/b2 from hq/broker for acme;"),
+        "{warnings:?}"
+    );
+}

@@ -152,7 +152,7 @@ impl Rules<'_> {
     fn names(&mut self) {
         if self.table.get("tenant_id_form") == Some("opaque") {
             let text =
-                "\"opaque\" is not yet supported; 'glocal fabric add tenant NAME --opaque' hides the name of a tenant";
+                "'glocal fabric add tenant NAME --opaque' hides a tenant's name; \"opaque\" is not yet supported";
             self.report("tenant_id_form", text);
         }
         if self.table.get("strict") == Some(true) {

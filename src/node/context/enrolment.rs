@@ -1,6 +1,7 @@
 //! State of enrolment and renewal. The crate `glocal-controller` does this work beside the node, which only reports it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use glocal_core::count::Counter;
 use parking_lot::Mutex;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 pub struct Enrolment {
     /// Current problems, by the work that has them.
     warnings: Mutex<BTreeMap<&'static str, String>>,
+    is_settling: AtomicBool,
     /// Certificates that this controller has issued for a token.
     pub enrolled: Counter,
     /// Certificates that this controller has renewed.
@@ -30,6 +32,16 @@ impl Enrolment {
             tracing::warn!("{problem}");
             warnings.insert(work, problem);
         }
+    }
+
+    /// Returns true while this controller waits for a neighbour's bundle after its start. Commands sign nothing meanwhile.
+    pub fn is_settling(&self) -> bool {
+        self.is_settling.load(Ordering::Relaxed)
+    }
+
+    /// Begins or ends that wait.
+    pub fn set_settling(&self, is_settling: bool) {
+        self.is_settling.store(is_settling, Ordering::Relaxed);
     }
 
     /// Returns the current problems.

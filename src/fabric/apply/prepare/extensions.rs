@@ -35,7 +35,8 @@ impl Work<'_> {
                 interrupted.push(&section.tenant);
             }
         }
-        if !extended.is_empty() {
+        // A controller knows the releases of its brokers.
+        if !extended.is_empty() && self.options.running.is_none() {
             self.warnings.push(format!(
                 "brokers of older releases refuse the new section of {}, and every bundle file that contains it; \
                  upgrade the brokers of this tenant first",

@@ -112,7 +112,12 @@ fn anonymous_clients_get_only_rights_that_name_their_tenant() {
 
 #[test]
 fn opaque_tenant_ids_are_not_yet_supported() {
-    assert_eq!(refused("tenant_id_form = \"opaque\"\n"), ["tenant_id_form: \"opaque\" is not yet supported"]);
+    assert_eq!(
+        refused("tenant_id_form = \"opaque\"\n"),
+        [
+            "tenant_id_form: 'glocal fabric add tenant NAME --opaque' hides a tenant's name; \"opaque\" is not yet supported"
+        ]
+    );
 }
 
 /// Compiles a `key=value` file.

@@ -1,0 +1,131 @@
+//! A directory from a backup. A bundle that is signed from it could undo revocations, and bring back removed tenants.
+//!
+//! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no longer has the inode
+//! and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has contents that its last apply lacks.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use glocal_core::access::bundle::{Bundle, Head, Section};
+use glocal_fabric::{FileError, Plan, diff};
+
+use super::{Directory, read_bundle, reports};
+
+const STAMP: &str = "stamp";
+
+/// Changes of the fabric that a directory has missed.
+#[derive(Clone, Debug)]
+pub struct Missed {
+    /// The changes, in words.
+    pub differences: Vec<String>,
+    /// Tenants and brokers that were removed.
+    pub(super) removed: Vec<String>,
+    newest: Bundle,
+}
+
+impl Directory {
+    /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers may know more.
+    pub(super) fn is_copy(&self, plan: &Plan) -> bool {
+        let has_others = plan.nodes.iter().any(|node| reports::read(self, &node.id).is_some());
+        has_others && self.text(STAMP).ok() != self.stamp()
+    }
+
+    /// Notes that the directory is no unchecked copy.
+    pub(crate) fn renew_stamp(&self) -> Result<(), FileError> {
+        match self.stamp() {
+            Some(stamp) if self.text(STAMP).ok().as_ref() != Some(&stamp) => self.write(STAMP, &stamp),
+            _ => Ok(()),
+        }
+    }
+
+    /// No program that copies files can set these values, and no apply replaces this file.
+    fn stamp(&self) -> Option<String> {
+        let metadata = self.path("bundle/salt").metadata().ok()?;
+        Some(format!("{} {} {}\n", metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
+    }
+
+    /// Returns the changes in the bundle in force, or in a `further` file, that no apply of this directory has made.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn missed(&self, further: Option<&Path>) -> Result<Option<Missed>, FileError> {
+        let file = self.path("bundle/bundle.glocal");
+        if !file.exists() {
+            return Ok(None);
+        }
+        let own = read_bundle(&file)?;
+        let mut others = Vec::new();
+        for path in self.in_force().as_deref().into_iter().chain(further) {
+            others.push(read_bundle(path)?);
+        }
+        let newest = others.into_iter().max_by_key(|bundle| (bundle.head().version, bundle.sections().len()));
+        let Some(newest) =
+            newest.filter(|newest| newest.head().version >= own.head().version && !has_same_plan(&own, newest))
+        else {
+            return Ok(None);
+        };
+
+        let listed = lineages(newest.head());
+        let is_removed = |section: &Section| {
+            newest.section(section.tenant.as_str()).is_none() && !listed.contains(&Some(section.id().lineage()))
+        };
+        let tenants = own.sections().filter(|section| is_removed(section)).map(|section| section.tenant.to_string());
+        let brokers = own
+            .head()
+            .nodes
+            .iter()
+            .filter(|entry| newest.node(&entry.node).is_none())
+            .map(|entry| entry.node.to_string());
+        let removed: Vec<_> = tenants.chain(brokers).collect();
+        // A section that has not arrived looks like a removed tenant.
+        let is_true =
+            |line: &String| line.strip_prefix("- tenant ").is_none_or(|name| removed.iter().any(|gone| gone == name));
+        let differences = diff::diff(&own, &newest).into_iter().filter(is_true).collect();
+        Ok(Some(Missed { differences, removed, newest }))
+    }
+}
+
+impl Missed {
+    /// Returns the missed changes that a plan would undo, in words.
+    #[must_use]
+    pub fn undone_by(&self, plan: &Plan) -> Vec<String> {
+        let head = self.newest.head();
+        let tenants = self.newest.sections().filter(|section| plan.tenant(section.tenant.as_str()).is_none());
+        let brokers = head.nodes.iter().filter(|entry| plan.node(&entry.node).is_none());
+        let edges = head.edges.iter().filter(|edge| plan.edges.iter().all(|planned| planned.name != edge.name));
+        let mut undone: Vec<_> = tenants.map(|section| format!("tenant {}", section.tenant)).collect();
+        undone.extend(brokers.map(|entry| format!("broker {}", entry.node)));
+        undone.extend(edges.map(|edge| format!("edge {}", edge.name)));
+        undone
+    }
+}
+
+/// Returns true if two bundles differ only in what a change keeps anyway: revocations, and the rules of administrators.
+fn has_same_plan(own: &Bundle, newest: &Bundle) -> bool {
+    let planned = |head: &Head| Head {
+        version: 0,
+        issued: own.head().issued,
+        expires: own.head().expires,
+        revocations: Vec::new(),
+        sections: Vec::new(),
+        ..head.clone()
+    };
+    let is_same_section = |section: &Section| {
+        let Some(known) = own.section(section.tenant.as_str()) else { return false };
+        let revision = section.administrators.revision;
+        let known = if revision > known.administrators.revision {
+            known.with_part(section.part(), revision)
+        } else {
+            known.clone()
+        };
+        Section { revocations: section.revocations.clone(), ..known } == *section
+    };
+    planned(own.head()) == planned(newest.head())
+        && lineages(own.head()) == lineages(newest.head())
+        && newest.sections().all(|section| is_same_section(section))
+}
+
+fn lineages(head: &Head) -> BTreeSet<Option<[u8; 8]>> {
+    head.sections.iter().map(|entry| entry.id.map(|id| id.lineage())).collect()
+}
