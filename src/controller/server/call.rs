@@ -99,12 +99,10 @@ pub(super) fn refused(refusal: &Refusal) -> Response {
     let mut response = respond("text/plain; charset=utf-8", text);
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    match status {
-        StatusCode::UNAUTHORIZED => {
-            drop(headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"glocal\"")))
-        }
-        StatusCode::SERVICE_UNAVAILABLE => drop(headers.insert(header::RETRY_AFTER, HeaderValue::from_static("2"))),
-        _ => {}
+    if status == StatusCode::UNAUTHORIZED {
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"glocal\""));
+    } else if status == StatusCode::SERVICE_UNAVAILABLE {
+        headers.insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
     }
     response
 }

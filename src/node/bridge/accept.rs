@@ -40,7 +40,7 @@ async fn shake_hands(context: Context, incoming: quinn::Incoming, place: Box<Pla
     };
     let chain = PeerChain::of_quic(&connection);
     match context.trust().identify_dialler(chain.certificates(), unix_now()) {
-        Ok(principal) => take(&context, connection, chain, principal, place).await,
+        Ok(principal) => Box::pin(take(&context, connection, chain, principal, place)).await,
         Err(reason) => {
             context.counters.handshakes_failed.add(1);
             if context.logs_unknown_peer() {
