@@ -57,7 +57,7 @@ pub(crate) struct Controller {
     pub(crate) directory: Directory,
     plan: Mutex<KnownPlan>,
     is_settled: AtomicBool,
-    /// The open request of each broker. A newer one ends it.
+    /// The open connection of each broker. A newer one closes it, so unread bundles do not pile up.
     fetches: Mutex<BTreeMap<NodeId, CancellationToken>>,
     /// Tenants with an open request of an administrator.
     busy: Mutex<BTreeSet<TenantId>>,
@@ -186,7 +186,13 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         return controller.context.enrolment.refused.add(1);
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let peer = Arc::new(Peer { remote: place.remote(), chain, known: CancellationToken::new() });
+    let peer = Arc::new(Peer {
+        remote: place.remote(),
+        chain,
+        known: CancellationToken::new(),
+        replaced: CancellationToken::new(),
+        turn: std::sync::OnceLock::new(),
+    });
     let service = hyper::service::service_fn(|request| {
         let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
         async { Ok::<_, std::convert::Infallible>(answered.await) }
@@ -200,7 +206,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         Ok(None) => {
             drop(place);
             // A peer that has disconnected or is too slow needs no answer.
-            let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, http).await;
+            let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.replaced.run_until_cancelled(http)).await;
         }
         Ok(Some(Err(_))) | Err(_) => controller.context.enrolment.refused.add(1),
     }

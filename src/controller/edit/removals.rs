@@ -26,6 +26,10 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         }
     }
     lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
+    for agent in old.agents.iter().filter(|agent| tenants.contains_key(&agent.tenant) && !new.agents.contains(agent)) {
+        let name = format!("{}/{}/{}", agent.tenant, agent.region, agent.name);
+        lost.push(format!("agent {name} from the plan only: it renews its certificate until 'glocal revoke'"));
+    }
     for node in &old.nodes {
         let Some(next) = new.node(&node.id) else { continue };
         for host in node.hosts.iter().filter(|host| !next.hosts.contains(host)) {

@@ -11,15 +11,13 @@ use glocal_node::reload::answer_administrator;
 use glocal_node::trust::unix_now;
 use glocal_wire::bundle::encode_answer;
 
-use super::Controller;
-use super::call::{Call, Response, json, respond};
+use super::call::{Call, Response, Turn, json, respond};
 use crate::directory::tokens::Creator;
 use crate::issuer::Refusal;
 
-/// An administrator during its tenant's turn. The turn ends when this is dropped, so it must move with the work.
+/// An administrator during its tenant's turn. Work that outlasts the connection keeps this value, and so the turn.
 struct Administrator {
-    controller: Arc<Controller>,
-    tenant: TenantId,
+    turn: Arc<Turn>,
     creator: Creator,
 }
 
@@ -40,30 +38,28 @@ impl Administrator {
 
         // Requests wait as unknown peers, so a tenant with many of them displaces only its own network.
         let pause = Duration::from_millis(TENANT_REQUEST_PAUSE_MS);
-        while !call.controller.busy.lock().insert(tenant.clone()) {
-            tokio::time::sleep(pause).await;
-        }
+        let turn = loop {
+            match Turn::take(&call.controller, &tenant) {
+                Some(turn) => break Arc::new(turn),
+                None => tokio::time::sleep(pause).await,
+            }
+        };
+        let turn = Arc::clone(call.peer.turn.get_or_init(|| turn));
         let creator =
             Creator { name: place.to_string(), issuer: issuer.0, serial: leaf.serial, not_before: leaf.not_before.0 };
-        let administrator = Self { controller: Arc::clone(&call.controller), tenant, creator };
+        let administrator = Self { turn, creator };
         call.peer.known.cancel();
         // A request can cost a list of all tokens, so each takes some time.
         tokio::time::sleep(pause).await;
         Ok(administrator)
     }
 
-    const fn tenant(&self) -> &TenantId {
-        &self.tenant
+    fn tenant(&self) -> &TenantId {
+        self.turn.tenant()
     }
 
     fn creator(&self) -> Creator {
         self.creator.clone()
-    }
-}
-
-impl Drop for Administrator {
-    fn drop(&mut self) {
-        self.controller.busy.lock().remove(&self.tenant);
     }
 }
 
@@ -79,8 +75,8 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let NewToken { agent, uses, ttl_s } =
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
     // This comes before any other check, so that the answer says nothing about other tenants.
-    if !agent.starts_with(&format!("{}/", administrator.tenant)) {
-        return Err(Refusal::Forbidden(format!("you can make tokens only for agents of '{}'", administrator.tenant)));
+    if !agent.starts_with(&format!("{}/", administrator.tenant())) {
+        return Err(Refusal::Forbidden(format!("you can make tokens only for agents of '{}'", administrator.tenant())));
     }
     call.controller.require_settled()?;
     let purpose = Purpose { broker: false, name: agent };
@@ -102,7 +98,7 @@ pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Ref
 pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> {
     let administrator = Administrator::of(&call).await?;
     let body = call.body(TENANT_REQUEST_BYTES_MAX).await?;
-    let answer = answer_administrator(&call.controller.context, &administrator.tenant, &body).await;
+    let answer = answer_administrator(&call.controller.context, administrator.tenant(), &body).await;
     let bytes = encode_answer(&answer).map_err(|error| Refusal::NotReady(error.to_string()))?;
     Ok(respond("application/octet-stream", bytes))
 }

@@ -20,7 +20,6 @@ use glocal_fabric::plan::NodePlan;
 use glocal_node::trust::{Usage, unix_now};
 use glocal_wire::bundle::Envelope;
 use hyper::StatusCode;
-use tokio_util::sync::CancellationToken;
 
 use super::call::{Call, Response, json};
 use crate::directory::reports::{self, Report};
@@ -36,21 +35,17 @@ const LOOK: Duration = Duration::from_secs(2);
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = admitted_broker(&call)?;
-    let replaced = CancellationToken::new();
-    if let Some(older) = call.controller.fetches.lock().insert(node.clone(), replaced.clone()) {
+    if let Some(older) = call.controller.fetches.lock().insert(node.clone(), call.peer.replaced.clone()) {
         older.cancel();
     }
     call.peer.known.cancel();
     let changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node));
-    match replaced.run_until_cancelled(changed).await {
-        Some(Ok(files)) => Ok(json(&files?)),
-        Some(Err(_)) => {
-            let mut unchanged = Response::default();
-            *unchanged.status_mut() = StatusCode::NO_CONTENT;
-            Ok(unchanged)
-        }
-        None => Err(Refusal::NotReady(format!("another request of {node} has arrived; do two machines have its key?"))),
-    }
+    let Ok(files) = changed.await else {
+        let mut unchanged = Response::default();
+        *unchanged.status_mut() = StatusCode::NO_CONTENT;
+        return Ok(unchanged);
+    };
+    Ok(json(&files?))
 }
 
 async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal> {

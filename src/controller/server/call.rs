@@ -1,11 +1,12 @@
 //! One request with its sender, and the forms of answers.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use glocal_core::name::TenantId;
 use glocal_enroll::Secret;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
@@ -26,6 +27,34 @@ pub(super) struct Peer {
     pub(super) chain: Vec<CertificateDer<'static>>,
     /// Cancelled when the peer is known, and has limits of its own.
     pub(super) known: CancellationToken,
+    /// Cancelled to close the connection of a known peer.
+    pub(super) replaced: CancellationToken,
+    /// The turn of an administrator's tenant. It lasts until the answer is read, so unread answers do not pile up.
+    pub(super) turn: OnceLock<Arc<Turn>>,
+}
+
+/// The right of a tenant to have a request open.
+pub(super) struct Turn {
+    controller: Arc<Controller>,
+    tenant: TenantId,
+}
+
+impl Turn {
+    /// Returns the turn, or `None` if another request of the tenant has it.
+    pub(super) fn take(controller: &Arc<Controller>, tenant: &TenantId) -> Option<Self> {
+        let is_free = controller.busy.lock().insert(tenant.clone());
+        is_free.then(|| Self { controller: Arc::clone(controller), tenant: tenant.clone() })
+    }
+
+    pub(super) const fn tenant(&self) -> &TenantId {
+        &self.tenant
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.controller.busy.lock().remove(&self.tenant);
+    }
 }
 
 /// A request.
