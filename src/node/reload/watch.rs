@@ -9,7 +9,7 @@ use glocal_core::access::bundle::BundleState;
 use super::awaited::Notices;
 use crate::context::Context;
 use crate::context::reloader::Reloader;
-use crate::trust::unix_now;
+use crate::trust::{Trust, unix_now};
 
 /// Interval between the checks.
 const LOOK: Duration = Duration::from_secs(1);
@@ -22,6 +22,8 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
     if state > before {
         match state {
             BundleState::Fresh => {}
+            // A controller renews the bundle at this moment. Brokers warn by themselves if they cannot reach it.
+            BundleState::Ageing if has_controller(&trust) => {}
             BundleState::Ageing => {
                 tracing::warn!(%expires, "half of the bundle's validity has passed: renew it with 'glocal fabric \
                  sign'");
@@ -33,6 +35,10 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
         }
     }
     state
+}
+
+fn has_controller(trust: &Trust) -> bool {
+    trust.identity().chain().first().is_some_and(|leaf| glocal_pki::controller::of(leaf).is_some())
 }
 
 /// Logs once for each certificate of this node that it should be renewed.
