@@ -18,6 +18,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              the client's API (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
+  join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
+             (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 3,000 simulated power cuts (2 min)
@@ -35,11 +37,12 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
 
-'release', 'clients' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries to use instead.
+'release', 'clients', 'join' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries
+to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover turns power flips kills timing modes matrix models soak differential)
+PARTS=(release clients upgrade failover join turns power flips kills timing modes matrix models soak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -71,7 +74,7 @@ tests_with_bounds() {
 }
 
 # Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
-BESIDE_SOAK=(run/tests/{cross_global,edge_tenants,federation_ring,isolation_matrix}_test.sh
+BESIDE_SOAK=(run/tests/{cross_global,edge_tenants,federation_ring,isolation_matrix,lifetimes}_test.sh
     run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
 SOAK=run/tests/streams_soak.sh
 
@@ -93,7 +96,7 @@ release_scripts() {
 part_release() {
     local -x CHECK_BOUNDS=1
     local filters failed=0
-    prepare prlimit kill python node valgrind ip namespaces || return 1
+    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime || return 1
     choose_lean_build
     if build_tests; then
         release_scripts || failed=1
@@ -127,6 +130,17 @@ part_failover() {
     for load in 50 500 5000; do
         run/tests/federation_failover_test.sh --cycles 20 --load "$load" || failed=1
     done
+    return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_join() {
+    local -x MESH_BIN=$MESH_BIN
+    local failed=0
+    prepare openssl curl jq faketime || return 1
+    run/tests/enrolment_test.sh || failed=1
+    run/tests/lifetimes_test.sh --years || failed=1
+    run/bench/join.sh || failed=1
     return "$failed"
 }
 

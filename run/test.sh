@@ -93,8 +93,8 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc flock prlimit kill) others=(git shellcheck systemd-analyze python node)
-    $QUICK || others+=(node_20 openssl nats_server ip namespaces)
+    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node)
+    $QUICK || others+=(node_20 nats_server ip namespaces curl jq faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -140,6 +140,7 @@ tests() {
 # The workspace's tests have tried 500 cells of the matrix in all naming modes, and 'run/long.sh release' runs each script in full.
 declare -A OPTIONS=(
     [insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short
+    [enrolment_test]=--short [lifetimes_test]=--short
     [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -148,6 +149,8 @@ declare -A NEEDS=(
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
+    [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
+    [lifetimes_test]='openssl jq faketime'
 )
 
 scripts() {
