@@ -10,8 +10,9 @@ use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
     ConsumerRow, INDEX_BLOCK, PositionRow, StateRow, Stored, StreamRow, SubjectRow, TenantRow, decode_block,
-    decode_open,
+    decode_open, decode_pending,
 };
+use crate::summary::{SPAN, Summary};
 
 /// Value that no row accepts. An export has it in the place of a damaged value, so that the damage stays visible.
 pub const UNREADABLE: &[u8] = &[0xff];
@@ -23,7 +24,7 @@ pub struct Finding {
     pub kind: &'static str,
     /// Name of its stream, if that is known.
     pub stream: Option<String>,
-    /// Sequence of the message, or the first one of a block.
+    /// Sequence of the message, or the first one of a block or span.
     pub sequence: Option<u64>,
 }
 
@@ -43,6 +44,7 @@ impl Checker {
             Kind::Message => Some(key.a),
             Kind::Index | Kind::Ids => Some(key.a.saturating_mul(INDEX_BLOCK).max(1)),
             Kind::Schedule => Some(key.b),
+            Kind::Summary => Some(key.a.saturating_mul(SPAN)),
             _ => None,
         };
         Some(Finding { kind: key.kind.name(), stream: self.names.get(&key.stream).cloned(), sequence })
@@ -64,6 +66,8 @@ impl Checker {
             Kind::Index => decode_block(value).is_some(),
             Kind::Subject => SubjectRow::decode(value).is_some(),
             Kind::Message => Stored::decode(value).is_some(),
+            Kind::Pending => decode_pending(value).is_some(),
+            Kind::Summary => Summary::decode(value).is_some(),
             // These values have no decoder here. Only an export marks one as damaged.
             Kind::Keys | Kind::Ids | Kind::Schedule => *value != UNREADABLE,
         }

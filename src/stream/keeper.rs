@@ -44,19 +44,23 @@ mod jumps;
 mod messages;
 mod operation;
 mod owner;
+mod pending;
 mod persist;
 mod progress;
 mod publish;
 mod pull;
 mod retention;
 mod room;
+mod routes;
 mod schedule;
 mod search;
+mod spans;
 mod streams;
 mod subjects;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod walk;
 
 use agenda::Agenda;
 use aside::Aside;

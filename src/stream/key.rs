@@ -30,11 +30,15 @@ pub enum Kind {
     Message = 10,
     /// Message to be published later: `a` is the time, `b` its sequence.
     Schedule = 11,
+    /// Pending messages of the consumers in a block of numbers: `a` is the block.
+    Pending = 12,
+    /// Subjects of the messages in a span of sequences, with counts: `a` is the span.
+    Summary = 13,
 }
 
 impl Kind {
     /// Every kind, in the order of its number.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Keys,
         Self::Tenant,
         Self::Stream,
@@ -47,6 +51,8 @@ impl Kind {
         Self::Subject,
         Self::Message,
         Self::Schedule,
+        Self::Pending,
+        Self::Summary,
     ];
 
     /// Returns the word for operators.
@@ -64,12 +70,14 @@ impl Kind {
             Self::Subject => "subject",
             Self::Message => "message",
             Self::Schedule => "schedule",
+            Self::Pending => "pending",
+            Self::Summary => "summary",
         }
     }
 
     /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.
     pub const fn is_catalog(self) -> bool {
-        (self as u8) < Self::Index as u8
+        (self as u8) < Self::Index as u8 || matches!(self, Self::Pending)
     }
 }
 
@@ -163,7 +171,7 @@ mod tests {
         assert_eq!(Key::decode(&key[..20]), None);
         assert_eq!(Key::decode(&[&key[..], &[0]].concat()), None);
         let mut unknown = key;
-        unknown[0] = 12;
+        unknown[0] = Kind::ALL.len().try_into().unwrap();
         assert_eq!(Key::decode(&unknown), None);
     }
 }

@@ -12,5 +12,6 @@ pub mod keeper;
 pub mod key;
 mod rows;
 pub mod store;
+mod summary;
 
 pub use clock::Now;

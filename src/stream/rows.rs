@@ -14,6 +14,8 @@ use crate::config::{ConsumerConfig, StreamConfig};
 pub(crate) const INDEX_BLOCK: u64 = 64;
 /// Number of sequences in a row of open messages.
 pub(crate) const OPEN_BLOCK: u64 = 1024;
+/// Number of consumers' numbers in a row of pending messages.
+pub(crate) const PENDING_BLOCK: u32 = 64;
 
 /// Defines a row that consists of numbers.
 macro_rules! numbers {
@@ -73,6 +75,23 @@ pub(crate) struct StreamRow {
     /// True if the stream was deleted, and its rows are being removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_deleted: bool,
+    #[serde(default, skip_serializing_if = "Summarized::is_none")]
+    pub(crate) summarized: Summarized,
+}
+
+/// Spans of a stream that may have summaries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Summarized {
+    /// First span from which on there are none.
+    pub(crate) end: u64,
+    /// First span from which on their counts include no deleted messages, except at the front of the stream.
+    pub(crate) counted_from: u64,
+}
+
+impl Summarized {
+    const fn is_none(&self) -> bool {
+        self.end == 0
+    }
 }
 
 /// Configuration of a consumer.
@@ -115,13 +134,40 @@ numbers! {
     struct PositionRow {
         /// Last sequence that the consumer has looked at. All later messages are new to it.
         looked: u64,
-        /// Number of messages after `looked` that match.
+        /// Number of messages after `looked` that match. A row of pending messages overrides the stored value.
         pending: u64,
         /// Number of the last delivery. Without acknowledgements, deliveries are counted from 1.
         delivery: u64,
         /// Highest sequence that was delivered.
         delivered: u64,
     }
+}
+
+/// Matching messages that a consumer has not looked at.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pending {
+    pub(crate) messages: u64,
+    /// Lower bound for the sequence of the first one.
+    pub(crate) from: u64,
+}
+
+/// Encodes the pending messages of one block of consumers, by their numbers. Consumers that are left out have none.
+pub(crate) fn encode_pending(consumers: impl Iterator<Item = (u32, Pending)>) -> Vec<u8> {
+    // The value must not be empty, because the row overrides the position rows even if nothing is pending.
+    let mut out = vec![0];
+    for (number, pending) in consumers {
+        out.number(number.into()).number(pending.messages).number(pending.from);
+    }
+    out
+}
+
+pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
+    let mut read = Read(value.strip_prefix(&[0])?);
+    let mut consumers = Vec::new();
+    while !read.is_over() {
+        consumers.push((read.small()?, Pending { messages: read.number()?, from: read.number()? }));
+    }
+    Some(consumers)
 }
 
 /// Message of a consumer that is not done.
@@ -374,6 +420,7 @@ mod tests {
         fn damaged_values_never_panic(value in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = (TenantRow::decode(&value), StateRow::decode(&value), PositionRow::decode(&value));
             let _ = (decode_block(&value), SubjectRow::decode(&value), Stored::decode(&Bytes::from(value.clone())));
+            let _ = decode_pending(&value);
             let _ = decode_open(&value, &Clock::default(), |_| Time::default());
         }
     }
@@ -386,6 +433,9 @@ mod tests {
         assert_eq!(StateRow::decode(&state.encode()), Some(state));
         let position = PositionRow { looked: 1, pending: 2, delivery: 3, delivered: 300 };
         assert_eq!(PositionRow::decode(&position.encode()), Some(position));
+        for pending in [vec![], vec![(64, Pending { messages: 2, from: 300 }), (u32::MAX, Pending::default())]] {
+            assert_eq!(decode_pending(&encode_pending(pending.iter().copied())), Some(pending));
+        }
         let subject = SubjectRow { messages: 9, from: 2, newest: vec![4, 5, 1000] };
         assert_eq!(SubjectRow::decode(&subject.encode()), Some(subject));
         let headers = Bytes::from_static(b"NATS/1.0\r\n\r\n");

@@ -1,4 +1,4 @@
-//! Write-back cache for the rows that need not fit into memory: index, subjects, messages and schedules.
+//! Write-back cache for the rows that need not fit into memory: index, summaries, subjects, messages and schedules.
 //!
 //! A read of the store may overlap a commit, and then returns either version of a row. That is harmless: a changed row stays
 //! here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
@@ -13,6 +13,7 @@ use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, decode_block, encode_block};
 use crate::store::{KeyRange, Row};
+use crate::summary::Summary;
 
 /// Memory of a cached row or index entry besides its contents, in bytes.
 const OVERHEAD_BYTES: usize = 96;
@@ -80,7 +81,8 @@ impl Cache {
         self.first_before(start, Key { a: u64::MAX, b: u64::MAX, ..start })
     }
 
-    fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, StepError> {
+    /// Returns the first key from `start` to before `end`.
+    pub(super) fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, StepError> {
         let first = self.rows.range(start..end).next().map(|(key, _)| *key);
         let known = self.known_until(start);
         // The store may have an earlier row in any gap that was not read.
@@ -209,6 +211,7 @@ impl Cache {
             let bytes = value.len();
             let value = match key.kind {
                 Kind::Index => decode_block(&value).map_or(Value::Damaged, Value::Block),
+                Kind::Summary if Summary::decode(&value).is_none() => Value::Damaged,
                 _ => Value::Encoded(value),
             };
             let items = match &value {

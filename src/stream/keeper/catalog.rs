@@ -8,6 +8,7 @@ use serde::Serialize;
 use siphasher::sip128::SipHasher13;
 
 use super::consumer::{Consumer, Counted};
+use super::routes::Routes;
 use super::{ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, Discard, limit};
 use crate::error::ApiError;
@@ -101,6 +102,8 @@ pub(super) struct Catalog {
     /// Streams by number, including deleted ones that still have rows.
     pub(super) streams: BTreeMap<StreamId, Box<Stream>>,
     pub(super) consumers: BTreeMap<ConsumerId, Box<Consumer>>,
+    /// Consumers by their filters.
+    pub(super) routes: Routes,
     stream_names: BTreeMap<Hash, StreamId>,
     consumer_names: BTreeMap<(StreamId, Hash), u32>,
     /// Filters of all streams, sorted by their prefix.
@@ -131,9 +134,12 @@ impl Catalog {
 
     /// Returns the hash of a text. Clients do not know the key, so they cannot search for collisions.
     pub(super) fn hash(&self, text: impl AsRef<[u8]>) -> Hash {
-        let hasher = SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low);
-        let (high, low) = hasher.hash(text.as_ref()).as_u64();
+        let (high, low) = self.hasher().hash(text.as_ref()).as_u64();
         Hash { high, low }
+    }
+
+    pub(super) fn hasher(&self) -> SipHasher13 {
+        SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low)
     }
 
     /// Returns the lane of a subject at a consumer, see [`crate::rows::Open::lane`].
@@ -231,8 +237,9 @@ impl Catalog {
         Ok(*stream)
     }
 
-    pub(super) fn insert_consumer(&mut self, consumer: Consumer) {
+    pub(super) fn insert_consumer(&mut self, mut consumer: Consumer) {
         let id = consumer.id;
+        self.routes.insert(&mut consumer, self.hasher());
         self.consumer_changes += 1;
         self.consumer_names.insert((id.stream, self.hash(&consumer.row.config.name)), id.number);
         self.config_bytes += config_bytes(&consumer.row.config);
@@ -242,6 +249,7 @@ impl Catalog {
 
     pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Result<Consumer, ApiError> {
         let mut consumer = self.consumers.remove(&id).ok_or_else(ApiError::consumer_not_found)?;
+        self.routes.remove(&consumer, self.hasher());
         self.consumer_names.remove(&(id.stream, self.hash(&consumer.row.config.name)));
         self.config_bytes -= config_bytes(&consumer.row.config);
         // The consumer may be inserted again after a change, and is then counted anew.

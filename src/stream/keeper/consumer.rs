@@ -11,7 +11,7 @@ use super::pull::Pulls;
 use super::{Cache, ConsumerId};
 use crate::config::AckPolicy;
 use crate::key::{Key, Kind};
-use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, Phase, PositionRow};
+use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, PENDING_BLOCK, Pending, Phase, PositionRow};
 use crate::store::KeyRange;
 
 #[derive(Debug)]
@@ -20,7 +20,13 @@ pub(super) struct Consumer {
     pub(super) row: ConsumerRow,
     pub(super) filters: Arc<[RawFilter]>,
     pub(super) position: PositionRow,
+    /// Lower bound for the sequence of the first pending message. It is unknown if it is not above the position.
+    pub(super) next_match: u64,
+    /// True while a search raises `next_match`.
+    pub(super) is_seeking: bool,
     open: BTreeMap<u64, Open>,
+    /// Last message that was open when the consumer was loaded or changed. Up to it, open messages may not match the filters.
+    pub(super) inherited: u64,
     pub(super) phases: Phases,
     pub(super) pulls: Pulls,
     /// Time of the last pull, delivery or acknowledgement.
@@ -64,7 +70,10 @@ impl Consumer {
             row,
             filters: filters.into(),
             position: PositionRow::default(),
+            next_match: 0,
+            is_seeking: false,
             open: BTreeMap::new(),
+            inherited: 0,
             phases: Phases::default(),
             pulls: Pulls::default(),
             used_at,
@@ -148,7 +157,39 @@ impl Consumer {
     /// Returns the position for a change that the next commit stores.
     pub(super) fn position_mut(&mut self, cache: &mut Cache) -> &mut PositionRow {
         cache.touch(self.key(Kind::Position, 0));
+        self.store_pending(cache);
         &mut self.position
+    }
+
+    /// Makes the next commit store [`Self::backlog`].
+    pub(super) fn store_pending(&self, cache: &mut Cache) {
+        cache.touch(self.id.stream.key(Kind::Pending, (self.id.number / PENDING_BLOCK).into(), 0));
+    }
+
+    /// Returns the matching messages that the consumer has not looked at.
+    pub(super) const fn backlog(&self) -> Pending {
+        Pending { messages: self.position.pending, from: self.next_match }
+    }
+
+    /// Replaces the backlog in memory only.
+    pub(super) const fn set_backlog(&mut self, pending: Pending) {
+        self.position.pending = pending.messages;
+        self.next_match = pending.from;
+    }
+
+    /// Counts a new matching message.
+    pub(super) fn add_pending(&mut self, seq: u64, cache: &mut Cache) {
+        if self.position.pending == 0 {
+            self.next_match = seq;
+        }
+        self.position.pending += 1;
+        self.store_pending(cache);
+    }
+
+    /// Counts the deletion of a pending message.
+    pub(super) fn remove_pending(&mut self, cache: &mut Cache) {
+        self.position.pending -= 1;
+        self.store_pending(cache);
     }
 
     /// Changes an open message, or closes it with `None`. If that frees its lane, the first held message becomes due.
@@ -184,7 +225,7 @@ impl Consumer {
     }
 
     /// Closes all open messages, and continues after the sequence `looked`.
-    pub(super) fn restart(&mut self, looked: u64, pending: u64, cache: &mut Cache) {
+    pub(super) fn restart(&mut self, looked: u64, pending: Pending, cache: &mut Cache) {
         let count = self.open.len();
         if count > 0 {
             let rows = KeyRange::new(self.key(Kind::Open, 0), self.key(Kind::Open, u64::MAX));
@@ -192,7 +233,8 @@ impl Consumer {
             let phases = std::mem::take(&mut self.phases);
             cache.clear(rows, (open, phases), count);
         }
-        *self.position_mut(cache) = PositionRow { looked, pending, delivered: looked, ..self.position };
+        *self.position_mut(cache) = PositionRow { looked, delivered: looked, ..self.position };
+        self.set_backlog(pending);
     }
 }
 

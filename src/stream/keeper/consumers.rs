@@ -19,7 +19,7 @@ use crate::config::{
 };
 use crate::error::ApiError;
 use crate::key::Kind;
-use crate::rows::{ConsumerRow, Entry};
+use crate::rows::{ConsumerRow, Entry, Pending};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -244,6 +244,7 @@ impl Keeper {
         self.check_config(&config, config_bytes(&old.row.config))?;
 
         let mut position = old.position;
+        let mut pending = old.backlog();
         let mut passed = Vec::new();
         if *old.filters != *filters {
             done!(self.check_siblings(id.stream, Some(id), &filters)?);
@@ -255,7 +256,7 @@ impl Keeper {
                 position.looked = first.seq - 1;
                 passed.clear();
             }
-            position.pending = done!(self.count_after(id.stream, position.looked, &filters)?);
+            pending = done!(self.count_after(id.stream, position.looked, &filters)?);
             self.check_interest(id)?;
         }
 
@@ -264,6 +265,7 @@ impl Keeper {
         consumer.row.config = config;
         consumer.filters = filters.into();
         *consumer.position_mut(&mut self.cache) = position;
+        consumer.set_backlog(pending);
         for entry in passed {
             let lane = self.catalog.lane(&consumer.row.config, &entry.subject);
             consumer.set(entry.seq, Some(consumer.undelivered(lane)), &mut self.cache);
@@ -332,7 +334,7 @@ impl Keeper {
         }
 
         // The commit deletes each touched row for which the catalog has no consumer.
-        consumer.restart(0, 0, &mut self.cache);
+        consumer.restart(0, Pending::default(), &mut self.cache);
         self.cache.touch(consumer.key(Kind::Consumer, 0));
         self.agenda.set(Owner::Consumer(id), None);
         self.agenda.blocked.remove(&id);

@@ -6,9 +6,11 @@
 use glocal_core::name::RawFilter;
 
 use super::catalog::matches;
-use super::search::STEP_COMPARISONS;
+use super::spans::Spans;
+use super::walk::{Met, Walk};
 use super::{Cache, Keeper, Progress, StepError, StreamId, done};
-use crate::rows::{Entry, StateRow};
+use crate::config::literal;
+use crate::rows::{Entry, Pending};
 
 #[derive(Debug)]
 pub(super) struct Count {
@@ -17,11 +19,13 @@ pub(super) struct Count {
     from: u64,
     next: u64,
     matching: u64,
+    /// Sequence of the first match that was taken in.
+    first: Option<u64>,
 }
 
 impl Count {
     fn new(stream: StreamId, filters: &[RawFilter], from: u64) -> Self {
-        Self { stream, filters: filters.into(), from, next: from, matching: 0 }
+        Self { stream, filters: filters.into(), from, next: from, matching: 0, first: None }
     }
 
     fn is_of(&self, stream: StreamId, filters: &[RawFilter]) -> bool {
@@ -44,85 +48,54 @@ impl Count {
     }
 
     /// Takes in the messages up to the sequence `last`.
-    fn extend(&mut self, cache: &mut Cache, state: &StateRow, last: u64) -> Result<Progress, StepError> {
-        let Self { stream, filters, next, matching, .. } = self;
-        let scan = Scan { stream: *stream, filters, first: state.first, last };
-        scan.run(cache, next, || {
-            *matching += 1;
+    fn extend(&mut self, cache: &mut Cache, spans: Spans, last: u64) -> Result<Progress, StepError> {
+        let Self { filters, next, matching, first, .. } = self;
+        Walk::new(spans, filters, last).counting().run(cache, next, |met| {
+            match met {
+                Met::Message(entry) => {
+                    first.get_or_insert(entry.seq);
+                    *matching += 1;
+                }
+                // One scan finds the first match, so that the consumer need not search for it again.
+                Met::Span(_) if first.is_none() => return false,
+                Met::Span(count) => *matching += count,
+            }
             true
         })
     }
 
     /// Leaves out the oldest messages before the sequence `end`, until only `keep` are left.
-    fn shorten(&mut self, cache: &mut Cache, state: &StateRow, end: u64, keep: u64) -> Result<Progress, StepError> {
-        let Self { stream, filters, from, matching, .. } = self;
-        let scan = Scan { stream: *stream, filters, first: state.first, last: end.saturating_sub(1) };
-        scan.run(cache, from, || {
-            let is_surplus = *matching > keep;
+    fn shorten(&mut self, cache: &mut Cache, spans: Spans, end: u64, keep: u64) -> Result<Progress, StepError> {
+        let Self { filters, from, matching, .. } = self;
+        Walk::new(spans, filters, end.saturating_sub(1)).counting().run(cache, from, |met| {
+            let count = match met {
+                Met::Message(_) => 1,
+                Met::Span(count) => count,
+            };
+            let is_surplus = matching.saturating_sub(keep) >= count;
             if is_surplus {
-                *matching -= 1;
+                *matching -= count;
             }
             is_surplus
         })
     }
 }
 
-/// Walk over the matching messages of a stream up to the sequence `last`.
-struct Scan<'f> {
-    stream: StreamId,
-    filters: &'f [RawFilter],
-    /// First sequence of the stream. The index may still have purged entries before it.
-    first: u64,
-    last: u64,
-}
-
-impl Scan<'_> {
-    /// Moves a cursor behind the last message, or to the first one for which `passes` returns false.
-    fn run(
-        &self,
-        cache: &mut Cache,
-        cursor: &mut u64,
-        mut passes: impl FnMut() -> bool,
-    ) -> Result<Progress, StepError> {
-        let mut compared = 0;
-        while *cursor <= self.last {
-            let entries = match cache.entries(self.stream, self.first.max(*cursor), self.last) {
-                Ok(entries) if compared < STEP_COMPARISONS => entries,
-                Err(error) if compared == 0 => return Err(error),
-                // The cache is emptied only after a step that ends without missing rows.
-                _ => return Ok(Progress::More),
-            };
-            let mut matching =
-                entries.iter().filter(|entry| entry.seq <= self.last && matches(self.filters, &entry.subject));
-            let stopped = matching.find(|_| !passes()).map(|entry| entry.seq);
-            let passed = entries.last().map_or(self.last, |entry| entry.seq.min(self.last));
-            *cursor = stopped.unwrap_or(passed + 1);
-
-            let count = entries.len() * (1 + self.filters.len());
-            cache.visit(count);
-            compared += count;
-            if stopped.is_some() {
-                break;
-            }
-        }
-        Ok(Progress::Done(()))
-    }
-}
-
 impl Keeper {
-    /// Returns the number of matching messages after the sequence `looked`, which may grow from step to step.
+    /// Counts the matching messages after the sequence `looked`, which may grow from step to step. The filters must not overlap.
     pub(super) fn count_after(
         &mut self,
         stream: StreamId,
         looked: u64,
         filters: &[RawFilter],
-    ) -> Result<Progress<u64>, StepError> {
-        let state = self.state(stream)?;
-        if filters.is_empty() && looked < state.first {
-            return Ok(Progress::Done(state.messages));
+    ) -> Result<Progress<Pending>, StepError> {
+        if let Some(pending) = self.count_without_index(stream, looked, filters)? {
+            return Ok(Progress::Done(pending));
         }
 
         let from = looked + 1;
+        let last = self.state(stream)?.last;
+        let spans = self.spans(stream)?;
         let job = self.job.get_or_insert_default();
         // The consumer may have moved since the last step. The old count helps only if it covers the new position.
         let count = match job.count.take() {
@@ -130,9 +103,37 @@ impl Keeper {
             _ => Count::new(stream, filters, from),
         };
         let count = job.count.insert(count);
-        done!(count.shorten(&mut self.cache, &state, from, 0)?);
-        done!(count.extend(&mut self.cache, &state, state.last)?);
-        Ok(Progress::Done(count.matching))
+        done!(count.shorten(&mut self.cache, spans, from, 0)?);
+        done!(count.extend(&mut self.cache, spans, last)?);
+        Ok(Progress::Done(Pending { messages: count.matching, from: count.first.unwrap_or(0) }))
+    }
+
+    /// Returns the count if the state of the stream or the row of one subject has it.
+    fn count_without_index(
+        &self,
+        stream: StreamId,
+        looked: u64,
+        filters: &[RawFilter],
+    ) -> Result<Option<Pending>, StepError> {
+        let state = self.state(stream)?;
+        let has_gaps = state.messages < state.last + 1 - state.first;
+        let subject = match filters {
+            _ if looked >= state.last => return Ok(Some(Pending::default())),
+            [] if looked < state.first => return Ok(Some(Pending { messages: state.messages, from: 0 })),
+            [] if !has_gaps => return Ok(Some(Pending { messages: state.last - looked, from: 0 })),
+            [filter] if state.unrecorded > state.last && literal(filter.as_str()).is_some() => filter.as_str(),
+            _ => return Ok(None),
+        };
+        let row = match self.subject(stream, subject) {
+            // The index can still tell.
+            Err(StepError::Refused(_)) => return Ok(None),
+            row => row?,
+        };
+        let (passed, later) = row.newest.split_at(row.newest.partition_point(|seq| *seq <= looked));
+        if !passed.is_empty() || row.newest.len() as u64 == row.messages {
+            return Ok(Some(Pending { messages: later.len() as u64, from: later.first().copied().unwrap_or(0) }));
+        }
+        Ok((looked < row.from.max(state.first)).then_some(Pending { messages: row.messages, from: row.from }))
     }
 
     /// Returns the highest sequence after which `keep` messages match, among those up to `last`.
@@ -143,11 +144,11 @@ impl Keeper {
         last: u64,
         keep: u64,
     ) -> Result<Progress<u64>, StepError> {
-        let state = self.state(stream)?;
+        let spans = self.spans(stream)?;
         let job = self.job.get_or_insert_default();
         let count = job.count.get_or_insert_with(|| Count::new(stream, filters, 1));
-        done!(count.extend(&mut self.cache, &state, last)?);
-        done!(count.shorten(&mut self.cache, &state, last + 1, keep)?);
+        done!(count.extend(&mut self.cache, spans, last)?);
+        done!(count.shorten(&mut self.cache, spans, last + 1, keep)?);
         Ok(Progress::Done(count.from - 1))
     }
 }

@@ -8,7 +8,6 @@ use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
-use super::catalog::matches;
 use super::messages::READ_AHEAD;
 use super::pull::{FORBIDDEN, Pulls};
 use super::search::check_subject;
@@ -65,6 +64,9 @@ impl Keeper {
             }
         }
 
+        done!(self.look_ahead(id)?);
+
+        let consumer = self.catalog.consumer_mut(id)?;
         let config = &consumer.row.config;
         let has_pulls = !consumer.pulls.queue.is_empty();
         let is_unused =
@@ -173,20 +175,11 @@ impl Keeper {
             return Ok(Progress::Done(None));
         }
 
-        let entries = self.entries(id.stream, consumer.position.looked + 1)?;
-        let Some(entry) = entries.iter().find(|entry| matches(&consumer.filters, &entry.subject)) else {
-            // Messages are pending, so a sound index cannot end here.
-            let last = entries.last().ok_or_else(ApiError::damaged)?.seq;
-            let compared = entries.len() * consumer.filters.len();
-            self.cache.visit(compared);
-            self.catalog.consumer_mut(id)?.position_mut(&mut self.cache).looked = last;
-            return Ok(Progress::More);
-        };
-        let lane = self.catalog.lane(config, &entry.subject);
+        let Some(entry) = done!(self.next_match(id)?) else { return Ok(Progress::Done(None)) };
+        let consumer = self.catalog.consumer(id)?;
+        let lane = self.catalog.lane(&consumer.row.config, &entry.subject);
         let seq = entry.seq;
         let open = Open { deliveries: 0, delivery: 0, lane, phase: Phase::Held };
-        let compared = (1 + entries.partition_point(|entry| entry.seq < seq)) * consumer.filters.len();
-        self.cache.visit(compared);
         if consumer.must_hold(lane) {
             // The consumer passes the message, so that a busy subject does not block the others.
             self.set_open(id, seq, Some(open))?;

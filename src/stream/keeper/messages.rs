@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::cache::READ_BYTES_PER_COST;
-use super::catalog::{Spared, matches};
+use super::catalog::Spared;
 use super::headers::without_status;
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
 use crate::error::ApiError;
 use crate::key::Kind;
-use crate::rows::{Entry, INDEX_BLOCK, StateRow, Stored};
+use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow, Stored};
 
 /// Number of messages that a reader in sequence asks the store for.
 pub(super) const READ_AHEAD: u64 = 256;
@@ -77,15 +77,7 @@ impl Keeper {
 
         self.cache.put(stream.key(Kind::Message, seq, 0), Some(message.encode()));
         self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
-        for consumer in self.catalog.consumers_of_mut(stream) {
-            self.cache.visit(1 + consumer.filters.len());
-            if seq > consumer.position.looked && matches(&consumer.filters, &message.subject) {
-                consumer.position_mut(&mut self.cache).pending += 1;
-                if !consumer.pulls.queue.is_empty() {
-                    self.agenda.wake(Owner::Consumer(consumer.id), self.now);
-                }
-            }
-        }
+        self.announce(stream, seq, &message.subject);
 
         // The next steps delete the message if no consumer wants it, and older ones if the stream is over a limit.
         if self.catalog.stream(stream)?.row.config.retention == Retention::Interest {
@@ -121,6 +113,7 @@ impl Keeper {
         if seq < state.unrecorded {
             self.subject(stream, &entry.subject)?;
         }
+        self.prepare_uncount(stream, seq)?;
         Ok(Some(entry.clone()))
     }
 
@@ -148,33 +141,26 @@ impl Keeper {
         if seq < state.unrecorded {
             self.unrecord(stream, &entry)?;
         }
-        self.erase(stream, &entry);
+        self.erase(stream, &entry)?;
 
         // Long requests have counted messages in earlier steps, and their counts must stay exact.
         for count in self.aside.counts() {
             self.cache.visit(1);
             count.note_removed(stream, &entry);
         }
-        for consumer in self.catalog.consumers_of_mut(stream) {
-            self.cache.visit(1 + consumer.filters.len());
-            if seq > consumer.position.looked && matches(&consumer.filters, &entry.subject) {
-                consumer.position_mut(&mut self.cache).pending -= 1;
-            } else if consumer.open().contains_key(&seq) {
-                consumer.set(seq, None, &mut self.cache);
-                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
-            }
-        }
+        self.withdraw(stream, &entry);
         Ok(true)
     }
 
     /// Deletes the rows of a message.
-    pub(super) fn erase(&mut self, stream: StreamId, entry: &Entry) {
+    pub(super) fn erase(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
         self.cache.cost += entry.bytes / READ_BYTES_PER_COST;
         self.cache.put_entry(stream, entry.seq, None);
         self.cache.put(stream.key(Kind::Message, entry.seq, 0), None);
         if entry.due_ns != 0 {
             self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), None);
         }
+        self.uncount(stream, entry)
     }
 
     /// Deletes all messages at once. Later steps delete their rows. Rows of subjects do not change.
@@ -190,7 +176,7 @@ impl Keeper {
 
         for consumer in self.catalog.consumers_of_mut(stream) {
             // A consumer with a start sequence can be ahead of its stream, and must stay there.
-            consumer.restart(old.last.max(consumer.position.looked), 0, &mut self.cache);
+            consumer.restart(old.last.max(consumer.position.looked), Pending::default(), &mut self.cache);
             self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         }
         for count in self.aside.counts() {

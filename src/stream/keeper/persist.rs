@@ -18,6 +18,8 @@ use crate::rows::{ConsumerRow, OPEN_BLOCK, PositionRow, StateRow, StreamRow, Ten
 use crate::store::{KeyRange, ReadError, Row, Rows};
 
 const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
+/// Rows of the catalog that do not lie beside its other rows.
+const PENDING_ROWS: KeyRange = KeyRange::new(Key::new(Kind::Pending, 0, 0, 0), Key::new(Kind::Summary, 0, 0, 0));
 
 /// Progress of a keeper that reads its catalog and its message ids.
 #[derive(Debug)]
@@ -74,6 +76,9 @@ impl Keeper {
         }
         match (&mut self.opening, rest.first()) {
             (Some(opening), Some(rest)) => opening.rest = *rest,
+            (Some(opening), None) if asked.end != PENDING_ROWS.end && !self.catalog.consumers.is_empty() => {
+                opening.rest = PENDING_ROWS;
+            }
             _ => self.open(),
         }
         Ok(())
@@ -121,6 +126,7 @@ impl Keeper {
                 }
             }
             Kind::Ids => self.ids.load(*key, value)?,
+            Kind::Pending => self.load_pending(*key, value)?,
             _ => return None,
         }
         Some(())
@@ -131,6 +137,7 @@ impl Keeper {
         self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
         for consumer in self.catalog.consumers.values_mut() {
             consumer.late_floor = self.catalog.tenant.delivery;
+            self.catalog.routes.inherit(consumer);
         }
         self.output.filters_changed = true;
 
@@ -187,6 +194,7 @@ impl Keeper {
                 encode_open(consumer()?.open().range(key.b * OPEN_BLOCK..(key.b + 1) * OPEN_BLOCK), &self.clock)
             }
             Kind::Ids => self.ids.encode(key)?,
+            Kind::Pending => self.encode_pending(key)?,
             _ => return self.cache.encoded(key),
         };
         // A block without open messages has no row.

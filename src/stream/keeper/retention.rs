@@ -4,10 +4,10 @@ use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::catalog::matches;
 use super::job::Scope;
 use super::messages::lower;
 use super::search::optional_filter;
+use super::walk::Walk;
 use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::config::{Retention, limit, read_json};
 use crate::error::ApiError;
@@ -68,7 +68,7 @@ impl Keeper {
         } else if is_deleted {
             done!(self.sweep_deleted(stream_id)?);
             return Ok(Progress::Done(None));
-        } else {
+        } else if !self.summarize_next(stream_id)? {
             let next_ns = [age_ns, ids_ns, schedule_ns].into_iter().flatten().min();
             return Ok(Progress::Done(next_ns.map(|ns| self.clock.time_at(ns))));
         }
@@ -158,17 +158,7 @@ impl Keeper {
 
     /// Returns true if a message has a schedule, or if a consumer other than `except` has not finished it.
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> bool {
-        if entry.due_ns != 0 {
-            return true;
-        }
-        for other in self.catalog.consumers_of(stream).filter(|other| Some(other.id) != except) {
-            self.cache.visit(1 + other.filters.len());
-            let is_pending = || entry.seq > other.position.looked && matches(&other.filters, &entry.subject);
-            if other.open().contains_key(&entry.seq) || is_pending() {
-                return true;
-            }
-        }
-        false
+        entry.due_ns != 0 || self.is_unfinished(stream, except, entry)
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.
@@ -196,7 +186,7 @@ impl Keeper {
             // The last block can also have messages that were stored after the purge.
             Some(entry) if entry.seq < state.first => {
                 let entry = entry.clone();
-                self.erase(stream, &entry);
+                self.erase(stream, &entry)?;
                 entry.seq + 1
             }
             _ => 0,
@@ -264,20 +254,15 @@ impl Keeper {
             _ => return Err(ApiError::bad_request().into()),
         }
 
-        let cursor = self.job().cursor;
-        let entries = self.entries(stream, cursor)?;
-        let found = entries.iter().find(|entry| matches(&filters, &entry.subject));
-        let is_match = found.is_some();
-        // Without a match, the step passes the whole block.
-        let seq = match found.or(entries.last()) {
-            Some(entry) if entry.seq <= last => entry.seq,
-            _ => return Ok(Progress::Done(json!({ "success": true, "purged": self.job().done }))),
+        let walk = Walk::new(self.spans(stream)?, &filters, last);
+        let job = self.job.get_or_insert_default();
+        let Some(entry) = done!(walk.find(&mut self.cache, &mut job.cursor)?) else {
+            return Ok(Progress::Done(json!({ "success": true, "purged": job.done })));
         };
-        self.cache.visit(entries.partition_point(|entry| entry.seq < seq));
-        if is_match && self.remove(stream, seq)? {
+        if self.remove(stream, entry.seq)? {
             self.job().done += 1;
         }
-        self.job().cursor = seq + 1;
+        self.job().cursor = entry.seq + 1;
         Ok(Progress::More)
     }
 }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use glocal_core::name::RawFilter;
 
-use super::catalog::matches;
-use super::{Keeper, Progress, Rights, StepError, StreamId, done};
+use super::walk::{Met, Walk};
+use super::{Cache, Keeper, Progress, Rights, StepError, StreamId, done};
 use crate::error::ApiError;
-use crate::rows::Entry;
+use crate::rows::{Entry, INDEX_BLOCK};
 
 /// Number of comparisons in one step of a search.
 pub(super) const STEP_COMPARISONS: usize = 1024;
+/// Number of sequences at the end of a stream with which the search for a last message begins.
+const FIRST_PART: u64 = 16;
 
 /// Position and results of one search.
 #[derive(Debug, Default)]
@@ -20,6 +22,8 @@ pub(super) struct Search {
     /// Last sequence of the stream when the search began. Later messages are ignored.
     pub(super) last: u64,
     is_over: bool,
+    /// First sequence of the part that [`Keeper::find_last`] searches now.
+    part_from: u64,
     pub(super) found: Option<u64>,
     pub(super) subjects: BTreeMap<Arc<str>, u64>,
     /// Estimated memory of `subjects`.
@@ -35,27 +39,26 @@ impl Keeper {
         stream: StreamId,
         from: u64,
         filters: &[RawFilter],
-        mut visit: impl FnMut(&mut Search, &Entry) -> bool,
+        visit: impl FnMut(&mut Search, &Entry) -> bool,
     ) -> Result<Progress<&mut Search>, StepError> {
-        let state = self.state(stream)?;
-        let job = self.job.get_or_insert_default();
-        let search = job.next_search(|| Search { next: from, last: state.last, ..Search::default() })?;
+        self.search_since(stream, from, filters, 0, visit)
+    }
 
-        let last = search.last;
-        let mut compared = 0;
-        while !search.is_over {
-            let entries = match self.cache.entries(stream, search.next.max(state.first), search.last) {
-                Ok(entries) if compared < STEP_COMPARISONS => entries,
-                Err(error) if compared == 0 => return Err(error),
-                // The cache is emptied only after a step that ends without missing rows.
-                _ => return Ok(Progress::More),
-            };
-            let mut matching = entries.iter().filter(|entry| entry.seq <= last && matches(filters, &entry.subject));
-            search.is_over = entries.is_empty() || matching.any(|entry| !visit(search, entry));
-            search.next = entries.last().map_or(0, |last| last.seq + 1);
-            let count = entries.len() * (1 + filters.len());
-            self.cache.visit(count);
-            compared += count;
+    fn search_since(
+        &mut self,
+        stream: StreamId,
+        from: u64,
+        filters: &[RawFilter],
+        from_ns: u64,
+        visit: impl FnMut(&mut Search, &Entry) -> bool,
+    ) -> Result<Progress<&mut Search>, StepError> {
+        let last = self.state(stream)?.last;
+        let spans = self.spans(stream)?;
+        let job = self.job.get_or_insert_default();
+        let search = job.next_search(|| Search { next: from, last, ..Search::default() })?;
+        if !search.is_over {
+            done!(search.follow(Walk::new(spans, filters, search.last).since(from_ns), &mut self.cache, visit)?);
+            search.is_over = true;
         }
         Ok(Progress::Done(search))
     }
@@ -68,34 +71,72 @@ impl Keeper {
         filters: &[RawFilter],
         from_ns: u64,
     ) -> Result<Progress<Option<u64>>, StepError> {
-        let search = self.search(stream, from, filters, |search, entry| {
-            search.found = (entry.ns >= from_ns).then_some(entry.seq);
-            search.found.is_none()
+        let search = self.search_since(stream, from, filters, from_ns, |search, entry| {
+            search.found = Some(entry.seq);
+            false
         })?;
         Ok(search.map(|search| search.found))
     }
 
-    /// Returns the last matching message. Searches ever longer parts at the end of the stream.
+    /// Returns the last matching message.
+    ///
+    /// Rows are read only forwards. So this searches ever longer parts at the end of the stream until one has a match, and then
+    /// halves the rest behind the latest match. No part is passed twice, and a long part ends at its first match.
     pub(super) fn find_last(
         &mut self,
         stream: StreamId,
         filters: &[RawFilter],
     ) -> Result<Progress<Option<u64>>, StepError> {
         let state = self.state(stream)?;
+        let spans = self.spans(stream)?;
+        let job = self.job.get_or_insert_default();
+        let from = state.last.saturating_sub(FIRST_PART);
+        let search =
+            job.next_search(|| Search { next: from, part_from: from, last: state.last, ..Search::default() })?;
+        if search.is_over {
+            return Ok(Progress::Done(search.found));
+        }
+
+        let length = search.last + 1 - search.part_from;
         let keep_latest = |search: &mut Search, entry: &Entry| {
             search.found = Some(entry.seq);
-            true
+            length <= INDEX_BLOCK
         };
-        // The index is read only forwards. With this growth, the shorter parts cost little beside the last one.
-        let mut length = 1_u64;
-        loop {
-            length = length.saturating_mul(16);
-            let from = state.last.saturating_sub(length);
-            let found = done!(self.search(stream, from, filters, keep_latest)?).found;
-            if found.is_some() || from <= state.first {
-                return Ok(Progress::Done(found));
-            }
+        done!(search.follow(Walk::new(spans, filters, search.last), &mut self.cache, keep_latest)?);
+        // Nothing matches after `last`, except `found`.
+        if search.next > search.last {
+            search.last = search.part_from.saturating_sub(1);
         }
+        let floor = search.found.map_or(state.first, |found| found + 1);
+        if floor > search.last {
+            search.is_over = true;
+            return Ok(Progress::Done(search.found));
+        }
+
+        let rest = search.last + 1 - floor;
+        let length = match search.found {
+            Some(_) if rest > INDEX_BLOCK => rest / 2,
+            Some(_) => rest,
+            None => rest.min(length.saturating_mul(16)),
+        };
+        search.part_from = search.last + 1 - length;
+        search.next = search.part_from;
+        Ok(Progress::More)
+    }
+}
+
+impl Search {
+    /// Continues a walk at the search's position.
+    fn follow(
+        &mut self,
+        walk: Walk<'_>,
+        cache: &mut Cache,
+        mut visit: impl FnMut(&mut Self, &Entry) -> bool,
+    ) -> Result<Progress, StepError> {
+        let mut next = self.next;
+        let progress = walk.run(cache, &mut next, |met| matches!(met, Met::Message(entry) if visit(self, entry)));
+        self.next = next;
+        progress
     }
 }
 

@@ -17,7 +17,7 @@ use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_settings};
 use crate::error::ApiError;
 use crate::key::Kind;
-use crate::rows::{Entry, StateRow, StreamRow};
+use crate::rows::{Entry, StateRow, StreamRow, Summarized};
 
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
 const COUNTED_MESSAGES: u64 = 16_384;
@@ -50,7 +50,7 @@ impl Keeper {
 
         let stream_id = StreamId(self.catalog.next_number()?);
         let first = config.first_seq.max(1);
-        let row = StreamRow { config, created_ns: self.clock.ns, is_deleted: false };
+        let row = StreamRow { config, created_ns: self.clock.ns, is_deleted: false, summarized: Summarized::default() };
         let state = StateRow { first, last: first - 1, ..StateRow::default() };
         self.put_stream(stream_id, Stream::new(row, filters.into(), state));
         Ok(Progress::Done(stream_id))

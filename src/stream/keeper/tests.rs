@@ -16,6 +16,7 @@ use crate::store::{ReadError, Row, Rows};
 mod acknowledgements;
 mod api;
 mod aside;
+mod costs;
 mod damage;
 mod flow;
 mod hostile;
@@ -24,6 +25,7 @@ mod log_model;
 mod model;
 mod queues;
 mod schedules;
+mod search_model;
 mod settings;
 
 /// Rights of an agent that may do everything in its tenant.
@@ -62,6 +64,22 @@ pub(super) struct Home {
     pub(super) largest_step: u64,
     /// Wall-clock time at the start.
     pub(super) start_ns: u64,
+    pub(super) meter: Meter,
+}
+
+/// Work of a home.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Meter {
+    cost: u64,
+    reads: u64,
+    rows_read: BTreeMap<Kind, u64>,
+    rows_written: BTreeMap<Kind, u64>,
+}
+
+impl Meter {
+    fn read(&self, kind: Kind) -> u64 {
+        self.rows_read.get(&kind).copied().unwrap_or(0)
+    }
 }
 
 const START_NS: u64 = 1_800_000_000_000_000_000;
@@ -82,6 +100,7 @@ impl Home {
             damaged: None,
             largest_step: 0,
             start_ns: START_NS,
+            meter: Meter::default(),
         }
     }
 
@@ -91,6 +110,7 @@ impl Home {
 
     fn read(&mut self, range: KeyRange) {
         self.reads += 1;
+        self.meter.reads += 1;
         assert!(self.reads < 1_000_000, "the keeper asks for {range:?} again and again");
         let mut rows = Rows::default();
         let mut bytes = 0;
@@ -103,6 +123,7 @@ impl Home {
                 return self.keeper.give(range, Err(ReadError::Damaged(*key))).unwrap();
             }
             bytes += value.len();
+            *self.meter.rows_read.entry(key.kind).or_default() += 1;
             rows.rows.push(Row { key: *key, value: value.clone() });
         }
         self.keeper.give(range, Ok(rows)).unwrap();
@@ -116,6 +137,7 @@ impl Home {
             return answers;
         }
         let (deleted, written) = self.keeper.changes();
+        written.iter().for_each(|row| *self.meter.rows_written.entry(row.key.kind).or_default() += 1);
         let fails = self.fails.take();
         if fails != Some(false) {
             for range in deleted {
@@ -143,10 +165,12 @@ impl Home {
         let mut answers = Vec::new();
         for _ in 0..1_000_000 {
             let step = self.keeper.step(operation, self.now());
-            self.largest_step = self.largest_step.max(self.keeper.take_cost());
+            let cost = self.keeper.take_cost();
+            self.largest_step = self.largest_step.max(cost);
+            self.meter.cost += cost;
             if step == Step::Idle || self.is_cold {
                 answers.extend(self.commit());
-                self.keeper.take_cost();
+                self.meter.cost += self.keeper.take_cost();
             }
             if self.is_cold {
                 model::check_rows(self);

@@ -1,7 +1,5 @@
 //! Usage of a tenant: its limit for memory, and the figures that the tenant and the operator can read.
 
-use std::sync::Arc;
-
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -192,25 +190,17 @@ impl Keeper {
     }
 
     fn consumer_figures(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
-        // Consumers can come and go between the steps, so a begun search may belong to another one.
-        self.job().turn_to(Owner::Consumer(id));
-        let consumer = self.catalog.consumer(id)?;
-        let oldest = match consumer.floor() {
-            Some((seq, _)) => Some(*seq),
-            None if consumer.position.pending > 0 => {
-                let filters = Arc::clone(&consumer.filters);
-                done!(self.find_first(id.stream, consumer.position.looked + 1, &filters, 0)?)
-            }
-            None => None,
+        let oldest_ns = match self.catalog.consumer(id)?.floor() {
+            Some((seq, _)) => self.entry(id.stream, *seq)?.map(|entry| entry.ns),
+            None => done!(self.next_match(id)?).map(|entry| entry.ns),
         };
-        let oldest_ns = self.entry(id.stream, oldest.unwrap_or(0))?.map_or(0, |entry| entry.ns);
 
         let consumer = self.catalog.consumer(id)?;
         Ok(Progress::Done(json!({
             "stream": self.catalog.stream(id.stream)?.row.config.name,
             "consumer": consumer.row.config.name,
             "pending": consumer.pending(),
-            "oldest_age": self.age_ns(oldest_ns),
+            "oldest_age": self.age_ns(oldest_ns.unwrap_or(0)),
             "open": consumer.unacknowledged(),
             "held": consumer.phases.held.len(),
             "redelivered": consumer.phases.redelivered,

@@ -223,6 +223,7 @@ async fn the_samples_have_every_kind_of_row() {
         let read = site.store.read(&site.tenant, &[KeyRange::ALL], usize::MAX).await.unwrap();
         let kinds: BTreeSet<_> = read.rows.iter().map(|row| row.key.kind).collect();
         // The embedded store keeps data keys in the tenant's head, not in a row.
-        assert_eq!(kinds, Kind::ALL.into_iter().filter(|kind| *kind != Kind::Keys).collect());
+        let of_its_release = Kind::ALL.into_iter().filter(|kind| *kind <= Kind::Schedule);
+        assert_eq!(kinds, of_its_release.filter(|kind| *kind != Kind::Keys).collect());
     }
 }

@@ -16,7 +16,7 @@ fn three_jobs() -> Home {
 }
 
 /// Ways to damage a row: it does not decrypt, it comes from an export of a damaged store, or its key has changed.
-const HARMS: [fn(&mut Home, Key); 3] = [
+pub(super) const HARMS: [fn(&mut Home, Key); 3] = [
     |home, key| home.damaged = Some(key),
     |home, key| drop(home.rows.insert(key, Bytes::from_static(UNREADABLE))),
     |home, key| drop(home.rows.remove(&key)),

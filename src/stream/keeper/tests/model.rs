@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::rows::{ConsumerRow, PositionRow, StateRow, Stored, SubjectRow, TenantRow, decode_block, decode_open};
+use crate::rows::{
+    ConsumerRow, Entry, PositionRow, StateRow, Stored, SubjectRow, TenantRow, decode_block, decode_open,
+};
+use crate::rows::{PENDING_BLOCK, Pending, StreamRow, decode_pending};
+use crate::summary::{SPAN, Summary};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -119,14 +123,19 @@ pub(super) fn check_rows(home: &Home) {
             assert_eq!(recorded, live.iter().filter(|entry| entry.seq < state.unrecorded).count() as u64);
             assert_eq!(state.subjects, of(Kind::Subject).count() as u64);
         }
+        check_summaries(home, key.stream, &state, &all);
         messages += state.messages;
         bytes += state.bytes;
         for ((key, position), (_, row)) in of(Kind::Position).zip(of(Kind::Consumer)) {
             let position = PositionRow::decode(position).unwrap();
             let filters = serde_json::from_slice::<ConsumerRow>(row).unwrap().config.filters().unwrap();
-            let pending =
-                live.iter().filter(|entry| entry.seq > position.looked && catalog::matches(&filters, &entry.subject));
-            assert_eq!(position.pending, pending.count() as u64);
+            let is_pending = |entry: &&Entry| entry.seq > position.looked && catalog::matches(&filters, &entry.subject);
+            let stored = stored_pending(home, *key).unwrap_or(Pending { messages: position.pending, from: 0 });
+            assert_eq!(stored.messages, live.iter().filter(is_pending).count() as u64);
+            assert!(
+                live.iter().find(is_pending).is_none_or(|entry| entry.seq >= stored.from),
+                "a match is passed over"
+            );
             for (_, value) in of(Kind::Open).filter(|(other, _)| other.a == key.a) {
                 for (seq, _) in decode_open(value, &Clock::default(), |_| Time::default()).unwrap() {
                     assert!(seq <= position.looked && live.iter().any(|entry| entry.seq == seq), "{seq} is open");
@@ -137,6 +146,26 @@ pub(super) fn check_rows(home: &Home) {
     let tenant =
         rows(Kind::Tenant, 0, 0).next().map(|(_, value)| TenantRow::decode(value).unwrap()).unwrap_or_default();
     assert_eq!((tenant.messages, tenant.bytes), (messages, bytes), "usage is exact");
+}
+
+/// Checks that no summary has outlived its span, and that those in use count the messages of theirs.
+fn check_summaries(home: &Home, stream: u32, state: &StateRow, entries: &[Entry]) {
+    let key = |span| Key::new(Kind::Summary, stream, span, 0);
+    for (key, value) in home.rows.range(key(0)..key(u64::MAX)) {
+        let row: StreamRow = serde_json::from_slice(&home.rows[&Key::new(Kind::Stream, stream, 0, 0)]).unwrap();
+        let messages = entries.iter().filter(|entry| entry.seq / SPAN == key.a).count() as u64;
+        assert!(messages > 0 && key.a < row.summarized.end, "{key} is left behind");
+        let is_counted = key.a > state.first / SPAN && key.a >= row.summarized.counted_from;
+        assert!(Summary::decode(value).is_none_or(|summary| !is_counted || summary.messages == messages), "{key}");
+    }
+}
+
+/// Returns the entry of a consumer in the row of its block, if there is such a row.
+fn stored_pending(home: &Home, position: Key) -> Option<Pending> {
+    let block = Key::new(Kind::Pending, position.stream, position.a / u64::from(PENDING_BLOCK), 0);
+    let consumers = decode_pending(home.rows.get(&block)?).unwrap();
+    let own = consumers.into_iter().find(|(number, _)| u64::from(*number) == position.a);
+    Some(own.unwrap_or_default().1)
 }
 
 fn run(steps: Vec<Step>, per_subject: bool, is_cold: bool) {

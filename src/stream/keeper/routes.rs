@@ -1,0 +1,134 @@
+//! Consumers by filter, so that a message visits only those that it concerns.
+//!
+//! Filters with their wildcards at the same positions have one *shape*. A subject has one hash for each shape, made from its
+//! tokens at the other positions, and a filter matches if it has this hash (tuple space search). So a subject needs one look-up
+//! for each shape of its stream, whether 1,000 consumers have the filters `orders.<n>.>` or `orders.*.<n>`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher as _;
+
+use glocal_core::limits::STREAM_FILTER_TOKENS_MAX;
+use siphasher::sip128::{Hasher128 as _, SipHasher13};
+
+use super::catalog::Hash;
+use super::consumer::Consumer;
+use super::{Cache, ConsumerId, StreamId};
+
+/// Number of bytes of a subject that are hashed for the cost of one visit.
+const HASHED_BYTES_PER_VISIT: usize = 32;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Shape {
+    /// Number of tokens without a final `>`.
+    length: u8,
+    /// One bit for each position with a `*`.
+    stars: u32,
+    has_tail: bool,
+}
+
+const _: () = assert!(STREAM_FILTER_TOKENS_MAX <= u32::BITS as usize);
+
+impl Shape {
+    const LAST: Self = Self { length: u8::MAX, stars: u32::MAX, has_tail: true };
+
+    fn of(filter: &str) -> Self {
+        let mut shape = Self::default();
+        for token in filter.split('.') {
+            if token == ">" {
+                shape.has_tail = true;
+            } else {
+                shape.stars |= u32::from(token == "*") << shape.length;
+                shape.length += 1;
+            }
+        }
+        shape
+    }
+
+    /// Returns the hash of a subject or filter, or `None` if its number of tokens does not fit.
+    fn hash(self, text: &str, mut hasher: SipHasher13) -> Option<Hash> {
+        let mut tokens = text.as_bytes().split(|byte| *byte == b'.');
+        for position in 0..self.length {
+            let token = tokens.next()?;
+            if self.stars >> position & 1 == 0 {
+                hasher.write(token);
+                hasher.write(b".");
+            }
+        }
+        let (high, low) = hasher.finish128().as_u64();
+        (tokens.next().is_some() == self.has_tail).then_some(Hash { high, low })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    /// Hash of each filter with the number of its consumer.
+    shapes: BTreeMap<(StreamId, Shape), BTreeSet<(Hash, u32)>>,
+    /// Consumers by their [`Consumer::inherited`] sequence, if they have one.
+    heirs: BTreeSet<(StreamId, u64, u32)>,
+}
+
+impl Routes {
+    /// Adds a consumer. It inherits the messages that are open now, because it may have had other filters before.
+    pub(super) fn insert(&mut self, consumer: &mut Consumer, hasher: SipHasher13) {
+        let ConsumerId { stream, number } = consumer.id;
+        for (shape, hash) in hashes(consumer, hasher) {
+            self.shapes.entry((stream, shape)).or_default().insert((hash, number));
+        }
+        self.inherit(consumer);
+    }
+
+    pub(super) fn remove(&mut self, consumer: &Consumer, hasher: SipHasher13) {
+        let ConsumerId { stream, number } = consumer.id;
+        for (shape, hash) in hashes(consumer, hasher) {
+            let Some(filters) = self.shapes.get_mut(&(stream, shape)) else { continue };
+            filters.remove(&(hash, number));
+            if filters.is_empty() {
+                self.shapes.remove(&(stream, shape));
+            }
+        }
+        self.disinherit(consumer);
+    }
+
+    /// Notes that the open messages of a consumer may not match its filters.
+    pub(super) fn inherit(&mut self, consumer: &mut Consumer) {
+        let Some((&last, _)) = consumer.open().last_key_value() else { return };
+        consumer.inherited = last;
+        self.heirs.insert((consumer.id.stream, last, consumer.id.number));
+    }
+
+    /// Notes that all open messages of a consumer match its filters.
+    pub(super) fn disinherit(&mut self, consumer: &Consumer) {
+        self.heirs.remove(&(consumer.id.stream, consumer.inherited, consumer.id.number));
+    }
+
+    /// Returns the consumers whose filters match a subject. Each occurs once, because its filters do not overlap.
+    pub(super) fn matching<'r>(
+        &'r self,
+        stream: StreamId,
+        subject: &'r str,
+        hasher: SipHasher13,
+        cache: &mut Cache,
+    ) -> impl Iterator<Item = ConsumerId> + use<'r> {
+        let shapes = self.shapes.range((stream, Shape::default())..=(stream, Shape::LAST));
+        cache.visit(shapes.clone().count() * (1 + subject.len() / HASHED_BYTES_PER_VISIT));
+        let hashed = shapes.filter_map(move |((_, shape), filters)| Some((shape.hash(subject, hasher)?, filters)));
+        let found = hashed.flat_map(|(hash, filters)| filters.range((hash, 0)..=(hash, u32::MAX)));
+        found.map(move |&(_, number)| ConsumerId { stream, number })
+    }
+
+    /// Returns the consumers at which a message may be open although their filters do not match it.
+    pub(super) fn heirs(&self, stream: StreamId, seq: u64) -> impl Iterator<Item = ConsumerId> {
+        let heirs = self.heirs.range((stream, seq, 0)..=(stream, u64::MAX, u32::MAX));
+        heirs.map(move |&(_, _, number)| ConsumerId { stream, number })
+    }
+}
+
+/// Returns shape and hash of each filter of a consumer. No filter is the same as `>`.
+fn hashes(consumer: &Consumer, hasher: SipHasher13) -> impl Iterator<Item = (Shape, Hash)> {
+    let all = consumer.filters.is_empty().then_some(">");
+    let filters = consumer.filters.iter().map(|filter| filter.as_str()).chain(all);
+    filters.filter_map(move |filter| {
+        let shape = Shape::of(filter);
+        Some((shape, shape.hash(filter, hasher)?))
+    })
+}

@@ -1,0 +1,397 @@
+//! Summaries: rows that tell a search how many messages of a span match a filter, without a look at the index.
+//!
+//! A summary sorts the messages of [`SPAN`] sequences into a few *groups*, and counts each group. With few subjects, each subject
+//! is a group. With many, the positions that have the most different tokens are left *blank*, until few patterns remain:
+//! `orders.17.paid` and `orders.52.paid` then form the group `orders..paid`.
+//!
+//! A group has a *table* for each blank position, with the count of each token. Tokens that do not fit into tables go into a Bloom
+//! filter, and so do whole subjects. So the count for a filter is known if it names no blank position, one with a table, or a
+//! token that is absent. Otherwise the search must scan the span.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
+use std::hash::Hasher as _;
+
+use glocal_core::name::RawFilter;
+use siphasher::sip128::{Hasher128 as _, SipHasher13};
+
+use crate::codec::{Read, Write};
+use crate::rows::Entry;
+
+/// Number of sequences in a span.
+pub(crate) const SPAN: u64 = 1024;
+/// Maximum number of groups: a search compares each with its filters.
+const GROUPS_MAX: usize = 128;
+/// Maximum sizes of the parts of a summary, in bytes: a search may read the summaries of all spans.
+const PATTERNS_BYTES_MAX: usize = 4 * 1024;
+const TABLES_BYTES_MAX: usize = 7 * 1024;
+const BLOOM_BYTES_MAX: usize = 8 * 1024;
+/// Maximum number of tokens, and of bytes, in the different subjects of a span with a summary: one step sorts them all.
+const TOKENS_MAX: usize = 16 * 1024;
+const SUBJECTS_BYTES_MAX: usize = 256 * 1024;
+/// With these two numbers, a Bloom filter errs for less than 1 % of the absent texts.
+const BLOOM_BITS_PER_TEXT: usize = 10;
+const BLOOM_PROBES: u64 = 7;
+/// Position under which a Bloom filter has whole subjects. No token has it.
+const WHOLE: usize = usize::MAX;
+
+/// Different subjects of a span, from which its summary is made.
+#[derive(Debug)]
+pub(crate) struct Census<'e> {
+    subjects: Vec<Subject<'e>>,
+    latest_ns: u64,
+}
+
+#[derive(Debug)]
+struct Subject<'e> {
+    text: &'e [u8],
+    tokens: Vec<&'e [u8]>,
+    messages: u64,
+}
+
+/// Subjects by the pattern of their group.
+type Groups<'c> = BTreeMap<Vec<u8>, Vec<&'c Subject<'c>>>;
+
+impl<'e> Census<'e> {
+    /// Counts the messages of each subject. Returns `None` if the subjects are too large for a summary.
+    pub(crate) fn of(entries: &[&'e Entry]) -> Option<Self> {
+        let counts = tally(entries.iter().map(|entry| (entry.subject.as_bytes(), 1)));
+        let bytes: usize = counts.iter().map(|(text, _)| text.len()).sum();
+        if bytes > SUBJECTS_BYTES_MAX {
+            return None;
+        }
+        let subject = |(text, messages)| Subject { text, tokens: tokens(text).collect(), messages };
+        let subjects = counts.into_iter().map(subject).collect();
+        let census = Self { subjects, latest_ns: entries.iter().map(|entry| entry.ns).max()? };
+        (census.token_count() <= TOKENS_MAX).then_some(census)
+    }
+
+    /// Returns the number of tokens in all different subjects, to which the work of [`Self::encode`] is proportional.
+    pub(crate) fn token_count(&self) -> usize {
+        self.subjects.iter().map(|subject| subject.tokens.len()).sum()
+    }
+
+    /// Returns the value of the summary's row. `hasher` has the tenant's key, so that clients cannot choose collisions.
+    pub(crate) fn encode(&self, hasher: SipHasher13) -> Vec<u8> {
+        let (blanks, groups) = self.group();
+        let mut tables = vec![Vec::new(); groups.len()];
+        let mut room_bytes = TABLES_BYTES_MAX;
+        let mut hashed = Vec::new();
+        // The positions with the fewest tokens come first: filters for them match in most spans, so only counts can save scans.
+        for &position in blanks.iter().rev() {
+            let column: Vec<_> = groups.values().map(|group| table(group.iter().copied(), position)).collect();
+            match room_bytes.checked_sub(column.iter().map(Vec::len).sum()) {
+                Some(left_bytes) => {
+                    room_bytes = left_bytes;
+                    for (out, table) in tables.iter_mut().zip(column).filter(|(_, table)| !table.is_empty()) {
+                        out.number(position as u64).bytes(&table);
+                    }
+                }
+                None => hashed.extend(tokens_at(&self.subjects, position).iter().map(|(token, _)| (position, *token))),
+            }
+        }
+        if blanks.len() > 1 || !hashed.is_empty() {
+            hashed.extend(self.subjects.iter().map(|subject| (WHOLE, subject.text)));
+        }
+
+        let mut out = Vec::new();
+        out.number(self.latest_ns).bytes(&bloom_filter(&hashed, hasher));
+        for ((pattern, group), tables) in groups.iter().zip(tables) {
+            out.bytes(pattern).number(group.iter().map(|subject| subject.messages).sum()).bytes(&tables);
+        }
+        out
+    }
+
+    /// Returns the blank positions, from the one with the most different tokens on, and the groups that result.
+    fn group(&self) -> (Vec<usize>, Groups<'_>) {
+        let length = self.subjects.iter().map(|subject| subject.tokens.len()).max().unwrap_or(0);
+        let mut positions: Vec<_> = (0..length).collect();
+        positions.sort_by_cached_key(|position| Reverse(tokens_at(&self.subjects, *position).len()));
+        let mut count = 0;
+        loop {
+            let blanks = positions.get(..count).unwrap_or(&positions);
+            // If all positions are blank, there is one pattern of dots for each number of tokens.
+            if let Some(groups) = self.group_by(blanks, count < length) {
+                return (blanks.to_vec(), groups);
+            }
+            // The growing step limits the attempts for subjects with very many tokens.
+            count += 1 + count / 4;
+        }
+    }
+
+    /// Returns the groups for some blank positions, or `None` if their patterns exceed the limits.
+    fn group_by(&self, blanks: &[usize], has_limits: bool) -> Option<Groups<'_>> {
+        let mut groups = Groups::new();
+        let mut bytes = 0;
+        let mut pattern = Vec::new();
+        for subject in &self.subjects {
+            pattern.clear();
+            for (position, token) in subject.tokens.iter().enumerate() {
+                if !blanks.contains(&position) {
+                    pattern.extend_from_slice(token);
+                }
+                pattern.push(b'.');
+            }
+            pattern.pop();
+            if let Some(group) = groups.get_mut(&pattern) {
+                group.push(subject);
+                continue;
+            }
+            bytes += pattern.len();
+            if has_limits && (groups.len() == GROUPS_MAX || bytes > PATTERNS_BYTES_MAX) {
+                return None;
+            }
+            groups.insert(pattern.clone(), vec![subject]);
+        }
+        Some(groups)
+    }
+}
+
+fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| *byte == b'.')
+}
+
+/// Sorts texts, and adds up the counts of equal ones.
+fn tally<'t>(counts: impl Iterator<Item = (&'t [u8], u64)>) -> Vec<(&'t [u8], u64)> {
+    let mut counts: Vec<_> = counts.collect();
+    counts.sort_unstable_by_key(|(text, _)| *text);
+    counts.dedup_by(|(text, count), (kept, sum)| {
+        let is_equal = text == kept;
+        if is_equal {
+            *sum += *count;
+        }
+        is_equal
+    });
+    counts
+}
+
+/// Returns the different tokens at a position, in order, each with its number of messages.
+fn tokens_at<'c>(subjects: impl IntoIterator<Item = &'c Subject<'c>>, position: usize) -> Vec<(&'c [u8], u64)> {
+    tally(subjects.into_iter().filter_map(|subject| Some((*subject.tokens.get(position)?, subject.messages))))
+}
+
+/// Encodes the tokens at a position with front coding: each leaves out the beginning that it shares with the one before.
+fn table<'c>(subjects: impl Iterator<Item = &'c Subject<'c>>, position: usize) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut before: &[u8] = &[];
+    for (token, messages) in tokens_at(subjects, position) {
+        let (shared, rest) = token.split_at(shared_length(before, token));
+        out.number(shared.len() as u64).bytes(rest).number(messages);
+        before = token;
+    }
+    out
+}
+
+fn shared_length(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+fn bloom_filter(texts: &[(usize, &[u8])], hasher: SipHasher13) -> Vec<u8> {
+    let length = (texts.len() * BLOOM_BITS_PER_TEXT).div_ceil(8).min(BLOOM_BYTES_MAX);
+    let mut bloom = vec![0; length];
+    for (index, bit) in texts.iter().flat_map(|(position, text)| probes(length, *position, text, hasher)) {
+        if let Some(byte) = bloom.get_mut(index) {
+            *byte |= bit;
+        }
+    }
+    bloom
+}
+
+/// Returns the bits of a text in a Bloom filter of `length` bytes, each as the index of its byte and a mask.
+fn probes(length: usize, position: usize, text: &[u8], mut hasher: SipHasher13) -> impl Iterator<Item = (usize, u8)> {
+    hasher.write(&[u8::try_from(position).unwrap_or(u8::MAX)]);
+    hasher.write(text);
+    let (start, step) = hasher.finish128().as_u64();
+    (0..BLOOM_PROBES).map(move |probe| {
+        let hash = start.wrapping_add(probe.wrapping_mul(step));
+        let bit = ((hash >> 32) * 8 * length as u64) >> 32;
+        ((bit / 8) as usize, 1 << (bit % 8))
+    })
+}
+
+/// Stored summary. It is searched in its encoded form.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Summary<'v> {
+    /// Latest time of a message.
+    pub(crate) latest_ns: u64,
+    pub(crate) messages: u64,
+    pub(crate) group_count: usize,
+    bloom: &'v [u8],
+    groups: Read<'v>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Group<'v> {
+    pattern: &'v [u8],
+    messages: Counter,
+    tables: Read<'v>,
+}
+
+/// Number of messages in a summary, with the address of its encoding.
+#[derive(Clone, Copy, Debug)]
+struct Counter {
+    value: u64,
+    address: usize,
+}
+
+impl<'v> Summary<'v> {
+    pub(crate) fn decode(value: &'v [u8]) -> Option<Self> {
+        let mut read = Read(value);
+        let mut summary =
+            Self { latest_ns: read.number()?, bloom: read.bytes()?, groups: read, messages: 0, group_count: 0 };
+        while !read.is_over() {
+            summary.messages = summary.messages.checked_add(Group::read(&mut read)?.messages.value)?;
+            summary.group_count += 1;
+        }
+        Some(summary)
+    }
+
+    /// Returns the number of messages that match, or `None` if only the index can tell. Without filters, all messages match.
+    /// A message counts once for each filter that matches it.
+    pub(crate) fn count(&self, filters: &[RawFilter], hasher: SipHasher13) -> Option<u64> {
+        if filters.is_empty() {
+            return Some(self.messages);
+        }
+        let mut sum = 0_u64;
+        for filter in filters.iter().map(|filter| filter.as_str().as_bytes()) {
+            let is_literal = !tokens(filter).any(is_wildcard);
+            if is_literal && !self.may_have(WHOLE, filter, hasher) {
+                continue;
+            }
+            for group in self.groups().filter(|group| group.messages.value > 0 && group.fits(filter)) {
+                sum = sum.checked_add(self.count_in(&group, filter, hasher)?)?;
+            }
+        }
+        Some(sum)
+    }
+
+    /// Returns the number of matching messages in a group that fits the filter, if it is known.
+    fn count_in(&self, group: &Group<'_>, filter: &[u8], hasher: SipHasher13) -> Option<u64> {
+        let mut count = Some(group.messages.value);
+        for (index, (position, token)) in group.blanks(filter).filter(|(_, token)| !is_wildcard(token)).enumerate() {
+            let of_token = match group.table(position) {
+                Some(table) => Some(look_up(table, token).map_or(0, |counter| counter.value)),
+                None if self.may_have(position, token, hasher) => None,
+                None => Some(0),
+            };
+            if of_token == Some(0) {
+                return Some(0);
+            }
+            // Tables do not say which tokens occur together.
+            count = if index == 0 { of_token } else { None };
+        }
+        count
+    }
+
+    fn may_have(&self, position: usize, text: &[u8], hasher: SipHasher13) -> bool {
+        let is_set = |(index, bit): (usize, u8)| self.bloom.get(index).is_none_or(|byte| byte & bit != 0);
+        self.bloom.is_empty() || probes(self.bloom.len(), position, text, hasher).all(is_set)
+    }
+
+    fn groups(&self) -> impl Iterator<Item = Group<'v>> + use<'v> {
+        let mut read = self.groups;
+        std::iter::from_fn(move || Group::read(&mut read))
+    }
+}
+
+/// Returns the value of a summary without one of its messages, or `None` if it does not count such a message.
+pub(crate) fn without(value: &[u8], subject: &str) -> Option<Vec<u8>> {
+    let subject = subject.as_bytes();
+    let group = Summary::decode(value)?.groups().find(|group| group.fits(subject))?;
+    let mut out = value.to_vec();
+    let mut lower = |counter: Counter| {
+        let bytes = out.get_mut(counter.address - value.as_ptr().addr()..).filter(|_| counter.value > 0)?;
+        decrement(bytes);
+        Some(())
+    };
+    lower(group.messages)?;
+    for (position, token) in group.blanks(subject) {
+        if let Some(table) = group.table(position) {
+            lower(look_up(table, token)?)?;
+        }
+    }
+    Some(out)
+}
+
+/// Subtracts 1 from the positive number at the beginning of `bytes`. Its encoding keeps its length.
+fn decrement(bytes: &mut [u8]) {
+    for byte in bytes {
+        if *byte & 0x7f != 0 {
+            *byte -= 1;
+            return;
+        }
+        *byte |= 0x7f;
+    }
+}
+
+impl<'v> Group<'v> {
+    fn read(read: &mut Read<'v>) -> Option<Self> {
+        Some(Self { pattern: read.bytes()?, messages: Counter::read(read)?, tables: Read(read.bytes()?) })
+    }
+
+    /// Returns true if a filter matches the group's subjects, apart from their blank positions.
+    fn fits(&self, filter: &[u8]) -> bool {
+        let mut own = tokens(self.pattern);
+        let mut wanted = tokens(filter);
+        loop {
+            match (wanted.next(), own.next()) {
+                (Some(b">"), Some(_)) | (None, None) => return true,
+                (Some(wanted), Some(own)) if wanted == b"*" || own.is_empty() || wanted == own => {}
+                _ => return false,
+            }
+        }
+    }
+
+    /// Returns the tokens of a filter or subject at the blank positions.
+    fn blanks<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = (usize, &'t [u8])> {
+        let pairs = tokens(self.pattern).zip(tokens(text)).enumerate();
+        pairs.filter(|(_, (own, _))| own.is_empty()).map(|(position, (_, token))| (position, token))
+    }
+
+    fn table(&self, position: usize) -> Option<Read<'v>> {
+        let mut read = self.tables;
+        loop {
+            let is_wanted = read.number()? == position as u64;
+            let table = read.bytes()?;
+            if is_wanted {
+                return Some(Read(table));
+            }
+        }
+    }
+}
+
+impl Counter {
+    fn read(read: &mut Read<'_>) -> Option<Self> {
+        Some(Self { address: read.0.as_ptr().addr(), value: read.number()? })
+    }
+}
+
+fn is_wildcard(token: &[u8]) -> bool {
+    token == b"*" || token == b">"
+}
+
+/// Finds a token in a table, without putting the other tokens together.
+fn look_up(mut table: Read<'_>, token: &[u8]) -> Option<Counter> {
+    // Length of the beginning that `token` shares with the entry before, which is less than `token`.
+    let mut matched = 0;
+    loop {
+        let shared = table.number()?;
+        let rest = table.bytes()?;
+        let counter = Counter::read(&mut table)?;
+        match shared.cmp(&(matched as u64)) {
+            // The entry differs from the token in the same byte as the one before.
+            Ordering::Greater => {}
+            Ordering::Less => return None,
+            Ordering::Equal => {
+                let wanted = token.get(matched..)?;
+                if rest == wanted {
+                    return Some(counter);
+                }
+                matched += shared_length(rest, wanted);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
