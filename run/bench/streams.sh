@@ -16,6 +16,8 @@ usage() {
 usage: run/bench/streams.sh [--part NAME]… [OPTION…]
 
 Parts; without --part, all of them:
+  rates      one connection on a log, beside nats-server with and without syncs and the bare disk: awaited publishes and fetches,
+             pipelined messages of 100 B to 1 MiB, and 1,000 consumers
   speed      a work queue with 36 workers, at a steady rate and as fast as possible
   fairness   eleven tenants alone, and while a twelfth publishes 200 times as much as each of them
   long       a tenant's work queue alone, and during long work on another of its streams: METRICS, new consumers, an export, a purge,
@@ -24,9 +26,11 @@ Parts; without --part, all of them:
   memory     memory of an idle stream
 
   --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
+  --load NAME     rates: only this load; may be repeated
+  --baseline PATH fairness: also measures this binary of an earlier release, in turns
   --seconds N     length of a measurement (default 4); half of it in each round of fairness
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
-  --rounds N      fairness: rounds (default 10)
+  --rounds N      fairness: rounds (default 10). Rates have three
   --messages N    long: messages in the other stream (default 2000000)
   --tenants N     idle: tenants, each with a stream (default 100000)
   --subjects N    idle: subjects, each with a message (default 1000000)
@@ -37,11 +41,13 @@ by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the se
 END
 }
 
-PARTS=() SERVERS=() LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES=2000000 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+PARTS=() SERVERS=() LOADS=() BASELINE='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES=2000000 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
-        --part=speed | --part=fairness | --part=long | --part=idle | --part=memory) PARTS+=("$2") ;;
+        --part=rates | --part=speed | --part=fairness | --part=long | --part=idle | --part=memory) PARTS+=("$2") ;;
         --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
+        --load=?*) LOADS+=("$2") ;;
+        --baseline=?*) BASELINE=$2 ;;
         --seconds=[1-9]*) LENGTH_S=$2 ;;
         --rate=[1-9]*) RATE=$2 ;;
         --rounds=[1-9]*) ROUNDS=$2 ;;
@@ -54,7 +60,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(speed fairness long idle memory)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long idle memory)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
@@ -126,10 +132,12 @@ has_had_bridges() { [ "$(bridges)" -ge "$1" ]; }
 # await_bridge N: waits until the neighbour has its Nth bridge.
 await_bridge() { wait_for 60 has_had_bridges "$1" || did_not_start 'the bridge' "$MESH_DIR/global.log"; }
 
+# serve_nats NAME: nats-default does not sync before it answers. The server of any other name does.
 serve_nats() {
-    local port
+    local port sync=', sync_interval: always'
     port=$(free_ports 1)
-    nats_broker "$1" one "$1" "$port" <<<"jetstream { store_dir: \"$WORK/nats\", sync_interval: always }"
+    [ "$1" != nats-default ] || sync=''
+    nats_broker "$1" one nats-2.15 "$port" <<<"jetstream { store_dir: \"$WORK/$1\"$sync }"
     AT[$1]=127.0.0.1:$port PID[$1]=$BROKER_PID
 }
 
@@ -189,17 +197,13 @@ steady() {
     judge "$2.p99_ms" "$(result "$1.$2" finished_p99_ms)" most "$(calculate "$SYNC_MS > 0.5 ? 100 * $SYNC_MS : 50" 0)"
 }
 
-# Prints the median time in ms to overwrite one page and call fdatasync.
-sync_ms() {
-    python3 - "$WORK/sync" <<'END'
-import os, statistics, sys, timeit
-file = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
-times = timeit.repeat(lambda: os.fdatasync(file), lambda: os.pwrite(file, os.urandom(4096), 0), repeat=200, number=1)
-print(f"{statistics.median(times) * 1000:.3f}")
-END
-}
+# disk RUN OPTION…: adds a round of the bare disk to the run.
+disk() { "$REPO/run/bench/disk.py" "$WORK/disk" "${@:2}" >>"$WORK/$1.json"; }
 
 # ── Parts ─────────────────────────────────────────────────────────────────────
+
+# shellcheck source=run/bench/streams-rates-lib.sh
+source "$REPO/run/bench/streams-rates-lib.sh"
 
 # Payloads of the mixed loads in bytes, 2.3 KiB on average. These loads have no goals.
 MIXED=32,256,64,1024,256,128,4096,256,1024,16384
@@ -235,27 +239,56 @@ part_speed() {
 
 commits_above() { [ "$(commits)" -gt "$1" ]; }
 
-part_fairness() {
-    local share=$((RATE / 12)) others round before flood run
+# fairness_round SERVER ROUND: the other tenants alone, and beside floods of small and of large messages.
+fairness_round() {
+    local share=$((RATE / 12)) others size before flood end
     others=(queue --first-tenant 1 --tenants 11 --workers 3 --batch 10 --rate "$share" --seconds "$(calculate "$LENGTH_S / 2")")
-    new_fabric 12
-    serve_glocal
-    for ((round = 0; round < ROUNDS; round++)); do
-        load glocal alone "${others[@]}"
-        before=$(commits)
+    load "$1" "$1.alone" "${others[@]}"
+    for size in "${FLOOD_SIZES[@]}"; do
+        before=$(commits) end=$WORK/end.$1.$2.$size
         # The flood has no rate limit, and its stream drops old messages. So every publish reaches the disk.
-        load_exec glocal flood queue --workers 0 --rate "$((200 * share))" --config '"max_bytes":67108864' --until "$WORK/end.$round" &
+        load_exec "$1" "$1.flood.$size" queue --workers 0 --rate "$((200 * share))" --size "$size" --config '"max_bytes":67108864' --until "$end" &
         flood=$!
         wait_for 20 commits_above "$((before + 10))" || die 'the flood has not begun'
-        load glocal flooded "${others[@]}"
-        touch "$WORK/end.$round"
+        load "$1" "$1.flooded.$size" "${others[@]}"
+        touch "$end"
         wait "$flood" || die 'the flood has failed'
     done
-    say "11 tenants at $share messages/s each; the flood offers $((200 * share))/s and stores $(result flood per_s 0)/s; medians of $ROUNDS rounds"
-    for run in alone flooded; do
-        say "$run: $(result $run per_s 0) messages/s, finished p50 $(result $run finished_p50_ms) ms, p99 $(result $run finished_p99_ms) ms"
+}
+
+FLOOD_SIZES=(256 65536)
+
+latencies() { say "finished p50 $(result "$1" finished_p50_ms) ms, p99 $(result "$1" finished_p99_ms) ms"; }
+p99_ratio() { calculate "$(result "$1" finished_p99_ms 3) / $(result "$2" finished_p99_ms 3)"; }
+
+part_fairness() {
+    local servers=(glocal) server round size
+    local -A fabrics
+    if [ -n "$BASELINE" ]; then
+        servers+=(baseline)
+        MESH_BIN=$BASELINE new_fabric 12
+        MESH_BIN=$BASELINE serve_glocal
+        fabrics[baseline]=$MESH_DIR AT[baseline]=${AT[glocal]}
+    fi
+    new_fabric 12
+    serve_glocal
+    fabrics[glocal]=$MESH_DIR
+    for ((round = 0; round < ROUNDS; round++)); do
+        for server in "${servers[@]}"; do MESH_DIR=${fabrics[$server]} fairness_round "$server" "$round"; done
     done
-    judge fairness.p99_ratio "$(calculate "$(result flooded finished_p99_ms) / $(result alone finished_p99_ms)")" most 2
+
+    say "11 tenants at $((RATE / 12)) messages/s each; the flood offers $((200 * RATE / 12))/s; medians of $ROUNDS rounds"
+    for server in "${servers[@]}"; do
+        say "$server, alone: $(latencies "$server.alone")"
+        for size in "${FLOOD_SIZES[@]}"; do
+            say "$server, while the flood stores $(result "$server.flood.$size" per_s 0)/s of $size B: $(latencies "$server.flooded.$size")"
+        done
+    done
+    judge fairness.p99_ratio "$(p99_ratio glocal.flooded.256 glocal.alone)" most 2
+    [ -n "$BASELINE" ] || return 0
+    for size in "${FLOOD_SIZES[@]}"; do
+        judge "fairness.$size.p99_to_baseline" "$(p99_ratio "glocal.flooded.$size" "baseline.flooded.$size")" most 1
+    done
 }
 
 # beside NAME COMMAND…: measures the queue until the command ends. The load fails if a message is lost, refused or repeated.
@@ -380,7 +413,8 @@ part_memory() {
     judge idle.stream_bytes "$((2 * one - two))" most 500
 }
 
-SYNC_MS=$(sync_ms)
+disk sync
+SYNC_MS=$(calculate "1000 / $(result sync per_s)" 3)
 say "$("$MESH_BIN" --version); fdatasync takes $SYNC_MS ms in ${WORK%/*} ($(stat -f -c %T "$WORK")); messages have 256 B unless they are mixed"
 for part in "${PARTS[@]}"; do
     printf '\n== %s, after %d s\n' "$part" "$SECONDS"

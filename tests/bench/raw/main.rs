@@ -53,6 +53,7 @@ fn run(options: Options) -> anyhow::Result<()> {
         Mode::FloodAndVictim(options) => beside::run(&options),
         Mode::Flood(flood) => beside::run_flood(&flood),
         Mode::Queue(options) => queue::block_on(queue::run(options)),
+        Mode::Rates(options) => queue::block_on(queue::rates(options)),
         Mode::CreateStreams(options) => queue::block_on(queue::create_streams(options)),
         Mode::Background(options) => queue::block_on(queue::background(options)),
     }

@@ -8,7 +8,7 @@ use glocal_load::cpu::named_process;
 use glocal_load::report::Measured;
 use glocal_load::victim::Trickle;
 
-use crate::queue::{Background, CreateStreams, Queue};
+use crate::queue::{Background, CreateStreams, Queue, Rates};
 use crate::wire::Protocol;
 
 /// Raw load for measuring brokers.
@@ -41,6 +41,8 @@ pub(crate) enum Mode {
     Flood(Flood),
     /// A durable work queue for each tenant: publish, pull and acknowledge.
     Queue(Queue),
+    /// Publishes or fetches of one connection on a log.
+    Rates(Rates),
     /// Creates streams that stay idle.
     CreateStreams(CreateStreams),
     /// Long work on a large stream.

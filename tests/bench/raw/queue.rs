@@ -7,6 +7,7 @@ mod background;
 mod jetstream;
 mod link;
 mod postgres;
+mod rates;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -22,6 +23,7 @@ use glocal_load::pace::Schedule;
 use glocal_load::report::Measured;
 pub(crate) use jetstream::{CreateStreams, create_streams};
 use link::Tenants;
+pub(crate) use rates::{Rates, rates};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, LocalSet};
 
