@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_PAUSE_MS,
-    COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
+    COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES,
+    COMMIT_SLOW_MS, HOME_TURN_BYTES_MAX, STREAM_RETRY_MS,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::RawFilter;
@@ -29,8 +29,10 @@ pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
 mod member;
+mod pace;
 
 use member::{Access, Member};
+use pace::Pace;
 
 /// Work for the caller of [`Home::poll`].
 #[derive(Debug)]
@@ -94,6 +96,7 @@ pub struct Home {
     running: BTreeMap<TenantKey, Unconfirmed>,
     /// Start of the last commit.
     commit_began: Time,
+    pace: Pace,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
     is_full: bool,
@@ -151,6 +154,7 @@ impl Default for Home {
             next: Cycle::default(),
             running: BTreeMap::new(),
             commit_began: Time::default(),
+            pace: Pace::default(),
             polled_at: Time::default(),
             is_full: false,
             faults: Faults::default(),
@@ -498,14 +502,14 @@ impl Home {
         if self.next.is_full() {
             return Some(Time::IMMEDIATELY);
         }
-        // The pause lets more operations share one sync of the disk.
-        Some(due.max(self.commit_began.plus_millis(COMMIT_PAUSE_MS)))
+        Some(due.max(self.pace.next()))
     }
 
     fn begin_commit(&mut self, now: Time) {
         let mut commit = Vec::new();
         let mut backlogs = 0;
-        for tenant in std::mem::take(&mut self.next).tenants {
+        let cycle = std::mem::take(&mut self.next);
+        for tenant in cycle.tenants {
             let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
                 continue;
             };
@@ -523,6 +527,7 @@ impl Home {
         }
         if !commit.is_empty() {
             self.commit_began = now;
+            self.pace.begin(cycle.operations, now);
             self.next.is_short = (1..commit.len()).contains(&backlogs);
             self.actions.push(Action::Commit(commit));
         }

@@ -279,7 +279,7 @@ impl Keeper {
         if let Some(job) = &mut self.job {
             job.rewind();
         }
-        self.cache.cost += (operation.subject.len() + operation.headers.len() + operation.payload.len()) as u64;
+        self.cache.cost += operation.cost();
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             Some(("$JS.API.", request)) => self.request(request, operation),
             Some(("$JS.ACK.", _)) => self.acknowledge(operation),

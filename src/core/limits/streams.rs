@@ -92,8 +92,12 @@ pub const ROW_CACHE_BYTES_MIN: u64 = 256 * 1024;
 pub const ROW_CACHE_MS: u64 = 1000;
 /// Pause before a home repeats work that has failed, in milliseconds.
 pub const STREAM_RETRY_MS: u64 = 1000;
-/// Shortest time between the beginnings of two commits that are not full, in milliseconds: each commit writes whole pages.
-pub const COMMIT_PAUSE_MS: u64 = 10;
+/// Pause that each operation in a commit adds before the next one, in microseconds: less than a round trip with a sync.
+pub const COMMIT_PAUSE_US_PER_OPERATION: u64 = 150;
+/// Longest such pause after one commit, in microseconds. Heavy load then gets 500 commits in a second.
+pub const COMMIT_PAUSE_US_MAX: u64 = 2000;
+/// Pauses that an idle home saves up, in microseconds, so that a short burst waits only for the disk.
+pub const COMMIT_BURST_US: u64 = 20_000;
 /// Longest time that a change without an answer waits for a commit, in milliseconds. With the commit itself, 100 ms are enough.
 pub const COMMIT_DELAY_MS_MAX: u64 = 50;
 /// Time after which a running commit counts as slow, in milliseconds. New operations are then refused, because their publishers

@@ -42,6 +42,14 @@ impl Operation {
         (self.subject.len() + self.headers.len() + self.payload.len() + OVERHEAD) as u64
     }
 
+    /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
+    pub(super) fn cost(&self) -> u64 {
+        let payload = self.payload.len() as u64;
+        // A request is parsed. The payload of a publish is only copied and encrypted.
+        let payload_cost = if self.is_publish() { stored_cost(payload) } else { payload };
+        (self.subject.len() + self.headers.len()) as u64 + payload_cost
+    }
+
     /// Returns true if the operation stores a message.
     pub fn is_publish(&self) -> bool {
         !self.subject.starts_with("$JS.")
@@ -67,6 +75,14 @@ impl Operation {
     pub(crate) fn can_be_refused(&self) -> bool {
         self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
     }
+}
+
+/// Returns the cost of storing a payload. Large ones are appended to a file, which costs far less than a row in a tree.
+const fn stored_cost(bytes: u64) -> u64 {
+    const FULL_PRICE_BYTES: u64 = 512;
+    const BYTES_PER_COST: u64 = 8;
+    let cheap = bytes.saturating_sub(FULL_PRICE_BYTES);
+    bytes - cheap + cheap / BYTES_PER_COST
 }
 
 impl fmt::Debug for Operation {
