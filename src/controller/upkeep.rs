@@ -109,7 +109,7 @@ fn needs_renewal(controller: &Controller) -> bool {
 }
 
 fn plan_warning(directory: &Directory) -> Option<String> {
-    // Both are normal while a change is running.
+    // While a command changes the fabric, the directory looks unfinished and its plan unapplied. That needs no warning.
     let _turn = directory.turn().ok()?;
     if directory.is_unfinished() {
         return Some("the last change of the fabric was interrupted; run 'glocal fabric apply'".to_owned());
