@@ -61,15 +61,18 @@ errors! {
     filters_overlap = 400 / 10138, "consumer subject filters cannot overlap";
     consumer_exists = 400 / 10148, "consumer already exists";
     consumer_missing = 400 / 10149, "consumer does not exist";
+    invalid_ttl = 400 / 10165, "invalid per-message TTL";
     no_ttl = 400 / 10166, "per-message TTL is disabled";
     api_level = 412 / 10185, "JetStream minimum api level required";
     no_schedules = 400 / 10188, "message schedules is disabled";
     schedule_pattern = 400 / 10189, "message schedules pattern is invalid";
     schedule_target = 400 / 10190, "message schedules target is invalid";
+    schedule_ttl = 400 / 10191, "message schedules invalid per-message TTL";
+    expiring_schedule = 400 / 10165, "a schedule cannot have 'Nats-TTL': use 'Nats-Schedule-TTL' for its messages";
     schedule_rollup = 400 / 10192, "message schedules invalid rollup";
     scheduler = 400 / 10212, "message schedules invalid scheduler";
     wildcard_subject = 400 / 10003, "the subject of a stored message has no wildcards";
-    several_messages = 400 / 10003, "'batch' and 'multi_last' are not supported: use a consumer";
+    several_messages = 400 / 10003, "'batch' and 'multi_last' need a direct get";
     too_many_subjects = 400 / 10003, "too many subjects match: use a narrower filter";
     too_many_passed_jobs = 400 / 10012, "the new filter matches too many older jobs: repeat the update while no message \
         is open, or delete the consumer and create it again";

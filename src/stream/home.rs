@@ -429,7 +429,7 @@ impl Home {
                 Step::Missing(range) => {
                     member.access = Access::Reading(term, range);
                     self.asked.insert(tenant);
-                    self.actions.push(Action::Read(tenant, vec![range]));
+                    self.actions.push(Action::Read(tenant, member.plan_read(range)));
                     break;
                 }
             }

@@ -24,9 +24,11 @@ use crate::store::KeyRange;
 mod acknowledge;
 mod advisory;
 mod agenda;
+mod ahead;
 mod answers;
 mod api;
 mod aside;
+mod batch;
 mod cache;
 mod catalog;
 mod consumer;
@@ -35,12 +37,14 @@ mod count;
 mod damage;
 mod dead;
 mod deliver;
+mod expiry;
 mod flow;
 mod get;
 mod headers;
 mod ids;
 mod job;
 mod jumps;
+mod latest;
 mod messages;
 mod operation;
 mod owner;
@@ -72,6 +76,7 @@ pub use glocal_core::delivery::replies::Address;
 use ids::Ids;
 use job::Job;
 use jumps::Rescheduling;
+use latest::Rescan;
 pub use operation::{Answer, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
@@ -165,6 +170,9 @@ pub(crate) struct Keeper {
     /// Progress of the operation that has begun and is not complete.
     job: Option<Box<Job>>,
     aside: Aside,
+    rescan: Option<Box<Rescan>>,
+    /// Rows that the running read has besides the missing ones, in order.
+    ahead: Vec<Key>,
     /// Acknowledged deliveries by number.
     finished: BTreeMap<u64, Finished>,
     flow: Flow,
@@ -192,6 +200,8 @@ impl Keeper {
             opening: Some(Box::default()),
             job: None,
             aside: Aside::default(),
+            rescan: None,
+            ahead: Vec::new(),
             finished: BTreeMap::new(),
             flow: Flow::default(),
             rebuilds: VecDeque::new(),
@@ -349,8 +359,7 @@ impl Keeper {
 
     /// Empties a cache that is too large, and plans the next call of [`Self::free_memory`].
     fn limit_cache(&mut self) {
-        let cache_bytes_max = (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX);
-        if self.cache.added_bytes > cache_bytes_max {
+        if self.cache.added_bytes > self.cache_bytes_max() {
             self.cache.evict();
         }
         if self.cache.has_garbage() {
@@ -358,6 +367,10 @@ impl Keeper {
         } else if !self.cache.is_empty() {
             self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
         }
+    }
+
+    fn cache_bytes_max(&self) -> u64 {
+        (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
     /// Forgets cached rows, old acknowledgements and idle windows. Returns the time for the next call.

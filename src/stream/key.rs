@@ -28,7 +28,7 @@ pub enum Kind {
     Subject = 9,
     /// Subject, headers and payload of a message: `a` is its sequence.
     Message = 10,
-    /// Message to be published later: `a` is the time, `b` its sequence.
+    /// Message to be published or deleted later: `a` is the time, `b` its sequence.
     Schedule = 11,
     /// Pending messages of the consumers in a block of numbers: `a` is the block.
     Pending = 12,

@@ -124,7 +124,7 @@ numbers! {
         unswept: u64,
         /// Sequence of a message that replaces all earlier ones, or 0.
         rollup: u64,
-        /// Lower bound for the time of the next schedule, or 0 if there is none.
+        /// Lower bound for the next schedule or end of a time to live, or 0 if there is none.
         schedule_ns: u64,
     }
 }
@@ -266,7 +266,7 @@ pub(crate) struct Entry {
     pub(crate) subject: Arc<str>,
     /// True if the message replaces all earlier ones of its subject.
     pub(crate) is_rollup: bool,
-    /// Time at which the message is published to the target of its schedule, or 0.
+    /// Time at which the message is published to the target of its schedule, or at which its time to live ends, or 0.
     pub(crate) due_ns: u64,
 }
 

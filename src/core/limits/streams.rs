@@ -26,6 +26,12 @@ pub const HEARTBEAT_MS_MIN: u64 = 100;
 pub const LEASE_MS_MIN: u64 = 10;
 /// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
 pub const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
+/// Shortest time to live of a message or marker, in nanoseconds: the limit of NATS servers.
+pub const TTL_NS_MIN: u64 = 1_000_000_000;
+/// Maximum number of messages in the answer to one direct get, and of the filters in its `multi_last`.
+pub const DIRECT_GET_MESSAGES_MAX: usize = 1024;
+/// Size from which such an answer gets no further message, in bytes: it is sent at once, without flow control.
+pub const DIRECT_GET_BYTES_MAX: usize = 1024 * 1024;
 /// Longest time that a tenant's clock stays ahead of the wall clock, in nanoseconds. Small corrections keep times in order.
 pub const CLOCK_AHEAD_NS_MAX: u64 = 5_000_000_000;
 /// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start in 1970.
@@ -84,6 +90,10 @@ pub const COMMIT_LATE_TENANTS_MAX: usize = 32;
 pub const UNDECIDED_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the rows that a home reads at once, in bytes. The home decodes them in one step.
 pub const STREAM_READ_BYTES: usize = 64 * 1024;
+/// Maximum number of single rows that a home reads together with a missing one: the store searches for each.
+pub const ROWS_AHEAD_MAX: usize = 256;
+/// Cost of a changed row of a subject, in bytes. These rows lie anywhere, so each makes the store write a page of its own.
+pub const SUBJECT_ROW_COST_BYTES: u64 = 1024;
 /// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.
 pub const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The same limit for a tenant with little memory, in bytes: the rows of one read.

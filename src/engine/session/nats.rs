@@ -32,9 +32,9 @@ use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
-/// Server version in INFO. Clients derive features from it. Above 2.10 they would use features that this node does not
+/// Server version in INFO. Clients derive features from it. Above 2.11 they would use features that this node does not
 /// have.
-const ADVERTISED_VERSION: &str = "2.10.29";
+const ADVERTISED_VERSION: &str = "2.11.0";
 /// Subject of the request for the client's own identity.
 const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";
 /// Alias under which clients see the advisories of their tenant.

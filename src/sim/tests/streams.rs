@@ -31,7 +31,7 @@ fn fault(text: &str) -> Source {
 /// Event in the store, or arrival of its result at the home.
 enum Event {
     Own(TenantKey),
-    Read(TenantKey, KeyRange),
+    Read(TenantKey, Vec<KeyRange>),
     Rows(TenantKey, Result<Rows, ReadError>),
     Apply(Vec<Changes>),
     Stored(Result<(), CommitError>),
@@ -196,7 +196,7 @@ impl World {
             Action::Own(tenant) => _ = self.later(now, Event::Own(tenant)),
             Action::Read(tenant, ranges) => {
                 let millis = if self.slow_reader == Some(tenant) { 10_000 } else { 0 };
-                self.later(now.plus_millis(millis), Event::Read(tenant, ranges[0]));
+                self.later(now.plus_millis(millis), Event::Read(tenant, ranges));
             }
             Action::Commit(changes) if changes.iter().any(|changes| Some(changes.tenant) == self.keyless) => {
                 self.later(now, Event::Stored(Err(CommitError::Deposed(Vec::new()))));
@@ -240,9 +240,12 @@ impl World {
                 let term = self.terms.entry(tenant).and_modify(|term| *term += 1).or_default();
                 self.home.owned(tenant, Ok(Term(*term)), now);
             }
-            Event::Read(tenant, range) => {
-                let result =
-                    if fails { Err(ReadError::Unavailable(fault("simulated"))) } else { Ok(self.read(tenant, range)) };
+            Event::Read(tenant, ranges) => {
+                let result = if fails {
+                    Err(ReadError::Unavailable(fault("simulated")))
+                } else {
+                    Ok(self.read(tenant, &ranges))
+                };
                 self.later(now.time, Event::Rows(tenant, result));
             }
             Event::Rows(tenant, result) => self.home.read(tenant, result, now),
@@ -264,16 +267,20 @@ impl World {
         }
     }
 
-    fn read(&mut self, tenant: TenantKey, range: KeyRange) -> Rows {
+    fn read(&mut self, tenant: TenantKey, ranges: &[KeyRange]) -> Rows {
         let mut left = if self.random.chance(10 * self.faults) { 1 } else { STREAM_READ_BYTES };
         let mut rows = Rows::default();
-        for (&(_, key), value) in self.rows.range((tenant, range.start)..(tenant, range.end)) {
-            if left == 0 {
-                rows.rest.push(KeyRange::new(key, range.end));
-                break;
+        let mut ranges = ranges.iter();
+        while let Some(range) = ranges.next() {
+            for (&(_, key), value) in self.rows.range((tenant, range.start)..(tenant, range.end)) {
+                if left == 0 {
+                    rows.rest.push(KeyRange::new(key, range.end));
+                    rows.rest.extend(ranges);
+                    return rows;
+                }
+                left = left.saturating_sub(value.len());
+                rows.rows.push(Row { key, value: value.clone() });
             }
-            left = left.saturating_sub(value.len());
-            rows.rows.push(Row { key, value: value.clone() });
         }
         rows
     }

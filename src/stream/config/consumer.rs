@@ -242,8 +242,11 @@ impl ConsumerConfig {
                 return Err(ApiError::new(400, 10094, format!("the deliver policy {names} must be set together")));
             }
         }
-        if self.deliver_policy == DeliverPolicy::LastPerSubject {
-            return refuse("the deliver policy 'last_per_subject' is not supported");
+        if self.deliver_policy == DeliverPolicy::LastPerSubject
+            && self.filter_subject.is_empty()
+            && self.filter_subjects.is_empty()
+        {
+            return Err(ApiError::new(400, 10094, "the deliver policy 'last_per_subject' needs a filter subject"));
         }
         if let Some(text) = &self.pause_until
             && clock::parse(text).is_none()

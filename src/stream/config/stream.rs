@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX};
+use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX, TTL_NS_MIN};
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -125,7 +125,11 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub discard_new_per_subject: bool,
     consumer_limits: Rare<BTreeMap<String, Value>>,
-    allow_msg_ttl: bool,
+    /// True if messages may have the header `Nats-TTL`.
+    pub allow_msg_ttl: bool,
+    /// Time to live in nanoseconds of the marker that replaces the last message of a subject when it expires, or 0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub subject_delete_marker_ttl: i64,
     /// True if messages may have the header `Nats-Schedule`.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_schedules: bool,
@@ -134,7 +138,7 @@ pub struct StreamConfig {
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
-const UNSUPPORTED: [&str; 10] = [
+const UNSUPPORTED: [&str; 9] = [
     "mirror",
     "sources",
     "republish",
@@ -144,7 +148,6 @@ const UNSUPPORTED: [&str; 10] = [
     "allow_atomic",
     "allow_batched",
     "persist_mode",
-    "subject_delete_marker_ttl",
 ];
 
 /// Defaults and upper bounds that a stream sets for its consumers.
@@ -192,6 +195,11 @@ impl StreamConfig {
         if self.allow_msg_schedules {
             self.allow_rollup_hdrs = true;
         }
+        // A marker is a roll-up with a time to live.
+        if self.subject_delete_marker_ttl > 0 {
+            self.allow_msg_ttl = true;
+            self.allow_rollup_hdrs = true;
+        }
         // Nothing may remove a message from a sealed stream, so every way to do so is turned off.
         if self.sealed {
             self.max_age = 0;
@@ -236,6 +244,12 @@ impl StreamConfig {
         if self.first_seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::stream_config(format!("first_seq needs to be <= {FIRST_SEQUENCE_MAX}")));
         }
+        if self.subject_delete_marker_ttl < 0 {
+            return refuse("subject delete marker TTL must not be negative");
+        }
+        if (1..TTL_NS_MIN).contains(&self.subject_delete_marker_ttl.unsigned_abs()) {
+            return refuse("subject delete marker TTL must be at least 1 second");
+        }
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");
         }
@@ -256,6 +270,11 @@ impl StreamConfig {
         }
     }
 
+    /// Returns true if a rule of the stream depends on the number of messages of a subject.
+    pub(crate) const fn counts_subjects(&self) -> bool {
+        self.max_msgs_per_subject > 0 || self.subject_delete_marker_ttl > 0
+    }
+
     pub(crate) fn consumer_limits(&self) -> ConsumerLimits {
         let positive = |key: &str| self.consumer_limits.0.as_ref()?.get(key)?.as_i64().filter(|value| *value > 0);
         ConsumerLimits {
@@ -271,7 +290,6 @@ impl StreamConfig {
             ("compression", self.compression != Compression::None),
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct),
-            ("allow_msg_ttl", self.allow_msg_ttl),
         ];
         settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }
@@ -287,6 +305,9 @@ impl StreamConfig {
         }
         if self.allow_msg_schedules && !new.allow_msg_schedules {
             return refuse("message schedules can not be disabled");
+        }
+        if self.allow_msg_ttl && !new.allow_msg_ttl {
+            return refuse("message TTL status can not be disabled");
         }
         if self.storage != new.storage {
             return refuse("stream configuration update can not change storage type");

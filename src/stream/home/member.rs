@@ -126,6 +126,11 @@ impl Member {
         step
     }
 
+    /// Returns the ranges to read: the missing one, and rows that the waiting operations will need.
+    pub(super) fn plan_read(&mut self, missing: KeyRange) -> Vec<KeyRange> {
+        self.keeper.plan_read(missing, self.queue.iter().map(|queued| &queued.operation))
+    }
+
     /// Returns the time of the next step.
     pub(super) fn wakes_at(&self) -> Option<Time> {
         if self.queue.is_empty() { self.keeper.wakes_at() } else { Some(Time::IMMEDIATELY) }

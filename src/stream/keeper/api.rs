@@ -75,7 +75,7 @@ impl Keeper {
             ["CONSUMER", "CREATE", stream, ref rest @ ..]
             | ["CONSUMER", "DURABLE", "CREATE", stream, ref rest @ ..] => self.create_consumer(stream, rest, operation),
             ["CONSUMER", kind @ ("NAMES" | "LIST"), stream] => {
-                self.list_consumers(stream, kind == "NAMES", query()?.offset).map(Progress::Done)
+                self.list_consumers(stream, kind == "NAMES", query()?.offset)
             }
             ["CONSUMER", action, stream, name] => {
                 self.consumer_request(action, self.catalog.consumer_id(stream, name)?, operation)

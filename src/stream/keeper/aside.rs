@@ -38,7 +38,15 @@ pub(super) struct Aside {
 impl Aside {
     /// Returns the counts that deletions must adjust.
     pub(super) fn counts(&mut self) -> impl Iterator<Item = &mut Count> {
-        self.requests.iter_mut().filter_map(|request| request.job.count.as_mut())
+        self.jobs_mut().filter_map(|job| job.count.as_mut())
+    }
+
+    pub(super) fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.requests.iter().map(|request| &*request.job)
+    }
+
+    pub(super) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
+        self.requests.iter_mut().map(|request| &mut *request.job)
     }
 
     /// Lets the next held publish of a stream begin, after the one before it is complete.

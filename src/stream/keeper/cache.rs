@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 
 use super::{STEP_COST, StepError, StreamId};
 use crate::error::ApiError;
@@ -49,6 +50,8 @@ pub(super) struct Cache {
     cleared: Vec<KeyRange>,
     /// Values that are freed one in each step.
     garbage: Vec<Garbage>,
+    /// Rows that the next read should bring along.
+    wanted: BTreeSet<Key>,
     commits_begun: u64,
     commits_stored: u64,
     /// Memory that was added since the last eviction, in bytes.
@@ -189,7 +192,7 @@ impl Cache {
     pub(super) fn touch(&mut self, key: Key) -> bool {
         let is_new = self.changed.insert(key);
         if is_new {
-            self.cost += STEP_COST;
+            self.cost += if key.kind == Kind::Subject { SUBJECT_ROW_COST_BYTES } else { STEP_COST };
         }
         is_new
     }
@@ -197,6 +200,16 @@ impl Cache {
     /// Charges the work of looking at some things in memory.
     pub(super) const fn visit(&mut self, count: usize) {
         self.cost += 4 * count as u64;
+    }
+
+    /// Asks for further rows beside those that the step has missed.
+    pub(super) fn want(&mut self, keys: impl Iterator<Item = Key>) {
+        self.wanted = keys.take(ROWS_AHEAD_MAX).filter(|key| !self.knows(*key)).collect();
+        self.visit(4 * self.wanted.len());
+    }
+
+    pub(super) fn take_wanted(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.wanted)
     }
 
     /// Takes all stored rows of a range. Returns the keys of those that do not decode.
@@ -241,7 +254,7 @@ impl Cache {
     }
 
     /// Returns true if the cache has a row, or knows that it does not exist.
-    fn knows(&self, key: Key) -> bool {
+    pub(super) fn knows(&self, key: Key) -> bool {
         self.row(key, key).is_ok()
     }
 
@@ -296,7 +309,7 @@ impl Cache {
     }
 }
 
-const fn block_key(stream: StreamId, seq: u64) -> Key {
+pub(super) const fn block_key(stream: StreamId, seq: u64) -> Key {
     stream.key(Kind::Index, seq / INDEX_BLOCK, 0)
 }
 

@@ -37,6 +37,15 @@ pub(super) struct Spared {
     pub(super) end: u64,
     pub(super) messages: u64,
     pub(super) bytes: u64,
+    /// Sequence behind the messages that only `max_age` has passed over, because they live for ever.
+    pub(super) ageless_end: u64,
+}
+
+impl Spared {
+    /// Returns the sequence from which `max_age` applies.
+    pub(super) fn aging_from(&self) -> u64 {
+        self.end.max(self.ageless_end)
+    }
 }
 
 impl Stream {
@@ -114,6 +123,8 @@ pub(super) struct Catalog {
     pub(super) open: usize,
     /// Number of waiting pulls of all consumers, see [`Self::recount`].
     pub(super) pulls: usize,
+    /// Number of chosen sequences of all consumers, see [`Self::recount`].
+    pub(super) chosen: usize,
     /// Number of times that a consumer was added or replaced.
     pub(super) consumer_changes: u64,
     /// Number of invalid acknowledgements since the catalog was read.
@@ -256,14 +267,17 @@ impl Catalog {
         let counted = std::mem::take(&mut consumer.counted);
         self.open -= counted.open;
         self.pulls -= counted.pulls;
+        self.chosen -= counted.chosen;
         Ok(*consumer)
     }
 
     /// Updates the tenant's numbers of open messages and pulls after a consumer has changed.
     pub(super) fn recount(&mut self, id: ConsumerId) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
-        let new = Counted { open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
+        let chosen = consumer.chosen.sequences.len();
+        let new = Counted { chosen, open: consumer.open().len(), pulls: consumer.pulls.queue.len() };
         let old = std::mem::replace(&mut consumer.counted, new);
+        self.chosen = self.chosen + new.chosen - old.chosen;
         self.open = self.open + new.open - old.open;
         self.pulls = self.pulls + new.pulls - old.pulls;
     }

@@ -7,6 +7,7 @@ use glocal_core::limits::{DEAD_MESSAGES_MAX, LEASE_MS_MIN};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
+use super::latest::Chosen;
 use super::pull::Pulls;
 use super::{Cache, ConsumerId};
 use crate::config::AckPolicy;
@@ -24,6 +25,7 @@ pub(super) struct Consumer {
     pub(super) next_match: u64,
     /// True while a search raises `next_match`.
     pub(super) is_seeking: bool,
+    pub(super) chosen: Chosen,
     open: BTreeMap<u64, Open>,
     /// Last message that was open when the consumer was loaded or changed. Up to it, open messages may not match the filters.
     pub(super) inherited: u64,
@@ -42,6 +44,7 @@ pub(super) struct Consumer {
 /// Numbers of a consumer's open messages and pulls that are included in the tenant's totals.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counted {
+    pub(super) chosen: usize,
     pub(super) open: usize,
     pub(super) pulls: usize,
 }
@@ -72,6 +75,7 @@ impl Consumer {
             position: PositionRow::default(),
             next_match: 0,
             is_seeking: false,
+            chosen: Chosen::default(),
             open: BTreeMap::new(),
             inherited: 0,
             phases: Phases::default(),
@@ -98,8 +102,8 @@ impl Consumer {
     }
 
     /// Returns the number of messages that match and were not delivered yet.
-    pub(super) const fn pending(&self) -> u64 {
-        self.position.pending + self.phases.undelivered
+    pub(super) fn pending(&self) -> u64 {
+        self.position.pending + self.chosen.sequences.len() as u64 + self.phases.undelivered
     }
 
     /// Returns the number of messages that were delivered, and are neither done nor dead.
@@ -147,7 +151,7 @@ impl Consumer {
 
     /// Returns the lowest sequence that the consumer has not finished.
     pub(super) fn first_unfinished(&self) -> u64 {
-        self.open.keys().next().copied().unwrap_or(self.position.looked + 1)
+        self.open.keys().next().copied().unwrap_or_else(|| self.next_new())
     }
 
     pub(super) fn key(&self, kind: Kind, block: u64) -> Key {
@@ -195,6 +199,7 @@ impl Consumer {
     /// Changes an open message, or closes it with `None`. If that frees its lane, the first held message becomes due.
     pub(super) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
         cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        self.chosen.sequences.remove(&seq);
         let Some(Open { lane, .. }) = self.replace(seq, open) else { return };
         if let Some(&(_, next)) = self.phases.held.range((lane, 0)..=(lane, u64::MAX)).next()
             && !self.must_hold(lane)
@@ -226,6 +231,7 @@ impl Consumer {
 
     /// Closes all open messages, and continues after the sequence `looked`.
     pub(super) fn restart(&mut self, looked: u64, pending: Pending, cache: &mut Cache) {
+        self.chosen = Chosen::default();
         let count = self.open.len();
         if count > 0 {
             let rows = KeyRange::new(self.key(Kind::Open, 0), self.key(Kind::Open, u64::MAX));

@@ -54,6 +54,7 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         let options: Options = read_json(&operation.payload)?;
         if action == "INFO" {
+            done!(self.await_chosen(id)?);
             // The search for the first unacknowledged message passes the dead ones.
             self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / 8);
             return Ok(Progress::Done(self.consumer_info(id)?));
@@ -108,6 +109,7 @@ impl Keeper {
             Err(_) if request.action == "update" => return Err(ApiError::consumer_missing().into()),
             Err(_) => done!(self.add_consumer(stream, config, filters)?),
         };
+        done!(self.await_chosen(id)?);
         let info = self.consumer_info(id)?;
         Ok(Progress::Done(name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config))))
     }
@@ -213,7 +215,8 @@ impl Keeper {
         job.may_step_aside = true;
         let state = self.state(stream)?;
         let first = match config.deliver_policy {
-            DeliverPolicy::All | DeliverPolicy::LastPerSubject => Some(state.first),
+            DeliverPolicy::All => Some(state.first),
+            DeliverPolicy::LastPerSubject => done!(self.start_of_latest(stream, &filters)?),
             DeliverPolicy::New => None,
             // The upper bound keeps later sums of sequences from overflowing.
             DeliverPolicy::ByStartSequence => Some(config.opt_start_seq.min(2 * FIRST_SEQUENCE_MAX).max(state.first)),
@@ -226,6 +229,9 @@ impl Keeper {
         let id = ConsumerId { stream, number: self.catalog.next_number()? };
         let mut consumer = Consumer::new(id, ConsumerRow { config, created_ns: self.clock.ns }, filters, self.now);
         consumer.restart(looked, pending, &mut self.cache);
+        if let Some(latest) = self.job().latest.take() {
+            consumer.begin_with(latest);
+        }
         consumer.late_floor = self.catalog.tenant.delivery;
         self.put_consumer(consumer);
         Ok(Progress::Done(id))
@@ -263,7 +269,10 @@ impl Keeper {
         // The catalog counts the memory of a configuration when its consumer is removed and inserted.
         let mut consumer = self.catalog.remove_consumer(id)?;
         consumer.row.config = config;
-        consumer.filters = filters.into();
+        if *consumer.filters != *filters {
+            consumer.filters = filters.into();
+            consumer.forget_chosen();
+        }
         *consumer.position_mut(&mut self.cache) = position;
         consumer.set_backlog(pending);
         for entry in passed {
@@ -378,15 +387,26 @@ impl Keeper {
         Ok(Progress::Done(merged(self.consumer_info(id)?, json!({ "reset_seq": next }))))
     }
 
-    pub(super) fn list_consumers(&mut self, stream: &str, names_only: bool, offset: usize) -> Result<Value, StepError> {
-        let mut consumers: Vec<_> = self.catalog.consumers_of(self.catalog.stream_id(stream)?).collect();
+    pub(super) fn list_consumers(
+        &mut self,
+        stream: &str,
+        names_only: bool,
+        offset: usize,
+    ) -> Result<Progress<Value>, StepError> {
+        let stream = self.catalog.stream_id(stream)?;
+        let inexact = self.catalog.consumers_of(stream).find(|consumer| consumer.chosen.is_unknown);
+        if let Some(id) = inexact.map(|consumer| consumer.id) {
+            self.cache.visit(self.catalog.consumers.len());
+            done!(self.await_chosen(id)?);
+        }
+        let mut consumers: Vec<_> = self.catalog.consumers_of(stream).collect();
         consumers.sort_unstable_by_key(|consumer| &consumer.row.config.name);
         self.cache.visit(consumers.iter().map(|consumer| 4 + consumer.phases.dead.len() / 8).sum());
         let items = consumers.iter().skip(offset).filter_map(|consumer| {
             if names_only { Some(json!(consumer.row.config.name)) } else { self.consumer_info(consumer.id).ok() }
         });
         let page = Page { total: consumers.len(), offset, limit: if names_only { 1024 } else { 256 } };
-        Ok(self.page("consumers", page, items))
+        Ok(Progress::Done(self.page("consumers", page, items)))
     }
 
     fn consumer_info(&self, id: ConsumerId) -> Result<Value, ApiError> {

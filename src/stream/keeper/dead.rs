@@ -59,7 +59,7 @@ impl Keeper {
         self.check_room(target, &letter, Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
         // A step that misses a row after the copy would be repeated, and store the letter twice.
         self.prepare_finish(id, seq)?;
-        self.append_copy(target, &letter)?;
+        self.append_copy(target, &letter, None)?;
         self.finish(id, seq)
     }
 
@@ -112,7 +112,7 @@ impl Keeper {
             // The message is smaller than its letter, so the quota does not apply.
             self.check_room(target, &message, Allowance::credit(u64::MAX))?;
             self.prepare_removal(stream, seq)?;
-            self.append_copy(target, &message)?;
+            self.append_copy(target, &message, None)?;
             self.remove(stream, seq)?;
             self.job().done += 1;
         }

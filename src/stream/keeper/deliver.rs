@@ -48,6 +48,7 @@ impl Keeper {
 
         // Leases end first, so that their messages are delivered before new ones.
         done!(self.end_wait(id)?);
+        done!(self.choose_again(id)?);
         self.catalog.recount(id);
         let standstill = if resumes_at.is_some() { Standstill::Idle } else { done!(self.feed(id)?) };
 
@@ -171,7 +172,8 @@ impl Keeper {
         // Without memory, each consumer still makes progress with one message at a time.
         let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
         let is_full = waiting >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
-        if consumer.position.pending == 0 || (is_full && consumer.acknowledges()) {
+        let has_new = consumer.position.pending > 0 || !consumer.chosen.sequences.is_empty();
+        if !has_new || (is_full && consumer.acknowledges()) {
             return Ok(Progress::Done(None));
         }
 
@@ -193,7 +195,7 @@ impl Keeper {
         let consumer = self.catalog.consumer(id)?;
         let acknowledges = consumer.acknowledges();
         // New messages are read in sequence, and repeated ones lie anywhere.
-        let ahead = if seq > consumer.position.looked { READ_AHEAD } else { 1 };
+        let ahead = if seq >= consumer.next_new() { READ_AHEAD } else { 1 };
         let mut message = match self.message(id.stream, seq, ahead) {
             Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
             result => result?,

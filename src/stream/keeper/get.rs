@@ -1,32 +1,58 @@
-//! Requests for single messages.
+//! Requests for stored messages. `batch` has those for several messages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::answers::{merged, rewrite};
 use super::search::{check_subject, optional_filter};
-use super::{Answer, Keeper, Operation, Owner, Progress, StepError, done};
+use super::{Address, Answer, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::clock::{self, text_of};
 use crate::config::read_json;
 use crate::error::ApiError;
 use crate::rows::Stored;
 
-/// Choice of a message.
+/// Choice of messages.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Which {
-    seq: u64,
-    last_by_subj: String,
-    next_by_subj: String,
-    start_time: Option<String>,
+pub(super) struct Which {
+    pub(super) seq: u64,
+    pub(super) last_by_subj: String,
+    pub(super) next_by_subj: String,
+    pub(super) start_time: Option<String>,
     no_hdr: bool,
     /// Asks for a part of a message: as much of its headers and payload as fits into the answer, from this byte on.
     glocal_from_byte: Option<usize>,
-    /// Keys that ask for several messages. One message would be a wrong answer, so they are refused.
-    batch: u64,
-    multi_last: Vec<String>,
+    /// Maximum number of messages, or 0.
+    pub(super) batch: usize,
+    /// Size from which a batch gets no further message, or 0.
+    pub(super) max_bytes: usize,
+    /// Filters. The answer has the last message of each matching subject.
+    pub(super) multi_last: Vec<String>,
+    pub(super) up_to_seq: u64,
+    pub(super) up_to_time: Option<String>,
+}
+
+/// Place of a message in a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    /// Number of later messages that match.
+    pub(super) pending: u64,
+    /// Sequence of the message before it in the batch, or 0.
+    pub(super) previous: u64,
+}
+
+impl Which {
+    const fn is_batch(&self) -> bool {
+        self.batch != 0 || !self.multi_last.is_empty()
+    }
+
+    const fn is_empty(&self) -> bool {
+        let has_subject = !self.last_by_subj.is_empty() || !self.next_by_subj.is_empty() || !self.multi_last.is_empty();
+        self.seq == 0 && self.start_time.is_none() && !has_subject
+    }
 }
 
 impl Keeper {
@@ -51,29 +77,60 @@ impl Keeper {
     /// Answers with the stored message itself. `request` is the name of the stream, and perhaps a subject after it.
     pub(super) fn get_directly(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
-        let (name, which) = match request.split_once('.') {
-            Some(_) if !operation.payload.is_empty() => return Err(ApiError::bad_request().into()),
-            Some((name, subject)) => (name, Which { last_by_subj: subject.to_owned(), ..Which::default() }),
-            None => (request, read_json(&operation.payload)?),
-        };
-        if which == Which::default() {
+        let mut which: Which = read_json(&operation.payload)?;
+        let mut name = request;
+        if let Some((stream, subject)) = request.split_once('.') {
+            // A permission for this request covers one subject, so the body must not ask for other messages.
+            if !which.is_empty() || which.is_batch() || which.up_to_seq != 0 || which.up_to_time.is_some() {
+                return Err(ApiError::bad_request().into());
+            }
+            name = stream;
+            subject.clone_into(&mut which.last_by_subj);
+        }
+        if which.is_empty() {
             self.output.answers.push(Answer::status(to, "408 Empty Request").unordered());
             return Ok(Progress::Done(()));
         }
+        if which.is_batch() {
+            return self.get_batch(name, &which, to, operation);
+        }
 
         let (seq, message) = done!(self.choose(name, &which, operation)?);
-        let facts = [
+        let answer = self.direct_answer(name, &which, to, seq, message, None)?;
+        self.output.answers.push(answer);
+        Ok(Progress::Done(()))
+    }
+
+    /// Returns a stored message as the answer to a direct get from the stream `name`.
+    pub(super) fn direct_answer(
+        &self,
+        name: &str,
+        which: &Which,
+        to: Address,
+        seq: u64,
+        message: Stored,
+        place: Option<Place>,
+    ) -> Result<Answer, ApiError> {
+        let seq = seq.to_string();
+        let time = text_of(message.ns);
+        let mut facts = vec![
             ("Nats-Stream", name),
             ("Nats-Subject", &message.subject),
-            ("Nats-Sequence", &seq.to_string()),
-            ("Nats-Time-Stamp", &text_of(message.ns)),
+            ("Nats-Sequence", &seq),
+            ("Nats-Time-Stamp", &time),
         ];
-        let headers = rewrite(&message.headers, if which.no_hdr { &[] } else { &facts }, &[]);
-        if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
-            return Err(ApiError::message_too_large().into());
+        let place = place.map(|place| [place.pending.to_string(), place.previous.to_string()]);
+        if let Some([pending, previous]) = &place {
+            facts.extend([("Nats-Num-Pending", pending.as_str()), ("Nats-Last-Sequence", previous)]);
         }
-        self.output.answers.push(Answer { headers, ..Answer::plain(to, message.payload) });
-        Ok(Progress::Done(()))
+
+        // Without headers, the messages of several subjects could not be told apart.
+        let is_bare = which.no_hdr && which.multi_last.is_empty();
+        let headers = if is_bare { Bytes::new() } else { rewrite(&message.headers, &facts, &[]) };
+        if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
+            return Err(ApiError::message_too_large());
+        }
+        Ok(Answer { headers, ..Answer::plain(to, message.payload) })
     }
 
     /// Finds a message that the sender of a request may read.
@@ -84,17 +141,14 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<(u64, Stored)>, StepError> {
         let stream = self.catalog.stream_id(name)?;
-        if which.batch != 0 || !which.multi_last.is_empty() {
+        if which.is_batch() {
             return Err(ApiError::several_messages().into());
         }
         let job = self.job();
         job.turn_to(Owner::Stream(stream));
         job.may_step_aside = true;
 
-        let start_ns = match &which.start_time {
-            Some(text) => Some(clock::parse(text).ok_or_else(ApiError::bad_request)?),
-            None => None,
-        };
+        let start_ns = time_ns(which.start_time.as_deref())?;
         let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
             (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
             (0, None, last, "") => {
@@ -125,6 +179,11 @@ impl Keeper {
         }
         Ok(Progress::Done((seq, message)))
     }
+}
+
+/// Parses an optional time in a request.
+pub(super) fn time_ns(text: Option<&str>) -> Result<Option<u64>, ApiError> {
+    text.map(|text| clock::parse(text).ok_or_else(ApiError::bad_request)).transpose()
 }
 
 /// Keeps at most `room` bytes of a message's headers and payload, from the byte `from` on. Returns the number of later bytes.

@@ -3,7 +3,9 @@
 use glocal_core::name::RawFilter;
 use serde_json::Value;
 
+use super::batch::Batch;
 use super::count::Count;
+use super::latest::Latest;
 use super::search::{STEP_COMPARISONS, Search};
 use super::{Cache, Keeper, Owner, Progress, StreamId};
 use crate::error::ApiError;
@@ -32,6 +34,8 @@ pub(super) struct Job {
     /// Cost of the steps so far.
     pub(super) cost: u64,
     pub(super) count: Option<Count>,
+    pub(super) latest: Option<Latest>,
+    pub(super) batch: Option<Batch>,
     /// Stream of a publish.
     pub(super) publishes_to: Option<StreamId>,
     /// Value of [`super::Catalog::consumer_changes`] for which `done` filters were compared.
@@ -100,6 +104,8 @@ impl Job {
             return false;
         }
         self.searched = Some(owner);
+        self.latest = None;
+        self.batch = None;
         self.forget_searches();
         true
     }

@@ -1,7 +1,7 @@
 //! Jumps of the wall clock.
 //!
 //! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
-//! again at once, and repeating schedules are set again by the work of their streams.
+//! again at once, and repeating schedules and times to live are set again by the work of their streams.
 
 use std::collections::BTreeMap;
 
@@ -92,6 +92,9 @@ impl Keeper {
         let stream = StreamId::of(key);
         let Some(entry) = self.entry(stream, key.b)?.cloned() else { return Ok(()) };
         let headers = Headers::decode(&self.message(stream, entry.seq, 1)?.headers);
+        if !self.is_schedule(stream, &entry)? {
+            return self.restart_ttl(key, entry, &headers);
+        }
         // A schedule with a fixed time is right again after the jump.
         let Some(period_ns) = period_ns(&headers) else { return Ok(()) };
         let due_ns = self.clock.ns.saturating_add(period_ns);

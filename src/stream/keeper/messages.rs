@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Spared;
+use super::expiry::Ttl;
 use super::headers::without_status;
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
@@ -88,9 +89,14 @@ impl Keeper {
     }
 
     /// Stores a copy of a message that no operation has paid for.
-    pub(super) fn append_copy(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
+    pub(super) fn append_copy(
+        &mut self,
+        stream: StreamId,
+        message: &Stored,
+        ttl: Option<Ttl>,
+    ) -> Result<(), StepError> {
         self.cache.cost += message.size();
-        self.append(stream, message, Entry::default()).map(drop)
+        self.append_expiring(stream, message, Entry::default(), ttl).map(drop)
     }
 
     /// Writes an index entry, and the row of its schedule.
@@ -148,6 +154,7 @@ impl Keeper {
             self.cache.visit(1);
             count.note_removed(stream, &entry);
         }
+        self.unchoose(stream, Some(&entry));
         self.withdraw(stream, &entry);
         Ok(true)
     }
@@ -182,6 +189,7 @@ impl Keeper {
         for count in self.aside.counts() {
             count.note_cleared(stream);
         }
+        self.unchoose(stream, None);
         self.agenda.wake(Owner::Stream(stream), self.now);
         Ok(())
     }

@@ -40,7 +40,7 @@ impl Keeper {
             self.cache.visit(2);
             if is_match && entry.seq > consumer.position.looked {
                 consumer.remove_pending(&mut self.cache);
-            } else if consumer.open().contains_key(&entry.seq) {
+            } else if consumer.open().contains_key(&entry.seq) || consumer.has_chosen(entry.seq) {
                 consumer.set(entry.seq, None, &mut self.cache);
                 self.agenda.wake(Owner::Consumer(id), self.now);
             }
@@ -62,12 +62,16 @@ impl Keeper {
         others.any(|(id, is_match)| {
             self.cache.visit(2);
             let Ok(other) = catalog.consumer(id) else { return false };
-            other.open().contains_key(&entry.seq) || (is_match && entry.seq > other.position.looked)
+            other.open().contains_key(&entry.seq) || (is_match && other.may_deliver(entry.seq))
         })
     }
 
-    /// Returns the first matching message that a consumer has not looked at. No later call repeats any part of this search.
+    /// Returns the first matching message that a consumer has chosen or not looked at. No later call repeats any part of this search.
     pub(super) fn next_match(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
+        if let Some(&seq) = self.catalog.consumer(id)?.chosen.sequences.first() {
+            let entry = self.entry(id.stream, seq)?.ok_or_else(ApiError::damaged)?;
+            return Ok(Progress::Done(Some(entry.clone())));
+        }
         let spans = self.spans(id.stream)?;
         let last = self.state(id.stream)?.last;
         let consumer = self.catalog.consumer_mut(id)?;

@@ -43,6 +43,7 @@ impl Keeper {
 
     /// Takes the result of reading the range `asked`. After an error the caller must call [`Self::reset`].
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
+        let ahead = std::mem::take(&mut self.ahead);
         let Rows { rows, rest } = match result {
             Err(ReadError::Damaged(_)) if !self.rebuilds.is_empty() => {
                 self.rebuild(None);
@@ -64,11 +65,7 @@ impl Keeper {
             return Ok(());
         }
         if self.is_open() {
-            // The cache must not take the unread rest of the range for empty.
-            let read = KeyRange::new(asked.start, rest.first().map_or(asked.end, |rest| rest.start));
-            for key in self.cache.give(read, rows) {
-                self.note_damaged(key);
-            }
+            self.cache_rows(asked, &ahead, Rows { rows, rest });
             return Ok(());
         }
         for row in &rows {
@@ -138,6 +135,7 @@ impl Keeper {
         for consumer in self.catalog.consumers.values_mut() {
             consumer.late_floor = self.catalog.tenant.delivery;
             self.catalog.routes.inherit(consumer);
+            consumer.forget_chosen();
         }
         self.output.filters_changed = true;
 

@@ -7,6 +7,7 @@ use glocal_core::name::RawName;
 use serde::Serialize;
 
 use super::dead::DEAD_SUBJECT;
+use super::expiry::{TTL, Ttl};
 use super::headers::{raw_value, without_status};
 use super::ids::Id;
 use super::room::Allowance;
@@ -19,7 +20,7 @@ use crate::rows::{Entry, Stored};
 const REQUESTS: [&str; 6] =
     ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", "Glocal-Acks"];
 /// Supported headers among these. A message with another one is refused, because an ignored condition would be a lost update.
-const SUPPORTED: [&str; 7] = [
+const SUPPORTED: [&str; 8] = [
     "Nats-Expected-Stream",
     "Nats-Expected-Last-Sequence",
     "Nats-Expected-Last-Msg-Id",
@@ -27,6 +28,7 @@ const SUPPORTED: [&str; 7] = [
     "Nats-Expected-Last-Subject-Sequence-Subject",
     "Nats-Schedule-Target",
     "Nats-Schedule-Next",
+    "Nats-Schedule-TTL",
 ];
 
 #[derive(Serialize)]
@@ -62,6 +64,7 @@ impl Keeper {
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
         let config = &self.catalog.stream(stream)?.row.config;
+        let ttl = Ttl::read(&headers, TTL, config)?;
         if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
             // A full subject changes the answer, so its row must be complete.
             done!(self.settle(stream)?);
@@ -88,12 +91,14 @@ impl Keeper {
 
         // A subject has at most one schedule, so a new one replaces the earlier messages.
         let replaces_subject = rollup == Some(Rollup::Subject) || due_ns != 0;
-        let message = Stored {
+        let mut message = Stored {
             subject: Arc::clone(&operation.subject),
             ns,
             headers: without_status(&operation.headers),
             payload: operation.payload.clone(),
         };
+        let config = &self.catalog.stream(stream)?.row.config;
+        let ttl = ttl.map(|ttl| ttl.fit(config, &mut message));
         let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..Allowance::default() };
         match self.check_room(stream, &message, allowance) {
             Err(StepError::Refused(error)) if error == ApiError::resource_limits() => {
@@ -107,7 +112,8 @@ impl Keeper {
             self.cache.block(stream, self.state(stream)?.last)?;
             self.remove(stream, seq)?;
         }
-        let seq = self.append(stream, &message, Entry { is_rollup: replaces_subject, due_ns, ..Entry::default() })?;
+        let marks = Entry { is_rollup: replaces_subject, due_ns, ..Entry::default() };
+        let seq = self.append_expiring(stream, &message, marks, ttl)?;
         // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
         if replaces_subject {
             let state = self.state_mut(stream)?;
@@ -150,7 +156,6 @@ impl Keeper {
         }
         for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
             match name {
-                "Nats-TTL" | "Nats-Schedule-TTL" => return Err(ApiError::no_ttl()),
                 "Nats-Expected-Stream" if value != config.name => return Err(ApiError::other_stream()),
                 _ if REQUESTS.iter().any(|start| name.starts_with(start)) && !SUPPORTED.contains(&name) => {
                     return Err(ApiError::unsupported_header(name));

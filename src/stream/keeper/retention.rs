@@ -55,7 +55,7 @@ impl Keeper {
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
         if is_due(age_ns) {
-            self.trim(stream_id)?;
+            self.expire_oldest(stream_id)?;
         } else if let Some(block) = oldest_ids
             && is_due(ids_ns)
         {
@@ -75,25 +75,13 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Returns the time at which the next message of a stream reaches the maximum age.
-    fn expires_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
-        let stream = self.catalog.stream(stream_id)?;
-        let max_age = stream.row.config.max_age;
-        if max_age == 0 || stream.limited_messages() == 0 {
-            return Ok(None);
-        }
-        let oldest_ns =
-            if stream.spared.messages == 0 { stream.state.first_ns } else { self.oldest_limited(stream_id)?.ns };
-        Ok(Some(self.clock.past(oldest_ns).saturating_add(max_age)))
-    }
-
     /// Makes a stream keep all its rules, except the maximum age. Each step deletes at most one message.
     pub(super) fn settle(&mut self, stream_id: StreamId) -> Result<Progress, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
         let is_over = stream.is_over(0, 0);
         // The limits of subjects come first. Their deletions may bring the stream under its own limits.
-        if state.unrecorded != 0 || stream.row.config.max_msgs_per_subject > 0 {
+        if state.unrecorded != 0 || stream.row.config.counts_subjects() {
             done!(self.record_next(stream_id)?);
         }
 
@@ -113,15 +101,16 @@ impl Keeper {
     }
 
     /// Returns the oldest message that counts for the limits of its stream.
-    fn oldest_limited(&self, stream: StreamId) -> Result<&Entry, StepError> {
+    pub(super) fn oldest_limited(&self, stream: StreamId) -> Result<&Entry, StepError> {
         let from = self.catalog.stream(stream)?.spared.end;
         Ok(self.entries(stream, from)?.first().ok_or_else(ApiError::damaged)?)
     }
 
     /// Deletes the oldest message for a limit of its stream. A schedule is spared instead.
-    fn trim(&mut self, stream: StreamId) -> Result<(), StepError> {
-        let Entry { seq, bytes, due_ns, .. } = *self.oldest_limited(stream)?;
-        if due_ns == 0 {
+    pub(super) fn trim(&mut self, stream: StreamId) -> Result<(), StepError> {
+        let oldest = self.oldest_limited(stream)?;
+        let Entry { seq, bytes, .. } = *oldest;
+        if !self.is_schedule(stream, oldest)? {
             return self.remove(stream, seq).map(drop);
         }
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
@@ -148,7 +137,7 @@ impl Keeper {
                 Some(max) => self.subject(stream, &entry.subject)?.messages > max,
                 None => false,
             };
-            if is_surplus || (retention == Retention::Interest && !self.is_needed(stream, None, entry)) {
+            if is_surplus || (retention == Retention::Interest && !self.is_needed(stream, None, entry)?) {
                 self.remove(stream, entry.seq)?;
             }
         }
@@ -157,8 +146,8 @@ impl Keeper {
     }
 
     /// Returns true if a message has a schedule, or if a consumer other than `except` has not finished it.
-    fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> bool {
-        entry.due_ns != 0 || self.is_unfinished(stream, except, entry)
+    fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
+        Ok(self.is_schedule(stream, entry)? || self.is_unfinished(stream, except, entry))
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.
@@ -168,7 +157,7 @@ impl Keeper {
             return Ok(false);
         }
         let Some(entry) = self.prepare_removal(id.stream, seq)? else { return Ok(false) };
-        Ok(retention == Retention::WorkQueue || !self.is_needed(id.stream, Some(id), &entry))
+        Ok(retention == Retention::WorkQueue || !self.is_needed(id.stream, Some(id), &entry)?)
     }
 
     /// Closes a message at a consumer, and deletes it if the stream's retention says so.

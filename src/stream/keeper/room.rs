@@ -12,15 +12,15 @@ use crate::rows::Stored;
 pub(super) struct Allowance {
     /// Size by which the tenant may exceed its quota.
     pub(super) credit_bytes: u64,
-    /// True if the message takes the place of its schedule, so that it fits into a full stream.
-    pub(super) replaces_schedule: bool,
+    /// True if the message takes the place of its schedule or of an expired one, so that it fits into a full stream.
+    pub(super) replaces_message: bool,
     /// True if the message deletes the others of its subject, so that it fits into a full subject.
     pub(super) is_rollup: bool,
 }
 
 impl Allowance {
     pub(super) const fn credit(credit_bytes: u64) -> Self {
-        Self { credit_bytes, replaces_schedule: false, is_rollup: false }
+        Self { credit_bytes, replaces_message: false, is_rollup: false }
     }
 }
 
@@ -71,7 +71,7 @@ impl Keeper {
         if is_subject_full && config.discard_new_per_subject && !allowance.is_rollup {
             return Err(ApiError::subject_full().into());
         }
-        if allowance.replaces_schedule {
+        if allowance.replaces_message {
             return Ok(());
         }
         if !is_subject_full && exceeds(stream.limited_messages() + 1, config.max_msgs) {

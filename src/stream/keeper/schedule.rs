@@ -9,17 +9,21 @@ use glocal_core::headers::Headers;
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 
 use super::answers::rewrite;
+use super::expiry::{TTL, Ttl};
 use super::publish::value;
 use super::room::Allowance;
 use super::{Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
 use crate::error::ApiError;
-use crate::key::Kind;
+use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
 /// Beginnings of the headers that the copy does not get.
 const DROPPED: [&str; 4] = ["Nats-Schedule", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
+
+/// Header with the time to live of the copies.
+const COPY_TTL: &str = "Nats-Schedule-TTL";
 
 /// Value of `Nats-Schedule`, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,12 +42,19 @@ impl Keeper {
     ) -> Result<u64, StepError> {
         let pattern = value(headers, "Nats-Schedule");
         let target = value(headers, "Nats-Schedule-Target");
-        if pattern.is_none() && target.is_none() {
+        if pattern.is_none() && target.is_none() && value(headers, COPY_TTL).is_none() {
             return Ok(0);
         }
-        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+        let config = &self.catalog.stream(stream)?.row.config;
+        if !config.allow_msg_schedules {
             return Err(ApiError::no_schedules().into());
         }
+        // The index has one time for each message.
+        if value(headers, TTL).is_some() {
+            return Err(ApiError::expiring_schedule().into());
+        }
+        let renamed = |error| if error == ApiError::invalid_ttl() { ApiError::schedule_ttl() } else { error };
+        Ttl::read(headers, COPY_TTL, config).map_err(renamed)?;
         let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
         // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
         let target = target.filter(|target| **target != *operation.subject && self.stream_for(target) == Some(stream));
@@ -67,7 +78,7 @@ impl Keeper {
             headers: operation.headers.clone(),
             payload: operation.payload.clone(),
         };
-        self.check_room(stream, &copy_of(message, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
+        self.check_room(stream, &copy_of(message, headers, target.as_str(), next_ns), Allowance::credit(u64::MAX))?;
 
         Ok(match pattern {
             // 0 would mean that there is no schedule.
@@ -98,11 +109,13 @@ impl Keeper {
             return Err(ApiError::not_permitted().into());
         }
         let Some(seq) = done!(self.last_of(stream, subject.as_str(), true)?) else { return Ok(Progress::Done(None)) };
-        let is_schedule = self.entry(stream, seq)?.is_some_and(|entry| entry.due_ns != 0);
-        if is_schedule { Ok(Progress::Done(Some(seq))) } else { Err(ApiError::scheduler().into()) }
+        match self.entry(stream, seq)? {
+            Some(entry) if self.is_schedule(stream, entry)? => Ok(Progress::Done(Some(seq))),
+            _ => Err(ApiError::scheduler().into()),
+        }
     }
 
-    /// Publishes the first scheduled message if it is due. Otherwise notes its time.
+    /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise notes its time.
     pub(super) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
         let ns = self.clock.ns;
@@ -113,22 +126,24 @@ impl Keeper {
         };
 
         let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
+        if !self.is_schedule(stream, &entry)? {
+            return self.expire(stream, &entry);
+        }
         let message = match self.message(stream, key.b, 1) {
-            Err(StepError::Refused(_)) => {
-                // A damaged schedule must not hold up the later ones. It stays as an ordinary message.
-                self.cache.put(key, None);
-                return Ok(self.index(stream, Entry { due_ns: 0, ..entry })?);
-            }
+            Err(StepError::Refused(_)) => return self.drop_schedule(key, entry),
             result => Stored { ns, ..result? },
         };
 
         let headers = Headers::decode(&message.headers);
         // Periods in which the home was down are skipped.
         let next_ns = period_ns(&headers).map(|period_ns| ns.saturating_add(period_ns - (ns - key.a) % period_ns));
-        let copy = copy_of(message, headers.value("Nats-Schedule-Target").ok_or_else(ApiError::damaged)?, next_ns);
+        let Some(target) = headers.value("Nats-Schedule-Target") else { return self.drop_schedule(key, entry) };
+        let mut copy = copy_of(message, &headers, target, next_ns);
+        let config = &self.catalog.stream(stream)?.row.config;
+        let ttl = Ttl::read(&headers, COPY_TTL, config)?.map(|ttl| ttl.fit(config, &mut copy));
         // The only copy of a message replaces it, so it needs no room.
         let allowance = match next_ns {
-            None => Allowance { replaces_schedule: true, ..Allowance::credit(u64::MAX) },
+            None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
             Some(_) => Allowance::default(),
         };
         let due_ns = match (self.check_room(stream, &copy, allowance), next_ns) {
@@ -136,10 +151,10 @@ impl Keeper {
                 // The step must not miss the block of the copy after the removal.
                 self.cache.block(stream, state.last)?;
                 self.remove(stream, entry.seq)?;
-                return self.append_copy(stream, &copy);
+                return self.append_copy(stream, &copy, ttl);
             }
             (Ok(()), Some(next_ns)) => {
-                self.append_copy(stream, &copy)?;
+                self.append_copy(stream, &copy, ttl)?;
                 next_ns
             }
             // Without room, a repeating schedule skips this period, and a single one tries again.
@@ -151,12 +166,19 @@ impl Keeper {
         self.cache.put(key, None);
         Ok(self.index(stream, Entry { due_ns, ..entry })?)
     }
+
+    /// Makes a damaged schedule an ordinary message, so that it does not hold up the later ones.
+    fn drop_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
+        self.cache.put(key, None);
+        Ok(self.index(StreamId::of(key), Entry { due_ns: 0, ..entry })?)
+    }
 }
 
 /// Returns the message that a schedule publishes.
-fn copy_of(message: Stored, target: &str, next_ns: Option<u64>) -> Stored {
+fn copy_of(message: Stored, headers: &Headers, target: &str, next_ns: Option<u64>) -> Stored {
     let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
-    let facts = [("Nats-Scheduler", &*message.subject), ("Nats-Schedule-Next", &next)];
+    let mut facts = vec![("Nats-Scheduler", &*message.subject), ("Nats-Schedule-Next", &next)];
+    facts.extend(value(headers, COPY_TTL).map(|ttl| (TTL, ttl)));
     Stored { subject: Arc::from(target), headers: rewrite(&message.headers, &facts, &DROPPED), ..message }
 }
 

@@ -5,7 +5,7 @@
 
 use glocal_core::name::RawFilter;
 
-use super::{Keeper, Progress, StepError, StreamId, done};
+use super::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::config::{limit, literal};
 use crate::error::ApiError;
 use crate::key::{Key, Kind};
@@ -17,18 +17,11 @@ const NEWEST: usize = 64;
 impl Keeper {
     /// Returns the row of a subject. It does not count messages from [`crate::rows::StateRow::unrecorded`] on.
     pub(super) fn subject(&self, stream: StreamId, subject: &str) -> Result<SubjectRow, StepError> {
-        let key = self.subject_key(stream, subject);
-        let Some(value) = self.cache.value(key, key.next())? else { return Ok(SubjectRow::default()) };
-        Ok(SubjectRow::decode(value).ok_or_else(ApiError::damaged)?)
-    }
-
-    fn subject_key(&self, stream: StreamId, subject: &str) -> Key {
-        let hash = self.catalog.hash(subject);
-        stream.key(Kind::Subject, hash.high, hash.low)
+        subject_row(&self.catalog, &self.cache, stream, subject)
     }
 
     fn put_subject(&mut self, stream: StreamId, subject: &str, row: &SubjectRow) {
-        self.cache.put(self.subject_key(stream, subject), (row.messages > 0).then(|| row.encode()));
+        self.cache.put(subject_key(&self.catalog, stream, subject), (row.messages > 0).then(|| row.encode()));
     }
 
     /// Gives a stream rows of subjects, and adds one message to them in each step.
@@ -65,13 +58,11 @@ impl Keeper {
 
     /// Deletes the oldest message of a subject, or searches one block of the index for it.
     fn remove_oldest(&mut self, stream: StreamId, subject: &str, mut row: SubjectRow) -> Result<(), StepError> {
-        let oldest = row.oldest();
-        let entries = self.entries(stream, oldest.unwrap_or(row.from))?;
-        if let Some(entry) = entries.iter().find(|entry| *entry.subject == *subject) {
-            return self.remove(stream, entry.seq).map(drop);
+        if let Some(seq) = self.oldest_of(stream, subject)?.map(|entry| entry.seq) {
+            return self.remove(stream, seq).map(drop);
         }
-        match entries.last() {
-            Some(last) if oldest.is_none() => row.from = last.seq + 1,
+        match self.entries(stream, row.from)?.last() {
+            Some(last) if row.oldest().is_none() => row.from = last.seq + 1,
             // The row names or counts a message that the index does not have.
             _ => return Err(ApiError::damaged().into()),
         }
@@ -82,8 +73,12 @@ impl Keeper {
     /// Returns the oldest message of a subject, if one block of the index is enough to find it.
     pub(super) fn oldest_of(&self, stream: StreamId, subject: &str) -> Result<Option<&Entry>, StepError> {
         let row = self.subject(stream, subject)?;
-        let entries = self.entries(stream, row.oldest().unwrap_or(row.from))?;
-        Ok(entries.iter().find(|entry| *entry.subject == *subject))
+        let is_own = |entry: &&Entry| *entry.subject == *subject;
+        match row.oldest() {
+            // This reads one block, and `entries` would read the following ones, too.
+            Some(seq) => Ok(self.entry(stream, seq)?.filter(is_own)),
+            None => Ok(self.entries(stream, row.from)?.iter().find(is_own)),
+        }
     }
 
     /// Removes a deleted message from the row of its subject.
@@ -119,4 +114,21 @@ impl Keeper {
         let filter = RawFilter::parse(filter.as_bytes()).map_err(|_| ApiError::bad_request())?;
         self.find_last(stream, &[filter])
     }
+}
+
+pub(super) fn subject_key(catalog: &Catalog, stream: StreamId, subject: &str) -> Key {
+    let hash = catalog.hash(subject);
+    stream.key(Kind::Subject, hash.high, hash.low)
+}
+
+/// Returns the row of a subject, see [`Keeper::subject`].
+pub(super) fn subject_row(
+    catalog: &Catalog,
+    cache: &Cache,
+    stream: StreamId,
+    subject: &str,
+) -> Result<SubjectRow, StepError> {
+    let key = subject_key(catalog, stream, subject);
+    let Some(value) = cache.value(key, key.next())? else { return Ok(SubjectRow::default()) };
+    Ok(SubjectRow::decode(value).ok_or_else(ApiError::damaged)?)
 }

@@ -16,8 +16,11 @@ use crate::store::{ReadError, Row, Rows};
 mod acknowledgements;
 mod api;
 mod aside;
+mod batches;
+mod buckets;
 mod costs;
 mod damage;
+mod expiry;
 mod flow;
 mod hostile;
 mod limits;
@@ -109,24 +112,37 @@ impl Home {
     }
 
     fn read(&mut self, range: KeyRange) {
+        self.read_for(range, &[]);
+    }
+
+    /// Reads a missing range, and the rows that the keeper wants for the waiting operations.
+    fn read_for(&mut self, missing: KeyRange, waiting: &[Operation]) {
         self.reads += 1;
         self.meter.reads += 1;
-        assert!(self.reads < 1_000_000, "the keeper asks for {range:?} again and again");
+        assert!(self.reads < 1_000_000, "the keeper asks for {missing:?} again and again");
+        let ranges = self.keeper.plan_read(missing, waiting.iter());
+        let result = self.rows_in(&ranges);
+        self.keeper.give(missing, result).unwrap();
+    }
+
+    fn rows_in(&mut self, ranges: &[KeyRange]) -> Result<Rows, ReadError> {
         let mut rows = Rows::default();
         let mut bytes = 0;
-        for (key, value) in self.rows.range(range.start..range.end) {
-            if bytes >= self.read_bytes {
-                rows.rest.push(KeyRange::new(*key, range.end));
-                break;
+        for (index, range) in ranges.iter().enumerate() {
+            for (key, value) in self.rows.range(range.start..range.end) {
+                if bytes >= self.read_bytes {
+                    rows.rest = [&[KeyRange::new(*key, range.end)], &ranges[index + 1..]].concat();
+                    return Ok(rows);
+                }
+                if self.damaged == Some(*key) {
+                    return Err(ReadError::Damaged(*key));
+                }
+                bytes += value.len();
+                *self.meter.rows_read.entry(key.kind).or_default() += 1;
+                rows.rows.push(Row { key: *key, value: value.clone() });
             }
-            if self.damaged == Some(*key) {
-                return self.keeper.give(range, Err(ReadError::Damaged(*key))).unwrap();
-            }
-            bytes += value.len();
-            *self.meter.rows_read.entry(key.kind).or_default() += 1;
-            rows.rows.push(Row { key: *key, value: value.clone() });
         }
-        self.keeper.give(range, Ok(rows)).unwrap();
+        Ok(rows)
     }
 
     /// Stores all changes, and returns the answers that may leave.

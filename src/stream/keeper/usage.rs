@@ -10,12 +10,16 @@ use crate::error::ApiError;
 
 /// Estimated memory of one open message, in bytes.
 const OPEN_BYTES: u64 = 128;
+/// Estimated memory of one chosen sequence of a consumer, in bytes.
+const CHOSEN_BYTES: u64 = 24;
 /// Estimated memory of one finished delivery, in bytes.
 const FINISHED_BYTES: u64 = 48;
 /// Estimated memory of one waiting pull, in bytes.
 const PULL_BYTES: u64 = 512;
 /// Estimated memory of the window of one session, in bytes.
 const WINDOW_BYTES: u64 = 64;
+/// Level of the API that clients are told: that of nats-server 2.11. They check it before they use a time to live.
+const API_LEVEL: u32 = 1;
 /// Number of streams and consumers on a page of metrics.
 const METRICS_PAGE: usize = 256;
 
@@ -85,7 +89,7 @@ impl Keeper {
     pub(crate) fn reserved_bytes(&self) -> u64 {
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
         let waiting_bytes = self.aside.held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
-        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes
+        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + self.scan_bytes()
     }
 
     pub(super) fn finished_bytes(&self) -> u64 {
@@ -95,7 +99,8 @@ impl Keeper {
     /// Returns the estimated memory that cannot be freed at will, see [`Totals::memory_bytes`].
     fn memory_bytes(&self) -> u64 {
         let catalog = &self.catalog;
-        catalog.config_bytes + self.ids.bytes() + catalog.open as u64 * OPEN_BYTES + catalog.pulls as u64 * PULL_BYTES
+        let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
+        catalog.config_bytes + self.ids.bytes() + message_bytes + catalog.pulls as u64 * PULL_BYTES
     }
 
     /// Returns true if there is memory for more pulls and leases.
@@ -137,7 +142,7 @@ impl Keeper {
                 "max_consumers": quota.consumers, "max_ack_pending": -1, "memory_max_stream_bytes": -1,
                 "storage_max_stream_bytes": -1, "max_bytes_required": false,
             },
-            "api": { "total": self.requests.total, "errors": self.requests.refused },
+            "api": { "level": API_LEVEL, "total": self.requests.total, "errors": self.requests.refused },
         })
     }
 
@@ -190,6 +195,7 @@ impl Keeper {
     }
 
     fn consumer_figures(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
+        done!(self.choose_again(id)?);
         let oldest_ns = match self.catalog.consumer(id)?.floor() {
             Some((seq, _)) => self.entry(id.stream, *seq)?.map(|entry| entry.ns),
             None => done!(self.next_match(id)?).map(|entry| entry.ns),

@@ -319,6 +319,7 @@ def create_consumer(d):
         "needless start": {"opt_start_seq": 2},
         "accepted": {"num_replicas": 1, "mem_storage": True, "sample_freq": "10%", "metadata": {"a": "b"}},
         "last per subject": {"deliver_policy": "last_per_subject", "filter_subject": "§.>"},
+        "last per subject without filter": {"deliver_policy": "last_per_subject"},
         "push": {"deliver_subject": "§x"},
     }
     for number, (step, config) in enumerate(cases.items()):
@@ -331,12 +332,54 @@ def create_consumer(d):
 
 
 @scenario
+def read_several(d):
+    d.fill("abacba", allow_direct=True)
+    d.api(None, "STREAM.MSG.DELETE.§", {"seq": 4})
+    third = d.api(None, "STREAM.MSG.GET.§", {"seq": 3})["message"]["time"]
+    for step, answers, request in (
+        ("batch", 3, {"seq": 3, "batch": 2}),
+        ("filter", 3, {"next_by_subj": "§.b", "batch": 9}),
+        ("bytes", 3, {"seq": 1, "batch": 9, "max_bytes": 20}),
+        ("time", 4, {"start_time": third, "batch": 9}),
+        ("beyond", 1, {"seq": 9, "batch": 2}),
+        ("no start", 1, {"batch": 2}),
+        ("last", 3, {"multi_last": ["§.*"]}),
+        ("last of names", 3, {"multi_last": ["§.a", "§.b", "§.z"]}),
+        ("last up to a sequence", 3, {"multi_last": ["§.*"], "up_to_seq": 4}),
+        ("last up to a time", 3, {"multi_last": ["§.*"], "up_to_time": third}),
+        ("first page", 2, {"multi_last": ["§.*"], "batch": 1}),
+        ("second page", 2, {"multi_last": ["§.*"], "batch": 1, "seq": 6}),
+        ("no last", 1, {"multi_last": ["§.z"]}),
+        ("two kinds", 1, {"multi_last": ["§.a"], "next_by_subj": "§.a"}),
+    ):
+        d.send(step, "$JS.API.DIRECT.GET.§", request, answers=answers)
+    d.send("no headers", "$JS.API.DIRECT.GET.§.§.a", {"no_hdr": True})
+
+
+@scenario
+def time_to_live(d):
+    d.stream("short marker", subject_delete_marker_ttl=MS)
+    d.stream("create", allow_msg_ttl=False, allow_rollup_hdrs=False, subject_delete_marker_ttl=3600 * S, max_msgs_per_subject=1)
+    for ttl in ("soon", "0", "999ms", "never", "1s"):
+        d.send(f"publish {ttl}", f"§.{ttl}", "x", {"Nats-TTL": ttl})
+    d.api("expired", "STREAM.INFO.§", only=STATE, until={"state.last_seq": 3, "state.messages": 2})
+    d.consumer()
+    d.pull("marker", 2)
+    d.stream("turn off", "UPDATE")
+    d.stream("history", "UPDATE", subject_delete_marker_ttl=3600 * S)
+    d.send(None, "§.raised", "x", {"Nats-TTL": "1s"})
+    d.pull("raised")
+
+
+@scenario
 def deliver_policies(d):
     d.fill("abacb")
     fourth = d.api(None, "STREAM.MSG.GET.§", {"seq": 4})["message"]["time"]
     cases = {
         "last": {"deliver_policy": "last"},
         "last-filtered": {"deliver_policy": "last", "filter_subject": "§.a"},
+        "last-per-subject": {"deliver_policy": "last_per_subject", "filter_subject": "§.>"},
+        "last-of-two": {"deliver_policy": "last_per_subject", "filter_subjects": ["§.a", "§.b"]},
         "new": {"deliver_policy": "new"},
         "sequence": {"deliver_policy": "by_start_sequence", "opt_start_seq": 3},
         "time": {"deliver_policy": "by_start_time", "opt_start_time": fourth},

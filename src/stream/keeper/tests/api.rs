@@ -118,7 +118,7 @@ fn a_get_finds_the_first_message_from_a_time() {
         (json!({ "start_time": at(1000), "next_by_subj": "s.a" }), "NATS/1.0\r\nNats-Stream", "2"),
         (json!({ "start_time": at(2001) }), "NATS/1.0 404", ""),
         (json!({ "start_time": at(0), "seq": 1 }), "NATS/1.0 408", ""),
-        (json!({ "seq": 1, "batch": 2 }), "NATS/1.0 408", ""),
+        (json!({ "last_by_subj": "s.a", "batch": 2 }), "NATS/1.0 408", ""),
     ] {
         let answer = home.send("$JS.API.DIRECT.GET.S", "", &request.to_string()).remove(0);
         assert!(answer.headers.starts_with(beginning.as_bytes()) && answer.payload == payload, "{request}: {answer:?}");

@@ -17,7 +17,7 @@ fn filled() -> Home {
 }
 
 /// Makes steps until an operation has left the queue.
-fn begin(home: &mut Home, subject: &str, payload: &str) -> Step {
+pub(super) fn begin(home: &mut Home, subject: &str, payload: &str) -> Step {
     begin_with(home, subject, "", payload)
 }
 

@@ -8,8 +8,8 @@ use super::queues::{info, queue};
 use super::*;
 
 /// Rights of an agent that may neither read nor write `q.secret`.
-struct Restricted {
-    is_own: bool,
+pub(super) struct Restricted {
+    pub(super) is_own: bool,
 }
 
 impl Rights for Restricted {
@@ -204,13 +204,14 @@ fn nonsense() -> impl Strategy<Value = (String, String, String)> {
     );
     let key = word(
         "seq keep offset batch expires max_bytes max_age max_msgs max_msgs_per_subject first_seq duplicate_window opt_start_seq
-         ack_wait max_deliver max_ack_pending max_ack_pending_per_subject inactive_threshold delay",
+         ack_wait max_deliver max_ack_pending max_ack_pending_per_subject inactive_threshold delay up_to_seq subject_delete_marker_ttl",
     );
     let number = word("0 1 2 -1 200000000 4503599627370496 9223372036854775807 18446744073709551615");
     let other = word(
         r#""retention":"interest" "discard":"new" "sealed":true "ack_policy":"all" "ack_policy":"explicit" "filter_subject":"s.a"
            "deliver_policy":"by_start_sequence" "deliver_policy":"last" "pause_until":"9999-01-01T00:00:00Z" "filter":"s.a"
-           "deleted_details":true "subjects_filter":">" "last_by_subj":"s.a" "next_by_subj":"s.*" "no_wait":true"#,
+           "deleted_details":true "subjects_filter":">" "last_by_subj":"s.a" "next_by_subj":"s.*" "no_wait":true
+           "deliver_policy":"last_per_subject","filter_subject":"s.*" "multi_last":["s.*"] "multi_last":["s.a","s.b"]"#,
     );
     let pair = prop_oneof![
         (key, number).prop_map(|(key, number)| format!("\"{key}\":{number}")),
@@ -218,11 +219,12 @@ fn nonsense() -> impl Strategy<Value = (String, String, String)> {
     ];
     let body = prop::collection::vec(pair, 1..4).prop_map(|pairs| {
         let pairs = pairs.join(",");
-        format!(r#"{{"name":"S","subjects":["s.*"],"allow_msg_schedules":true,{pairs},"config":{{{pairs}}}}}"#)
+        format!(r#"{{"name":"S","subjects":["s.*"],"allow_msg_schedules":true,"allow_msg_ttl":true,{pairs},"config":{{{pairs}}}}}"#)
     });
     let header = prop_oneof![
         "Nats-(Rollup|Msg-Id|Expected-Last-Subject-Sequence|Expected-Last-Msg-Id): (sub|all|0|1)",
         "Nats-Schedule: (@every [12]s|@every 5000000h|@at (0001|9999)-01-01T00:00:00Z)\r\nNats-Schedule-Target: s\\.[ab]",
+        "Nats-TTL: (1|never|18446744073709551615|5000000h)",
         ".*",
     ];
     prop_oneof![
@@ -237,7 +239,7 @@ proptest! {
     fn no_request_causes_a_panic_or_inconsistent_rows(operations in prop::collection::vec(nonsense(), 1..40)) {
 let mut home = Home { is_cold: true, ..Home::new() };
 let mut reply = "$JS.ACK.S.c.0.1.0.0.0".to_owned();
-        home.create("S", json!({ "subjects": ["s.*"], "allow_msg_schedules": true, "first_seq": 62 }));
+        home.create("S", json!({ "subjects": ["s.*"], "allow_msg_schedules": true, "allow_msg_ttl": true, "first_seq": 62 }));
         for (subject, headers, payload) in operations {
             let answers = home.send(if subject.is_empty() { &reply } else { &subject }, &headers, &payload);
             reply = answers.into_iter().map(|answer| answer.reply).rfind(|reply| !reply.is_empty()).unwrap_or(reply);

@@ -32,9 +32,9 @@ fn settings_without_effect_are_named_and_can_be_sent_back() {
 #[test]
 fn settings_that_results_depend_on_are_refused() {
     let mut home = Home::new();
-    let markers = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "subject_delete_marker_ttl": 1_000_000_000 }));
-    assert_eq!(markers["error"]["description"], "the setting 'subject_delete_marker_ttl' is not supported");
-    home.create("S", json!({ "subject_delete_marker_ttl": 0 }));
+    let counter = home.ask("STREAM.CREATE.S", &json!({ "name": "S", "allow_msg_counter": true }));
+    assert_eq!(counter["error"]["description"], "the setting 'allow_msg_counter' is not supported");
+    home.create("S", json!({ "allow_msg_counter": false }));
     let pinned = consumer(&mut home, json!({ "priority_policy": "pinned_client", "priority_groups": ["a"] }));
     assert_eq!(pinned["error"]["description"], "the setting 'priority_policy' is not supported");
     consumer(&mut home, json!({}));

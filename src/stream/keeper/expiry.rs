@@ -1,0 +1,253 @@
+//! Messages that end by time: by `max_age` of their stream, or by their own `Nats-TTL`.
+//!
+//! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value [`EXPIRES`]. If the
+//! last message of a subject expires, a *marker* can take its place, so that watchers of a bucket learn of it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::headers::Headers;
+use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, HEADERS_BYTES_MAX, TTL_NS_MIN};
+
+use super::answers::rewrite;
+use super::headers::raw_value;
+use super::messages::READ_AHEAD;
+use super::publish::value;
+use super::room::Allowance;
+use super::{Keeper, StepError, StreamId};
+use crate::clock::duration_ns;
+use crate::config::StreamConfig;
+use crate::error::ApiError;
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, Stored};
+
+/// Header with the time to live of a message.
+pub(super) const TTL: &str = "Nats-TTL";
+/// Header that makes a message a marker.
+const MARKER_REASON: &str = "Nats-Marker-Reason";
+/// Value of the row among the schedules that deletes its message.
+const EXPIRES: &[u8] = &[1];
+/// End of a message that not even `max_age` deletes.
+const NEVER_NS: u64 = u64::MAX;
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Time to live of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ttl {
+    Seconds(u64),
+    Never,
+}
+
+impl Ttl {
+    /// Parses `never`, a number of seconds, or a duration such as `1m30s`. Parts of a second are cut off.
+    fn parse(text: &str) -> Option<Self> {
+        if text.eq_ignore_ascii_case("never") {
+            return Some(Self::Never);
+        }
+        let ns = match text.parse::<u64>() {
+            Ok(seconds) => seconds.saturating_mul(SECOND_NS),
+            Err(_) => duration_ns(text)?,
+        };
+        (ns >= TTL_NS_MIN).then_some(Self::Seconds(ns / SECOND_NS))
+    }
+
+    /// Returns the time to live in a header, if a message has one.
+    ///
+    /// # Errors
+    /// The value is malformed, or the stream allows none.
+    pub(super) fn read(headers: &Headers, name: &str, config: &StreamConfig) -> Result<Option<Self>, ApiError> {
+        let Some(text) = value(headers, name) else { return Ok(None) };
+        let ttl = Self::parse(text).ok_or_else(ApiError::invalid_ttl)?;
+        if config.allow_msg_ttl { Ok(Some(ttl)) } else { Err(ApiError::no_ttl()) }
+    }
+
+    /// Returns the time to live that a stream applies, and writes it into the message if it is another one.
+    ///
+    /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive it, and
+    /// its end would get no marker of its own.
+    pub(super) fn fit(self, config: &StreamConfig, message: &mut Stored) -> Self {
+        const LINE_BYTES: usize = 32;
+        let marker_seconds = marker_seconds(config);
+        if !matches!(self, Self::Seconds(seconds) if seconds < marker_seconds && config.max_msgs_per_subject != 1) {
+            return self;
+        }
+        // Without room for a longer line, `rewrite` would drop the publisher's headers.
+        if message.headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
+            message.headers = rewrite(&message.headers, &[(TTL, &marker_seconds.to_string())], &[]);
+        }
+        Self::Seconds(marker_seconds)
+    }
+
+    /// Returns the end of a message that is stored at the time `ns`.
+    fn end_ns(self, ns: u64) -> u64 {
+        match self {
+            Self::Seconds(seconds) => ns.saturating_add(seconds.saturating_mul(SECOND_NS)).min(NEVER_NS - 1),
+            Self::Never => NEVER_NS,
+        }
+    }
+}
+
+impl Keeper {
+    /// Stores a message like [`Self::append`], and plans its end if it has a time to live.
+    pub(super) fn append_expiring(
+        &mut self,
+        stream: StreamId,
+        message: &Stored,
+        marks: Entry,
+        ttl: Option<Ttl>,
+    ) -> Result<u64, StepError> {
+        let Some(ttl) = ttl else { return self.append(stream, message, marks) };
+        let due_ns = ttl.end_ns(message.ns);
+        let seq = self.append(stream, message, Entry { due_ns, ..marks })?;
+        self.mark_expiring(stream.key(Kind::Schedule, due_ns, seq));
+        Ok(seq)
+    }
+
+    fn mark_expiring(&mut self, key: Key) {
+        self.cache.put(key, Some(EXPIRES.to_vec()));
+    }
+
+    /// Returns true if a message waits for its schedule, and false if it has none or has a time to live.
+    pub(super) fn is_schedule(&self, stream: StreamId, entry: &Entry) -> Result<bool, StepError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        // Neither setting can be turned off, so only a stream with both needs the row.
+        if entry.due_ns == 0 || !config.allow_msg_schedules {
+            return Ok(false);
+        }
+        if !config.allow_msg_ttl {
+            return Ok(true);
+        }
+        let key = stream.key(Kind::Schedule, entry.due_ns, entry.seq);
+        match self.cache.value(key, key.next()) {
+            Ok(value) => Ok(value.is_none_or(|value| value != EXPIRES)),
+            // Nothing is deleted because of a damaged row.
+            Err(StepError::Refused(_)) => Ok(true),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Returns the time at which the next message of a stream reaches the maximum age.
+    pub(super) fn expires_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
+        let stream = self.catalog.stream(stream_id)?;
+        let max_age = stream.row.config.max_age;
+        if max_age == 0 || stream.limited_messages() == 0 {
+            return Ok(None);
+        }
+        let oldest_ns = if stream.spared.aging_from() <= stream.state.first {
+            Some(stream.state.first_ns)
+        } else {
+            self.oldest_aging(stream_id)?.map(|entry| entry.ns)
+        };
+        Ok(oldest_ns.map(|ns| self.clock.past(ns).saturating_add(max_age)))
+    }
+
+    /// Returns the oldest message that `max_age` has not passed over.
+    fn oldest_aging(&self, stream: StreamId) -> Result<Option<&Entry>, StepError> {
+        let from = self.catalog.stream(stream)?.spared.aging_from();
+        Ok(self.entries(stream, from)?.first())
+    }
+
+    /// Deletes the message that has reached the maximum age. Passes over a schedule, and a message that lives for ever.
+    pub(super) fn expire_oldest(&mut self, stream: StreamId) -> Result<(), StepError> {
+        let entry = self.oldest_aging(stream)?.ok_or_else(ApiError::damaged)?.clone();
+        let is_schedule = self.is_schedule(stream, &entry)?;
+        if !is_schedule && entry.due_ns != NEVER_NS {
+            return self.expire(stream, &entry);
+        }
+        if is_schedule && self.oldest_limited(stream)?.seq == entry.seq {
+            return self.trim(stream);
+        }
+        self.catalog.stream_mut(stream)?.spared.ageless_end = entry.seq + 1;
+        Ok(())
+    }
+
+    /// Deletes a message whose time is over, and stores its marker. The stream must be settled.
+    pub(super) fn expire(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
+        let seconds = marker_seconds(&self.catalog.stream(stream)?.row.config);
+        if seconds == 0 || !self.needs_marker(stream, entry)? {
+            return self.remove(stream, entry.seq).map(drop);
+        }
+
+        let facts = [(MARKER_REASON, "MaxAge"), (TTL, &duration_text(seconds)), ("Nats-Rollup", "sub")];
+        let marker = Stored {
+            subject: Arc::clone(&entry.subject),
+            ns: self.clock.ns,
+            headers: rewrite(&[], &facts, &[]),
+            payload: Bytes::new(),
+        };
+        // The marker takes the place of its message, but can be larger.
+        let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
+        let allowance = Allowance { credit_bytes, replaces_message: true, is_rollup: true };
+        let has_room = match self.check_room(stream, &marker, allowance) {
+            Ok(()) => true,
+            Err(StepError::Refused(_)) => false,
+            Err(missing) => return Err(missing),
+        };
+
+        // The step must not miss the block of the marker after the removal.
+        self.cache.block(stream, self.state(stream)?.last)?;
+        self.remove(stream, entry.seq)?;
+        if has_room {
+            self.append_copy(stream, &marker, Some(Ttl::Seconds(seconds)))?;
+        } else {
+            self.lost.refused += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns true for the only message of a subject, unless it says itself that the subject is empty.
+    fn needs_marker(&mut self, stream: StreamId, entry: &Entry) -> Result<bool, StepError> {
+        if self.subject(stream, &entry.subject)?.messages != 1 {
+            return Ok(false);
+        }
+        let headers = match self.message(stream, entry.seq, READ_AHEAD) {
+            Err(StepError::Refused(_)) => return Ok(true),
+            result => result?.headers,
+        };
+        Ok(raw_value(&headers, MARKER_REASON).is_none() && raw_value(&headers, "KV-Operation") != Some(b"PURGE"))
+    }
+
+    /// Lets a time to live begin again after the clock has jumped back, if its end has moved further away than that.
+    pub(super) fn restart_ttl(&mut self, key: Key, entry: Entry, headers: &Headers) -> Result<(), StepError> {
+        let stream = StreamId::of(key);
+        let Some(ttl) = headers.value(TTL).and_then(Ttl::parse) else { return Ok(()) };
+        let due_ns = ttl.end_ns(self.clock.ns);
+        if due_ns < entry.due_ns {
+            self.cache.put(key, None);
+            self.index(stream, Entry { due_ns, ..entry })?;
+            self.mark_expiring(Key { a: due_ns, ..key });
+        }
+        Ok(())
+    }
+}
+
+/// Returns the time to live of a stream's markers, or 0 if it has none.
+const fn marker_seconds(config: &StreamConfig) -> u64 {
+    config.subject_delete_marker_ttl.unsigned_abs() / SECOND_NS
+}
+
+/// Returns a duration as Go writes it.
+fn duration_text(seconds: u64) -> String {
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, seconds) => format!("{seconds}s"),
+        (0, minutes, seconds) => format!("{minutes}m{seconds}s"),
+        (hours, minutes, seconds) => format!("{hours}h{minutes}m{seconds}s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_has_whole_seconds_and_at_least_one() {
+        for (text, seconds) in [("1", 1), ("90", 90), ("1.9s", 1), ("1500ms", 1), ("1m30s", 90), ("2h", 7200)] {
+            assert_eq!(Ttl::parse(text), Some(Ttl::Seconds(seconds)), "{text}");
+        }
+        assert_eq!(Ttl::parse("Never"), Some(Ttl::Never));
+        for text in ["0", "-1", "-1s", "999ms", "1.5", "1d", "soon"] {
+            assert_eq!(Ttl::parse(text), None, "{text}");
+        }
+        assert_eq!([5, 60, 3601].map(duration_text), ["5s", "1m0s", "1h0m1s"]);
+    }
+}
