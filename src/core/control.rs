@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::access::bundle::Head;
 use crate::count::Drop;
 use crate::deny::Deny;
+use crate::home::push_group;
 use crate::keys::TenantKey;
 use crate::limits::SUBSCRIPTIONS_ENDED_MAX;
 use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
@@ -24,6 +25,7 @@ use crate::tenant::Tenants;
 use crate::time::Time;
 
 mod change;
+mod deliver_subjects;
 mod interest;
 mod mesh;
 mod presence;
@@ -175,8 +177,17 @@ impl Control {
 
     /// Adds a subscription to one tenant's table and interest.
     fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
-        if let Some(table) = self.mesh.tables.change(tenant) {
+        let tables = &mut self.mesh.tables;
+        if record.sub.queue() == Some(push_group()) {
+            tables.announce_deliver_subject(tenant, record.sub.raw());
+        } else if let Some(table) = tables.change(tenant) {
             table.add_local(record.sub.raw(), Arc::clone(&record.sub));
+        }
+        if record.sub.may_listen()
+            && let Some(of) = tables.tenants.by_key(tenant)
+        {
+            tables.deliver_subjects.subscribe(of, &record.sub);
+            self.interest.add_candidate(&mut self.mesh, &self.presence, tenant);
         }
         if record.reach.is_announced() {
             self.interest.add(tenant, record.interest());
@@ -223,8 +234,15 @@ impl Control {
 
     /// Removes a subscription from one tenant's table and interest.
     fn stop_reaching(&mut self, tenant: TenantKey, record: &SubRecord) {
-        if let Some(table) = self.mesh.tables.change(tenant) {
+        let tables = &mut self.mesh.tables;
+        if record.sub.queue() == Some(push_group()) {
+            tables.deliver_subjects.withdraw(tenant, record.sub.raw());
+        } else if let Some(table) = tables.change(tenant) {
             table.remove_local(record.sub.raw(), record.sub.session().id(), record.sub.sid());
+        }
+        if record.sub.may_listen() {
+            tables.deliver_subjects.unsubscribe(tenant, &record.sub);
+            self.interest.remove_candidate(tenant);
         }
         if record.reach.is_announced() {
             self.interest.remove(tenant, record.interest());

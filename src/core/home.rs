@@ -26,6 +26,12 @@ pub const CREDIT_SUBJECT: &str = "$JS.FC.CREDIT";
 /// Beginning of the names that end the pulls with the same reply subject. `<stream>.<consumer>` follows.
 pub const END_PREFIX: &str = "$JS.FC.END.";
 
+/// Name under which a session listens to a deliver subject, which is the reply subject. The payload is its queue group.
+pub const LISTEN_SUBJECT: &str = "$JS.FC.LISTEN";
+
+/// Name that ends the listener with the same reply subject and payload.
+pub const LEAVE_SUBJECT: &str = "$JS.FC.LEAVE";
+
 /// Header of a pull with the number of bytes that the home may send to its session without credit.
 pub const WINDOW_HEADER: &str = "Glocal-Window";
 
@@ -45,6 +51,13 @@ pub fn is_for_home(name: &str) -> bool {
 #[must_use]
 pub fn may_be_stored(name: RawName<'_>) -> bool {
     !name.as_str().starts_with(STREAMS_PREFIX) && !matches!(name.tokens().next(), Some(REPLY_TOKEN | INBOX_TOKEN))
+}
+
+/// Returns the queue group in which a home announces the deliver subjects of push consumers. Clients cannot join it, and it
+/// attracts no messages.
+pub fn push_group() -> &'static QueueGroup {
+    static GROUP: LazyLock<QueueGroup> = LazyLock::new(|| QueueGroup::reserved("$JS.PUSH"));
+    &GROUP
 }
 
 /// Reason why a home gets a message. Each has a queue group that clients cannot join.

@@ -2,6 +2,7 @@
 
 pub mod claims;
 pub mod inbox;
+pub mod listeners;
 pub mod pulls;
 pub mod sched;
 pub mod session;

@@ -119,6 +119,11 @@ impl Table {
         self.trie.update(filter, |leaf| leaf.remove_remote(interest));
     }
 
+    /// Returns the subscriptions on this broker to exactly this filter, if it has no wildcards.
+    pub(crate) fn exact_subscriptions(&self, filter: &RawFilter) -> impl Iterator<Item = &Arc<Subscription>> {
+        self.trie.literal(filter).into_iter().flat_map(|leaf| leaf.locals_after(None))
+    }
+
     /// Returns a subscription of `session` that matches `name` and has an unqualified filter. Also returns the number of visited
     /// nodes, at most [`OWN_SEARCH_NODES_MAX`].
     #[must_use]

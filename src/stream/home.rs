@@ -45,6 +45,8 @@ pub enum Action {
     Commit(Vec<Changes>),
     /// Subscribe to exactly these subjects, besides the requests of the API.
     Subscribe(TenantKey, Vec<RawFilter>),
+    /// Tell all brokers that these subjects are deliver subjects of push consumers (true), or are none (false).
+    Announce(TenantKey, Vec<(Arc<str>, bool)>),
     /// Send these messages, in order.
     Send(TenantKey, Vec<Answer>),
     /// Log that the streams of one tenant or of all have a problem.
@@ -552,6 +554,10 @@ fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, me
     if keeper.output.filters_changed {
         keeper.output.filters_changed = false;
         actions.push(Action::Subscribe(tenant, keeper.filters()));
+    }
+    let subjects = keeper.take_deliver_subjects();
+    if !subjects.is_empty() {
+        actions.push(Action::Announce(tenant, subjects));
     }
 }
 

@@ -45,6 +45,7 @@ mod ids;
 mod job;
 mod jumps;
 mod latest;
+mod listeners;
 mod messages;
 mod operation;
 mod owner;
@@ -53,6 +54,7 @@ mod persist;
 mod progress;
 mod publish;
 mod pull;
+mod push;
 mod retention;
 mod room;
 mod routes;
@@ -77,6 +79,7 @@ use ids::Ids;
 use job::Job;
 use jumps::Rescheduling;
 use latest::Rescan;
+use listeners::Listeners;
 pub use operation::{Answer, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
@@ -176,6 +179,7 @@ pub(crate) struct Keeper {
     /// Acknowledged deliveries by number.
     finished: BTreeMap<u64, Finished>,
     flow: Flow,
+    listeners: Listeners,
     rebuilds: VecDeque<Rebuild>,
     requests: Requests,
 }
@@ -204,6 +208,7 @@ impl Keeper {
             ahead: Vec::new(),
             finished: BTreeMap::new(),
             flow: Flow::default(),
+            listeners: Listeners::default(),
             rebuilds: VecDeque::new(),
             requests: Requests::default(),
         }
@@ -373,7 +378,7 @@ impl Keeper {
         (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
-    /// Forgets cached rows, old acknowledgements and idle windows. Returns the time for the next call.
+    /// Forgets cached rows, old acknowledgements, idle windows and silent listeners. Returns the time for the next call.
     fn free_memory(&mut self) -> Progress<Option<Time>> {
         if self.cache.has_garbage() {
             self.cache.free_garbage();
@@ -387,7 +392,7 @@ impl Keeper {
         }
 
         let finished_at = self.finished.first_key_value().map(|(_, finished)| finished.until);
-        let windows_at = self.forget_idle_windows();
+        let windows_at = earliest(self.forget_idle_windows(), self.forget_silent_listeners());
         // The delay lets one call free many entries.
         Progress::Done(earliest(finished_at, windows_at).map(|time| time.plus_millis(ROW_CACHE_MS)))
     }

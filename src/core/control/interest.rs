@@ -2,6 +2,9 @@
 //!
 //! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has sent its
 //! list. An origin with an incomplete list here receives all messages and filters them itself.
+//!
+//! A broker without a publisher follows the tenant's home alone, while a subscription may listen to a push consumer. So it learns
+//! the deliver subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,9 +57,16 @@ struct TenantInterest {
     /// True if the list includes the interest of observers of all tenants. This begins with the first request.
     joined: bool,
     following: Option<Following>,
+    /// Number of subscriptions here that may listen to a push consumer.
+    candidates: usize,
 }
 
 impl TenantInterest {
+    /// Returns true if a subscription here may listen to a push consumer on another broker.
+    fn needs_home(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
+        self.candidates > 0 && remote_home(mesh, tenant).is_some()
+    }
+
     /// Returns the tenant's next deadline.
     fn wakes_at(&self) -> Option<Time> {
         let origins = self.following.iter().flat_map(|following| following.origins.values());
@@ -65,17 +75,23 @@ impl TenantInterest {
     }
 }
 
-/// Interest of other brokers, while there is a publisher here.
+/// Interest of other brokers, while there is a publisher or a possible listener here.
 #[derive(Debug)]
 struct Following {
+    /// True if all present brokers are followed, and false if only the home is.
+    is_whole: bool,
     since: Time,
     publishers: BTreeSet<u64>,
-    /// Time at which the last publisher ended.
+    /// Time at which the last publisher ended, or since which only the home is followed.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
 }
 
 impl Following {
+    const fn of_home(now: Time) -> Self {
+        Self { is_whole: false, since: now, publishers: BTreeSet::new(), idle: now, origins: BTreeMap::new() }
+    }
+
     fn ends_at(&self) -> Option<Time> {
         self.publishers.is_empty().then(|| self.idle.plus_millis(PUBLISHER_IDLE_MS))
     }
@@ -231,12 +247,29 @@ impl Interests {
     pub(super) fn publish_from(&mut self, mesh: &mut Mesh, presences: &Presences, session: u64, tenant: TenantKey) {
         let now = mesh.now;
         let state = self.tenants.entry(tenant).or_default();
-        let make = || Following { since: now, publishers: BTreeSet::new(), idle: now, origins: BTreeMap::new() };
-        let is_new = state.following.is_none();
-        state.following.get_or_insert_with(make).publishers.insert(session);
+        let following = state.following.get_or_insert_with(|| Following::of_home(now));
+        following.publishers.insert(session);
         self.publishing.entry(session).or_default().insert(tenant);
-        if is_new {
+        if !following.is_whole {
+            following.is_whole = true;
+            following.since = now;
             self.refresh(mesh, presences, tenant);
+        }
+    }
+
+    /// Counts a subscription that may listen to a push consumer.
+    pub(super) fn add_candidate(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+        let state = self.tenants.entry(tenant).or_default();
+        state.candidates += 1;
+        if state.candidates == 1 && state.following.is_none() && remote_home(mesh, tenant).is_some() {
+            self.refresh(mesh, presences, tenant);
+        }
+    }
+
+    /// Counts the end of such a subscription.
+    pub(super) fn remove_candidate(&mut self, tenant: TenantKey) {
+        if let Some(state) = self.tenants.get_mut(&tenant) {
+            state.candidates = state.candidates.saturating_sub(1);
         }
     }
 
@@ -329,14 +362,26 @@ impl Interests {
     pub(super) fn refresh(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
+        let home = remote_home(mesh, tenant);
+        // A home without streams is not present, so its tenant's subscribers cost it nothing.
+        let present_home = home.filter(|home| unsynced.binary_search(home).is_ok());
+        if let Some(state) =
+            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && present_home.is_some())
+        {
+            state.following.get_or_insert_with(|| Following::of_home(mesh.now));
+        }
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
             // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
-            if let Some(home) = remote_home(mesh, tenant)
+            if let Some(home) = home.filter(|_| following.is_whole)
                 && let Err(at) = unsynced.binary_search(&home)
             {
                 unsynced.insert(at, home);
             }
-            let present: BTreeSet<BrokerIndex> = unsynced.iter().copied().chain(mesh.topology.observing()).collect();
+            let present: BTreeSet<BrokerIndex> = if following.is_whole {
+                unsynced.iter().copied().chain(mesh.topology.observing()).collect()
+            } else {
+                present_home.into_iter().collect()
+            };
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);
                 if !stays {
@@ -363,9 +408,10 @@ impl Interests {
         mesh.tables.set_sync(tenant, unsynced, in_sync);
     }
 
-    /// Calls [`Self::refresh`] for every followed tenant.
+    /// Calls [`Self::refresh`] for every tenant that is followed, or whose home may have to be.
     pub(super) fn refresh_followed(&mut self, mesh: &mut Mesh, presences: &Presences) {
-        let followed = self.tenants.iter().filter(|(_, state)| state.following.is_some());
+        let followed =
+            self.tenants.iter().filter(|(tenant, state)| state.following.is_some() || state.needs_home(mesh, **tenant));
         let tenants: Vec<TenantKey> = followed.map(|(tenant, _)| *tenant).collect();
         for tenant in tenants {
             self.refresh(mesh, presences, tenant);
@@ -431,12 +477,16 @@ impl Interests {
             }
             let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
             self.visits.set(tenant, state.wakes_at());
-            if let Some(following) = ended {
-                for (origin, mut followed) in following.origins {
+            let Some(Following { origins, .. }) = ended else { continue };
+            if state.needs_home(mesh, tenant) {
+                // The refresh ends all lists but that of the home.
+                state.following = Some(Following { origins, ..Following::of_home(now) });
+            } else {
+                for (origin, mut followed) in origins {
                     followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);
                 }
-                self.refresh(mesh, presences, tenant);
             }
+            self.refresh(mesh, presences, tenant);
         }
     }
 
@@ -463,7 +513,7 @@ impl Interests {
     /// Returns true if the interest of other brokers in `tenant` is followed, because there is a publisher here.
     #[must_use]
     pub fn is_following(&self, tenant: TenantKey) -> bool {
-        self.following(tenant).is_some()
+        self.following(tenant).is_some_and(|following| following.is_whole)
     }
 
     /// Returns true if no request, answer or acknowledgement is outstanding.
@@ -476,7 +526,7 @@ impl Interests {
     /// Returns true if all neighbours have sent their known presence, and all reachable brokers with subscribers have sent their
     /// lists.
     fn is_view_complete(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        let is_known = |f: &Following| f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
+        let is_known = |f: &Following| f.is_whole && f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
         mesh.is_presence_complete(tenant) && self.following(tenant).is_some_and(is_known)
     }
 }

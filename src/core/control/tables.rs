@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::deliver_subjects::DeliverSubjects;
 use crate::count::Drop;
 use crate::keys::TenantKey;
 use crate::limits::VOID_REMOVED_MAX;
@@ -37,11 +38,12 @@ pub(super) struct Tables {
     /// Void lists of interest whose entries are still in the tables, in the order of their removal. A list can have a million
     /// filters, so they are removed in pieces. Searches pass over them: a table knows the number of each origin's current list.
     void: VecDeque<(ListId, List)>,
+    pub(super) deliver_subjects: DeliverSubjects,
 }
 
 impl Tables {
     pub(super) fn new(tenants: Arc<Tenants>) -> Self {
-        Self { tenants, pending: BTreeMap::new(), void: VecDeque::new() }
+        Self { tenants, pending: BTreeMap::new(), void: VecDeque::new(), deliver_subjects: DeliverSubjects::default() }
     }
 
     /// Returns the table of a tenant, to be changed.
@@ -63,6 +65,7 @@ impl Tables {
     pub(super) fn empty(&mut self, tenant: &Tenant) {
         self.pending.insert(tenant.key(), tenant.table().emptied());
         self.void.retain(|(id, _)| id.tenant != tenant.key());
+        self.deliver_subjects.forget_tenant(tenant.key());
     }
 
     /// Publishes all changed tables.
@@ -104,8 +107,22 @@ impl Tables {
         }
     }
 
+    /// Adds an announcement of a deliver subject.
+    pub(super) fn announce_deliver_subject(&mut self, key: TenantKey, subject: &RawFilter) {
+        let Some(tenant) = self.tenants.by_key(key) else { return };
+        let published = tenant.table();
+        self.deliver_subjects.announce(tenant, self.pending.get(&key).unwrap_or(&published), subject);
+    }
+
     /// Changes a list of interest of another broker.
-    pub(super) fn change_remote(&mut self, list: ListId, changes: Vec<Change>) {
+    pub(super) fn change_remote(&mut self, list: ListId, mut changes: Vec<Change>) {
+        for Change { add, interest, .. } in changes.extract_if(.., |change| change.interest.is_deliver_subject()) {
+            if add {
+                self.announce_deliver_subject(list.tenant, &interest.filter);
+            } else {
+                self.deliver_subjects.withdraw(list.tenant, &interest.filter);
+            }
+        }
         if changes.is_empty() {
             return;
         }
@@ -138,8 +155,12 @@ impl Tables {
     /// afterwards, and the table keeps its generation.
     fn remove_void(&mut self) {
         let Some((id, mut list)) = self.void.pop_front() else { return };
-        let Some(table) = self.change_unseen(id.tenant) else { return };
         for (interest, members) in std::iter::from_fn(|| list.pop()).take(VOID_REMOVED_MAX) {
+            if interest.is_deliver_subject() {
+                self.deliver_subjects.withdraw(id.tenant, &interest.filter);
+                continue;
+            }
+            let Some(table) = self.change_unseen(id.tenant) else { return };
             let (filter, interest) = entry(id, interest, members);
             table.remove_remote(&filter, &interest);
         }

@@ -41,3 +41,19 @@ pub const PULL_REVIEW_INBOXES_MAX: usize = 32;
 pub const CREDIT_BYTES_MAX: u64 = 256 * 1024;
 /// Time without delivery or credit after which a home forgets a session's window, in milliseconds. So lost credit heals.
 pub const WINDOW_IDLE_MS: u64 = 30_000;
+/// Interval at which a session's broker tells the home again of the session's listeners, in milliseconds.
+pub const LISTEN_REPEAT_MS: u64 = 5_000;
+/// Time after which a home forgets a listener that it has not heard of, in milliseconds: three repetitions.
+pub const LISTENER_SILENT_MS_MAX: u64 = 3 * LISTEN_REPEAT_MS;
+/// Maximum number of subscriptions to one deliver subject that listen on one broker: the control task visits all in one step.
+pub const SUBJECT_LISTENERS_MAX: usize = 4096;
+/// Maximum number of listeners of a tenant: the home searches them when a client has gone.
+pub const TENANT_LISTENERS_MAX: usize = 16_384;
+/// Maximum number of listeners of a consumer without a queue group: one step copies a message for all of them.
+pub const PLAIN_LISTENERS_MAX: usize = 8;
+/// Maximum number of consumers with one deliver subject: a new listener visits all in one step.
+pub const SUBJECT_CONSUMERS_MAX: usize = 256;
+/// Size of the deliveries that a consumer with `flow_control` sends before the client's first answer, in bytes.
+pub const UNANSWERED_BYTES_MIN: u64 = 2 * 1024 * 1024;
+/// Size to which answers double this amount, in bytes. Clients buffer at least twice as much.
+pub const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;

@@ -10,6 +10,7 @@
 //! - If a whole list is sent again, the old one stays in use until the new one is complete. Both are in the table, each
 //!   entry has the number of its list, and searches ignore all lists but the current one. So one list replaces the
 //!   other at once, however long they are. The old entries are removed later, a few in each turn.
+//! - A broker without a publisher pulls the list of the tenant's home alone, if a subscriber may listen to a push consumer.
 //! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
 //!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
 //!   publisher here.
@@ -19,7 +20,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::hash::fnv1a;
-use crate::home::HomeGroup;
+use crate::home::{HomeGroup, push_group};
 use crate::limits::INTEREST_RESERVED_BYTES;
 use crate::name::{ClassSet, QueueGroup, RawFilter};
 use crate::quota::memory::{Account, Reserved};
@@ -51,6 +52,11 @@ impl Interest {
         let tail = [0xff, self.classes.bits(), u8::from(self.queue.is_some()), u8::from(self.observer)];
         let bytes = self.filter.as_str().bytes().chain(tail).chain(queue);
         mix(fnv1a(bytes))
+    }
+
+    /// Returns true if the entry announces the deliver subject of a push consumer.
+    pub(crate) fn is_deliver_subject(&self) -> bool {
+        self.queue.as_ref() == Some(push_group())
     }
 
     /// Returns the memory that the entry takes at a broker that has pulled it, in bytes.

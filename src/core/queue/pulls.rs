@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::limits::{CREDIT_BYTES_MAX, PULL_RESERVED_BYTES, SESSION_INBOXES_MAX};
+use crate::queue::listeners::SessionListeners;
 use crate::quota::memory::{Account, Reserved};
 use crate::time::Time;
 
@@ -71,9 +72,11 @@ struct Entry {
     latest: Amount,
 }
 
-/// Pulls and credit of one session.
+/// Pulls, listeners and credit of one session.
 #[derive(Debug)]
 pub struct SessionPulls {
+    /// Subscriptions to deliver subjects.
+    pub listeners: SessionListeners,
     inboxes: BTreeMap<Arc<str>, Entry>,
     memory: Reserved,
     memory_bytes: usize,
@@ -83,26 +86,28 @@ pub struct SessionPulls {
     step_bytes: u64,
     /// True if the home has given pulls up since the last call of [`Self::take_given_up`].
     has_given_up: bool,
+    turn: usize,
 }
 
 impl SessionPulls {
     /// Returns an empty list that reserves its memory in `account`.
     #[must_use]
-    pub const fn new(account: Arc<Account>) -> Self {
+    pub fn new(account: Arc<Account>) -> Self {
         Self {
+            listeners: SessionListeners::default(),
             inboxes: BTreeMap::new(),
             memory: Reserved::new(account),
             memory_bytes: 0,
             owed_bytes: 0,
             step_bytes: CREDIT_BYTES_MAX,
             has_given_up: false,
+            turn: 0,
         }
     }
 
     /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at the home.
     pub fn add(&mut self, inbox: &str, pull: Expected, window_bytes: u64) {
-        // Credit must leave before the smallest window is full.
-        self.step_bytes = self.step_bytes.min(window_bytes / 4).max(1);
+        self.note_window(window_bytes);
         if let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) {
             *latest = pull.rest;
             expected.rest = expected.rest.plus(pull.rest);
@@ -116,6 +121,17 @@ impl SessionPulls {
             self.memory_bytes = memory_bytes;
             self.inboxes.insert(inbox.into(), Entry { latest: pull.rest, expected: pull });
         }
+    }
+
+    /// Notes a window that the home is given. Credit must leave before the smallest one is full.
+    pub fn note_window(&mut self, window_bytes: u64) {
+        self.step_bytes = self.step_bytes.min(window_bytes / 4).max(1);
+    }
+
+    /// Returns a number that chooses among the session's members of a queue group. Each call returns the next one.
+    pub const fn next_turn(&mut self) -> usize {
+        self.turn = self.turn.wrapping_add(1);
+        self.turn
     }
 
     /// Notes a message of `bytes` bytes for an inbox.

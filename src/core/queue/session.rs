@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use crate::access::identity::Principal;
+use crate::access::identity::{Principal, Role};
 use crate::count::Counter;
 use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
-use crate::name::{ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
+use crate::name::{Class, ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
 use crate::queue::inbox::Inbox;
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
@@ -45,7 +45,7 @@ pub struct SessionHandle {
     /// Subscriptions that the broker has ended, and that the session has yet to remove.
     ended: Mutex<Vec<Arc<Subscription>>>,
     has_ended: AtomicBool,
-    /// Set by its first pull.
+    /// Set by its first pull or listener.
     pulls: OnceLock<Arc<Mutex<SessionPulls>>>,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
@@ -153,7 +153,7 @@ impl SessionHandle {
         self.pulls.get_or_init(|| Arc::new(Mutex::new(SessionPulls::new(Arc::clone(account)))))
     }
 
-    /// Returns the session's pulls, or `None` if it has never pulled.
+    /// Returns the session's pulls, or `None` if it has never pulled or listened.
     pub fn pulls(&self) -> Option<&Mutex<SessionPulls>> {
         self.pulls.get().map(Arc::as_ref)
     }
@@ -284,6 +284,12 @@ impl Subscription {
     /// Returns true if the subscription only observes.
     pub const fn is_observer(&self) -> bool {
         self.observer
+    }
+
+    /// Returns true if the subscription gets the messages of a push consumer that has its filter as deliver subject.
+    pub(crate) fn may_listen(&self) -> bool {
+        let is_of_client = self.session.principal.role() != Role::Internal;
+        is_of_client && !self.observer && self.classes.contains(Class::Bulk) && self.raw.is_literal()
     }
 
     /// Ends the subscription after `max` deliveries in total. Returns true if this number was already reached.

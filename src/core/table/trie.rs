@@ -154,6 +154,11 @@ impl Trie {
         self.len
     }
 
+    /// Returns the leaf of a filter without wildcards.
+    pub(super) fn literal(&self, filter: &RawFilter) -> Option<&Leaf> {
+        self.literals.get(filter.text())
+    }
+
     /// Changes the leaf of `filter`. An empty leaf is removed.
     pub(super) fn update(&mut self, filter: &RawFilter, mut change: impl FnMut(&mut Leaf)) {
         let mut before = true;

@@ -14,7 +14,7 @@ use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -119,11 +119,20 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
         return Err(Full);
     }
     count_answer(session, message);
+    let has_groups = subs.iter().any(|sub| sub.queue().is_some());
+    let turn = session.pulls().filter(|_| has_groups).map_or(0, |pulls| pulls.lock().next_turn());
     let mut is_delivered = false;
-    for sub in &subs {
+    for sub in subs.iter().filter(|sub| has_turn(sub, &subs, turn)) {
         is_delivered |= batch.deliver_to(sub, message);
     }
     Ok(is_delivered)
+}
+
+/// Returns false if another one of a session's subscriptions gets the message for the same queue group.
+fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>], turn: usize) -> bool {
+    let Some(group) = sub.queue() else { return true };
+    let members = || subs.iter().filter(|other| other.queue() == Some(group));
+    members().nth(turn % members().count().max(1)).is_some_and(|chosen| Arc::ptr_eq(chosen, sub))
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.

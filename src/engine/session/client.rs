@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::home::HomeGroup;
+use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH};
 use glocal_core::name::{Class, QueueGroup};
@@ -198,7 +198,7 @@ pub(crate) struct Client {
     announced: HashSet<TenantKey>,
     /// Tenant of the last announced publish.
     announced_last: Option<TenantKey>,
-    /// Made for the session's first pull.
+    /// Made for the session's first pull or listener.
     puller: Option<Box<Puller>>,
     /// True once the puller knows that the session has ended.
     is_closed: bool,
@@ -273,7 +273,7 @@ impl Client {
         effects.batch.work.add(policy.sink_work(text.len()));
         let filter = policy.translate(principal, None, text)?.filter(principal.tenant())?;
         let queue = queue.map(QueueGroup::parse).transpose()?;
-        if queue.as_ref().and_then(HomeGroup::of).is_some() {
+        if queue.as_ref().is_some_and(|group| HomeGroup::of(group).is_some() || group == push_group()) {
             return Err(Deny::HomeOnly);
         }
         let permit = policy.authorize(principal, Read(filter))?;

@@ -1,4 +1,4 @@
-//! Session of the home in one tenant: it subscribes to the subjects of streams, and sends answers.
+//! Session of the home in one tenant: it subscribes to the subjects of streams, announces deliver subjects, and sends answers.
 //!
 //! The home never waits for room. Answers without room wait in an outbox for their broker and class, so a slow broker delays no
 //! other.
@@ -10,12 +10,12 @@ use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
-use glocal_core::home::HomeGroup;
+use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Class, Destination, Filter, RawFilter, RawName};
+use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName};
 use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
@@ -80,6 +80,8 @@ pub struct Port {
     sender: Arc<Sender>,
     /// Subscriptions with their numbers.
     subscribed: Vec<((HomeGroup, RawFilter), u32)>,
+    /// Deliver subjects with the numbers of the subscriptions that announce them.
+    announced: BTreeMap<Arc<str>, u32>,
     last_sid: u32,
     /// Answers that wait for room, each with the time at which it is given up.
     outboxes: BTreeMap<(BrokerIndex, Class), VecDeque<(Time, Answer)>>,
@@ -106,6 +108,7 @@ impl Port {
             sender: Sender::local(shared.numbers.sender(), shared.own, id, &principal),
             session: Arc::new(SessionHandle::new(id, principal, false, inbox)),
             subscribed: Vec::new(),
+            announced: BTreeMap::new(),
             last_sid: 0,
             outboxes: BTreeMap::new(),
             bytes: 0,
@@ -127,22 +130,39 @@ impl Port {
         let ended: Vec<_> = self.subscribed.extract_if(.., |(known, _)| !wanted.remove(known)).collect();
         let mut commands = Vec::new();
         for (group, raw) in wanted {
-            let filter = Filter::qualify(self.tenant.id(), raw.as_str().as_bytes()).ok();
-            let permit =
-                filter.and_then(|filter| shared.policy().authorize(self.session.principal(), Read(filter)).ok());
-            // Policy refuses only if the tenant has left the bundle.
-            let Some(permit) = permit else { continue };
-            self.last_sid = self.last_sid.wrapping_add(1);
-            let session = Arc::clone(&self.session);
-            let sid = self.last_sid;
-            let queue = Some(group.name().clone());
-            commands.push(Command::Subscribe { session, sid, tag: Box::default(), permit, queue, local_only: false });
-            self.subscribed.push(((group, raw), sid));
+            let Some(command) = self.join(shared, raw.as_str(), group.name()) else { continue };
+            commands.push(command);
+            self.subscribed.push(((group, raw), self.last_sid));
         }
         // Old filters end last, so a name that an old and a new one match is never without subscription.
         let session = self.session.id();
         commands.extend(ended.into_iter().map(|(_, sid)| Command::Unsubscribe { session, sid, max: None }));
         commands
+    }
+
+    /// Returns the command after which brokers know that a subject is a deliver subject, or that it is none. Returns `None` if
+    /// nothing changes.
+    pub fn announce(&mut self, shared: &Shared, subject: Arc<str>, is_used: bool) -> Option<Command> {
+        if !is_used {
+            let sid = self.announced.remove(&subject)?;
+            return Some(Command::Unsubscribe { session: self.session.id(), sid, max: None });
+        }
+        if self.announced.contains_key(&subject) {
+            return None;
+        }
+        let command = self.join(shared, &subject, push_group())?;
+        self.announced.insert(subject, self.last_sid);
+        Some(command)
+    }
+
+    /// Returns the command for a subscription with the next number. Returns `None` if the tenant has left the bundle.
+    fn join(&mut self, shared: &Shared, filter: &str, group: &QueueGroup) -> Option<Command> {
+        let filter = Filter::qualify(self.tenant.id(), filter.as_bytes()).ok()?;
+        let permit = shared.policy().authorize(self.session.principal(), Read(filter)).ok()?;
+        self.last_sid = self.last_sid.wrapping_add(1);
+        let session = Arc::clone(&self.session);
+        let queue = Some(group.clone());
+        Some(Command::Subscribe { session, sid: self.last_sid, tag: Box::default(), permit, queue, local_only: false })
     }
 
     /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must then call

@@ -387,7 +387,7 @@ impl Machine for NatsSession {
     }
 
     fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
-        self.client.as_mut()?.tend(now, effects)
+        self.client.as_mut()?.tend(&self.identity, now, effects)
     }
 
     fn forget(&mut self, work: &mut Work) -> bool {

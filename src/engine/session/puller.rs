@@ -5,6 +5,7 @@
 //! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
 //! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408. A pull for one
 //!   message is repeated instead, see [`Single`].
+//! - **A subscriber of a deliver subject listens.** The home is told when it comes and goes, see [`listeners`].
 //!
 //! Credit and ends of pulls travel to the home in order with the pulls. A home of an older release ignores them.
 
@@ -33,6 +34,8 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::home_queues::token;
 
+mod listeners;
+
 /// Connection to a home. If any part changes, the home has lost the pulls or cannot answer them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Reach {
@@ -51,7 +54,7 @@ struct Note<'a> {
     payload: &'a [u8],
 }
 
-/// Session that has pulled.
+/// Session that has pulled or listened.
 #[derive(Debug)]
 pub(crate) struct Puller {
     shared: Arc<Shared>,
@@ -67,6 +70,8 @@ pub(crate) struct Puller {
     reviewed: Option<Arc<str>>,
     /// Start of the next review.
     reviews_at: Option<Time>,
+    /// Time at which the home is told again of all listeners.
+    repeats_at: Option<Time>,
     /// Credit that has found no room in the mesh yet.
     credit_bytes: u64,
     /// A reply subject of the session. Credit needs one, because the home learns a sender's session from it.
@@ -91,6 +96,7 @@ impl Puller {
             era: 0,
             reviewed: None,
             reviews_at: None,
+            repeats_at: None,
             credit_bytes: 0,
             inbox: String::new(),
         }
@@ -152,7 +158,8 @@ impl Puller {
         }
         let continues_at = self.reviewed.as_ref().map(|_| now);
         let credits_at = (self.credit_bytes > 0).then(|| now.plus_millis(RELIABLE_TICK_MS));
-        [continues_at, credits_at, self.reviews_at].into_iter().flatten().min()
+        let listens_at = self.tend_listeners(now, batch);
+        [continues_at, credits_at, listens_at, self.reviews_at].into_iter().flatten().min()
     }
 
     fn follow_home(&mut self, now: Time) {
@@ -160,6 +167,7 @@ impl Puller {
         if reach != self.reach {
             self.reach = reach;
             self.era += 1;
+            self.repeats_at = Some(now);
             self.review_at(now);
         }
     }

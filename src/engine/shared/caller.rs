@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::name::{Class, Destination, RawFilter, RawName};
-use glocal_core::policy::{DenyLine, Write};
+use glocal_core::policy::{DenyLine, Rule, Write};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -45,6 +45,16 @@ impl Caller {
     pub fn check_write(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         let destination = Destination::of(self.tenant.id(), Class::Bulk, name);
         shared.policy().authorize(self.sender.principal()?, Write(destination)).map(drop)
+    }
+
+    /// Checks that the sender may name a subject as the reply subject of a request.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    pub fn check_reply(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
+        self.check_own()?;
+        let reply = name.as_str().as_bytes();
+        shared.policy().check_reply(self.sender.principal()?, &self.tenant, &Rule::Own, Class::Bulk, reply)
     }
 
     /// Counts a refusal. Returns its log line, unless the tenant has caused too many.

@@ -70,6 +70,7 @@ impl Task {
                 self.jobs.spawn(async move { Done::Stored(store.commit(&changes).await) });
             }
             Action::Subscribe(tenant, filters) => self.subscribe(tenant, Subjects::Known(filters)),
+            Action::Announce(tenant, subjects) => self.announce_deliver_subjects(tenant, subjects),
             Action::Send(tenant, answers) => self.send(tenant, answers),
             Action::Report(tenant, reason) => match tenant.and_then(|tenant| self.id(tenant)) {
                 Some(tenant) => tracing::error!(%tenant, "streams of '{tenant}': {reason}"),

@@ -65,7 +65,7 @@ impl Task {
                 let operation = Operation { subject, headers, payload, reply, rights };
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
-                    && operation.is_pull()
+                    && (operation.is_pull() || operation.is_listen())
                 {
                     self.watch(tenant, origin);
                 }
@@ -170,5 +170,9 @@ impl Rights for Checks {
 
     fn may_write(&self, name: RawName<'_>) -> bool {
         self.passes(Access::Write, name.as_str(), self.caller.check_write(&self.context.shared, name))
+    }
+
+    fn may_deliver_to(&self, name: RawName<'_>) -> bool {
+        self.passes(Access::Write, name.as_str(), self.caller.check_reply(&self.context.shared, name))
     }
 }

@@ -1,5 +1,6 @@
 //! Tenants of the home, as the bundle names them, and their subscriptions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::access::bundle::StreamTerms;
@@ -25,6 +26,8 @@ pub(super) struct Served {
     is_subscribing: bool,
     /// Subjects for the next change of the subscriptions. Only the latest ones count.
     wanted: Option<Subjects>,
+    /// Deliver subjects for the next change, each with true if a consumer has it.
+    deliver_subjects: BTreeMap<Arc<str>, bool>,
     /// Answers that wait until other brokers know the subscriptions.
     pub(super) held: Vec<Answer>,
 }
@@ -130,6 +133,7 @@ impl Task {
                 knows_subjects: false,
                 is_subscribing: false,
                 wanted: None,
+                deliver_subjects: BTreeMap::new(),
                 held: Vec::new(),
             })
         });
@@ -167,6 +171,13 @@ impl Task {
         self.announce(tenant);
     }
 
+    /// Tells all brokers of deliver subjects that have come or gone.
+    pub(super) fn announce_deliver_subjects(&mut self, tenant: TenantKey, subjects: Vec<(Arc<str>, bool)>) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
+        served.deliver_subjects.extend(subjects);
+        self.announce(tenant);
+    }
+
     pub(super) fn on_subscribed(&mut self, tenant: TenantKey) {
         self.opening.remove(&tenant);
         if let Some(served) = self.served.get_mut(&tenant) {
@@ -183,17 +194,20 @@ impl Task {
             return;
         }
         let held = std::mem::take(&mut served.held);
-        if let Some(subjects) = served.wanted.take() {
-            served.is_subscribing = true;
-            let filters = match &subjects {
-                Subjects::Known(filters) => Some(filters.as_slice()),
-                Subjects::Unreadable => None,
-            };
-            let commands = served.port.subscribe(&self.context.shared, filters);
-            self.command(tenant, commands, Done::Subscribed(tenant, held));
-        } else {
-            self.await_interest(tenant, held);
+        if served.wanted.is_none() && served.deliver_subjects.is_empty() {
+            return self.await_interest(tenant, held);
         }
+        let shared = &self.context.shared;
+        let mut commands = match served.wanted.take() {
+            Some(Subjects::Known(filters)) => served.port.subscribe(shared, Some(&filters)),
+            Some(Subjects::Unreadable) => served.port.subscribe(shared, None),
+            None => Vec::new(),
+        };
+        for (subject, is_used) in std::mem::take(&mut served.deliver_subjects) {
+            commands.extend(served.port.announce(shared, subject, is_used));
+        }
+        served.is_subscribing = true;
+        self.command(tenant, commands, Done::Subscribed(tenant, held));
     }
 
     /// Sends answers when other brokers know the current subscriptions of a tenant.

@@ -225,7 +225,7 @@ impl World {
                     self.received.push(Received { tenant, token: to.token, commits: self.commits, answer });
                 }
             }
-            Action::Subscribe(..) | Action::Report(..) => {}
+            Action::Subscribe(..) | Action::Announce(..) | Action::Report(..) => {}
         }
     }
 

@@ -12,6 +12,8 @@ use super::{Retention, StreamConfig, UNLIMITED, invalid_json, is_default, is_nam
 use crate::clock;
 use crate::error::ApiError;
 
+mod push;
+
 /// First message of a new consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -102,10 +104,18 @@ pub struct ConsumerConfig {
     /// Maximum number of such messages of one subject.
     #[serde(skip_serializing_if = "is_default")]
     pub max_ack_pending_per_subject: i64,
+    /// Subject whose subscribers get the messages, or empty for a pull consumer.
     #[serde(skip_serializing_if = "is_default")]
-    deliver_subject: String,
+    pub deliver_subject: String,
+    /// Queue group of these subscribers, or empty.
     #[serde(skip_serializing_if = "is_default")]
-    deliver_group: String,
+    pub deliver_group: String,
+    /// Time without a delivery after which they get a heartbeat, or 0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub idle_heartbeat: i64,
+    /// True if they must confirm from time to time that they keep up.
+    #[serde(skip_serializing_if = "is_default")]
+    pub flow_control: bool,
     /// True if messages are delivered without their payload.
     #[serde(skip_serializing_if = "is_default")]
     pub headers_only: bool,
@@ -118,7 +128,7 @@ pub struct ConsumerConfig {
     /// Maximum size that one pull may ask for, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub max_bytes: i64,
-    /// Time without a pull after which the consumer is deleted, or 0.
+    /// Time without a pull or listener after which the consumer is deleted, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub inactive_threshold: u64,
     num_replicas: u32,
@@ -157,11 +167,6 @@ impl ConsumerConfig {
     /// # Errors
     /// The first setting that cannot be used.
     pub(crate) fn complete(mut self, stream: &StreamConfig) -> Result<Self, ApiError> {
-        if !self.deliver_subject.is_empty() {
-            return Err(ApiError::consumer_config(
-                "push consumers ('deliver_subject') are not supported: use a pull consumer",
-            ));
-        }
         if !self.durable_name.is_empty() {
             if !self.name.is_empty() && self.name != self.durable_name {
                 return Err(ApiError::names_differ());
@@ -172,9 +177,12 @@ impl ConsumerConfig {
             return Err(ApiError::consumer_config("a consumer's name is one word without '.', '*', '>' and slashes"));
         }
 
+        self.check_push(stream)?;
+
         // The limits of the stream are defaults, too, and come before the general ones.
         let limits = stream.consumer_limits();
-        if self.max_ack_pending == 0 {
+        let refuses_max_ack_pending = self.is_push() && self.ack_policy == AckPolicy::None;
+        if self.max_ack_pending == 0 && !refuses_max_ack_pending {
             self.max_ack_pending = limits.max_ack_pending.unwrap_or(0);
         }
         if self.inactive_threshold == 0 {
@@ -202,8 +210,9 @@ impl ConsumerConfig {
             self.max_deliver = UNLIMITED;
         }
         if self.max_waiting <= 0 {
-            self.max_waiting = PULLS_WAITING_DEFAULT;
+            self.max_waiting = if self.is_push() { 0 } else { PULLS_WAITING_DEFAULT };
         }
+        self.idle_heartbeat = self.idle_heartbeat.max(0);
         self.max_waiting = self.max_waiting.min(PULLS_WAITING_MAX);
         if acknowledges {
             const PENDING: i64 = 1000;
@@ -297,9 +306,9 @@ impl ConsumerConfig {
             ("replay_policy", self.replay_policy == ReplayPolicy::Original),
             ("rate_limit_bps", self.rate_limit_bps != 0),
             ("sample_freq", !self.sample_freq.is_empty()),
-            ("deliver_group", !self.deliver_group.is_empty()),
+            ("deliver_group", !self.deliver_group.is_empty() && !self.is_push()),
             ("num_replicas", self.num_replicas > 1),
-            ("mem_storage", self.mem_storage),
+            ("mem_storage", self.mem_storage && !self.is_plain_reader()),
         ];
         settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }
@@ -417,7 +426,18 @@ mod tests {
             (r#""filter_subjects":["a.b","a.*"]"#, LOG, 10138),
             (r#""durable_name":"D""#, LOG, 10132),
             (r#""backoff":[1,2,3],"max_deliver":2"#, LOG, 10116),
-            (r#""deliver_subject":"x""#, LOG, 10012),
+            (r#""deliver_subject":"x.*""#, LOG, 10079),
+            (r#""deliver_subject":"x..y""#, LOG, 10112),
+            (r#""deliver_subject":"T.other.bulk.x""#, LOG, 10112),
+            (r#""deliver_subject":"$JS.API.INFO""#, LOG, 10112),
+            (r#""deliver_subject":"a.b""#, LOG, 10081),
+            (r#""deliver_subject":"x","max_waiting":1"#, LOG, 10080),
+            (r#""deliver_subject":"x","max_ack_pending":1"#, LOG, 10082),
+            (r#""deliver_subject":"x","idle_heartbeat":99999999"#, LOG, 10083),
+            (r#""deliver_subject":"x","flow_control":true"#, LOG, 10108),
+            (r#""deliver_subject":"x","deliver_group":"a b""#, LOG, 10012),
+            (r#""idle_heartbeat":1000000000"#, LOG, 10088),
+            (r#""flow_control":true"#, LOG, 10089),
             (r#""deliver_policy":"by_start_sequence""#, LOG, 10094),
             (r#""opt_start_seq":2"#, LOG, 10094),
             (r#""metadata":{"glocal.dead_letter":"a b"}"#, LOG, 10012),

@@ -45,14 +45,25 @@ impl Keeper {
             self.cache.cost += content.to_string().len() as u64;
             return Ok(Progress::Done(()));
         };
+        let is_push_creation = matches!(*tokens, ["CONSUMER", "CREATE" | "DURABLE", ..])
+            && content.pointer("/config/deliver_subject").is_some();
+        // A watcher of nats-py takes a bucket for empty if it reads "nothing pending" before the first message.
+        let is_delivery = match *tokens {
+            ["CONSUMER", "INFO", stream, name] => {
+                self.catalog.consumer_id(stream, name).is_ok_and(|id| self.is_listening(id, &to))
+            }
+            _ => false,
+        };
         let answer = Answer::typed(to, request, content);
         self.cache.cost += answer.payload.len() as u64;
         if answer.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
         // A client may publish as soon as it has the answer, on any broker.
-        let awaits_interest = matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _]);
-        self.output.answers.push(Answer { awaits_interest, ..answer });
+        let changes_subjects = matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _]);
+        // The client's broker must know a new deliver subject before the client subscribes and asks if it is bound.
+        let awaits_interest = changes_subjects || is_push_creation;
+        self.output.answers.push(Answer { awaits_interest, is_delivery, ..answer });
         Ok(Progress::Done(()))
     }
 

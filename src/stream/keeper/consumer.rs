@@ -39,6 +39,8 @@ pub(super) struct Consumer {
     /// Time of the last acknowledgement that came after the end of its lease.
     pub(super) late_at: Option<Time>,
     pub(super) counted: Counted,
+    /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
+    pub(super) is_transient: bool,
 }
 
 /// Numbers of a consumer's open messages and pulls that are included in the tenant's totals.
@@ -84,6 +86,7 @@ impl Consumer {
             late_floor: 0,
             late_at: None,
             counted: Counted::default(),
+            is_transient: false,
         }
     }
 
@@ -158,16 +161,25 @@ impl Consumer {
         self.id.key(kind, block)
     }
 
+    /// Adds one of the consumer's rows to the next commit, if it has rows.
+    pub(super) fn touch(&self, kind: Kind, block: u64, cache: &mut Cache) {
+        if !self.is_transient {
+            cache.touch(self.key(kind, block));
+        }
+    }
+
     /// Returns the position for a change that the next commit stores.
     pub(super) fn position_mut(&mut self, cache: &mut Cache) -> &mut PositionRow {
-        cache.touch(self.key(Kind::Position, 0));
+        self.touch(Kind::Position, 0, cache);
         self.store_pending(cache);
         &mut self.position
     }
 
     /// Makes the next commit store [`Self::backlog`].
     pub(super) fn store_pending(&self, cache: &mut Cache) {
-        cache.touch(self.id.stream.key(Kind::Pending, (self.id.number / PENDING_BLOCK).into(), 0));
+        if !self.is_transient {
+            cache.touch(self.id.stream.key(Kind::Pending, (self.id.number / PENDING_BLOCK).into(), 0));
+        }
     }
 
     /// Returns the matching messages that the consumer has not looked at.
@@ -198,7 +210,7 @@ impl Consumer {
 
     /// Changes an open message, or closes it with `None`. If that frees its lane, the first held message becomes due.
     pub(super) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
-        cache.touch(self.key(Kind::Open, seq / OPEN_BLOCK));
+        self.touch(Kind::Open, seq / OPEN_BLOCK, cache);
         self.chosen.sequences.remove(&seq);
         let Some(Open { lane, .. }) = self.replace(seq, open) else { return };
         if let Some(&(_, next)) = self.phases.held.range((lane, 0)..=(lane, u64::MAX)).next()

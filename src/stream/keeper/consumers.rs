@@ -122,7 +122,9 @@ impl Keeper {
         rest: &[&str],
     ) -> Result<ConsumerConfig, ApiError> {
         // No subject has a space, so the name does not reveal the hash of one.
-        let invented = format!("{:016x}", self.catalog.hash(format!(" {}", self.catalog.tenant.number)).high);
+        // The number alone could repeat after a restart, because a consumer without rows takes it without a commit.
+        let seed = format!(" {} {}", self.catalog.tenant.number, self.clock.ns);
+        let invented = format!("{:016x}", self.catalog.hash(seed).high);
         let stream = self.catalog.stream(stream)?;
         let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
         let config = config.complete(&stream.row.config)?;
@@ -154,6 +156,9 @@ impl Keeper {
         if let Some(subject) = config.dead_letter().and_then(literal)
             && !operation.rights.may_write(subject)
         {
+            return Err(ApiError::not_permitted());
+        }
+        if literal(&config.deliver_subject).is_some_and(|subject| !operation.rights.may_deliver_to(subject)) {
             return Err(ApiError::not_permitted());
         }
         Ok(())
@@ -208,6 +213,7 @@ impl Keeper {
         }
         done!(self.check_siblings(stream, None, &filters)?);
         self.check_config(&config, 0)?;
+        self.check_deliver_subject(&config)?;
 
         // Each step repeats the checks above, so other operations may run between the steps of the searches.
         let job = self.job();
@@ -228,12 +234,14 @@ impl Keeper {
 
         let id = ConsumerId { stream, number: self.catalog.next_number()? };
         let mut consumer = Consumer::new(id, ConsumerRow { config, created_ns: self.clock.ns }, filters, self.now);
+        consumer.is_transient = consumer.row.config.is_transient(&self.catalog.stream(stream)?.row.config);
         consumer.restart(looked, pending, &mut self.cache);
         if let Some(latest) = self.job().latest.take() {
             consumer.begin_with(latest);
         }
         consumer.late_floor = self.catalog.tenant.delivery;
         self.put_consumer(consumer);
+        self.open_push(id);
         Ok(Progress::Done(id))
     }
 
@@ -248,6 +256,7 @@ impl Keeper {
             return Err(ApiError::new(500, 10012, reason).into());
         }
         self.check_config(&config, config_bytes(&old.row.config))?;
+        self.check_redirection(id, &config)?;
 
         let mut position = old.position;
         let mut pending = old.backlog();
@@ -266,6 +275,7 @@ impl Keeper {
             self.check_interest(id)?;
         }
 
+        let is_redirected = self.redirect(id, &config)?;
         // The catalog counts the memory of a configuration when its consumer is removed and inserted.
         let mut consumer = self.catalog.remove_consumer(id)?;
         consumer.row.config = config;
@@ -280,6 +290,9 @@ impl Keeper {
             consumer.set(entry.seq, Some(consumer.undelivered(lane)), &mut self.cache);
         }
         self.put_consumer(consumer);
+        if is_redirected {
+            self.open_push(id);
+        }
         Ok(Progress::Done(()))
     }
 
@@ -320,7 +333,7 @@ impl Keeper {
     }
 
     fn put_consumer(&mut self, consumer: Consumer) {
-        self.cache.touch(consumer.key(Kind::Consumer, 0));
+        consumer.touch(Kind::Consumer, 0, &mut self.cache);
         self.agenda.wake(Owner::Consumer(consumer.id), self.now);
         self.catalog.insert_consumer(consumer);
     }
@@ -337,6 +350,7 @@ impl Keeper {
     /// Deletes a consumer, and ends its pulls.
     pub(super) fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.check_interest(id)?;
+        self.close_push(id);
         let mut consumer = self.catalog.remove_consumer(id)?;
         for pull in &consumer.pulls.queue {
             self.output.answers.push(pull.end("409 Consumer Deleted"));
@@ -344,7 +358,7 @@ impl Keeper {
 
         // The commit deletes each touched row for which the catalog has no consumer.
         consumer.restart(0, Pending::default(), &mut self.cache);
-        self.cache.touch(consumer.key(Kind::Consumer, 0));
+        consumer.touch(Kind::Consumer, 0, &mut self.cache);
         self.agenda.set(Owner::Consumer(id), None);
         self.agenda.blocked.remove(&id);
         Ok(())
@@ -432,13 +446,18 @@ impl Keeper {
             "ack_floor": ack_floor,
             "num_ack_pending": consumer.unacknowledged(),
             "num_redelivered": consumer.phases.redelivered,
-            "num_waiting": consumer.pulls.queue.len(),
+            "num_waiting": if config.is_push() { 0 } else { consumer.pulls.queue.len() },
             "num_pending": consumer.pending(),
             "ts": text_of(self.clock.ns),
         });
         let remaining = NonZero::new(config.pause_ns().saturating_sub(self.clock.ns));
         let dead = NonZero::new(consumer.phases.dead.len());
-        let more = json!({ "num_dead": dead, "paused": remaining.map(|_| true), "pause_remaining": remaining });
+        let more = json!({
+            "num_dead": dead,
+            "paused": remaining.map(|_| true),
+            "pause_remaining": remaining,
+            "push_bound": (config.is_push() && !consumer.pulls.queue.is_empty()).then_some(true),
+        });
         Ok(name_ignored(merged(always, more), config.ignored()))
     }
 }
@@ -458,6 +477,6 @@ fn fixed_setting(consumer: &Consumer, new: &ConsumerConfig) -> Option<&'static s
         // The lanes and phases of open messages follow from the old value.
         Some("max_ack_pending_per_subject can only be updated while no message is open")
     } else {
-        None
+        old.fixed_push_setting(new)
     }
 }

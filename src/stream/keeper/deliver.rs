@@ -46,6 +46,8 @@ impl Keeper {
         let pause_ns = consumer.row.config.pause_ns();
         let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
 
+        self.beat(id)?;
+
         // Leases end first, so that their messages are delivered before new ones.
         done!(self.end_wait(id)?);
         done!(self.choose_again(id)?);
@@ -70,8 +72,9 @@ impl Keeper {
         let consumer = self.catalog.consumer_mut(id)?;
         let config = &consumer.row.config;
         let has_pulls = !consumer.pulls.queue.is_empty();
-        let is_unused =
-            config.is_ephemeral() && !has_pulls && resumes_at.is_none() && consumer.phases.waiting.is_empty();
+        // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
+        let has_workers = has_pulls || (!config.is_push() && !consumer.phases.waiting.is_empty());
+        let is_unused = config.is_ephemeral() && !has_workers && resumes_at.is_none();
         let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
         if ends_at.is_some_and(|time| time <= now) {
             self.delete_consumer(id)?;
@@ -90,7 +93,8 @@ impl Keeper {
             Some(&(end, _)) => Some(end),
             None => None,
         };
-        let times = [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at];
+        let times =
+            [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at, consumer.pulls.pace.heartbeat_at];
         self.catalog.recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }
@@ -137,7 +141,11 @@ impl Keeper {
     /// Gives the next message to the first pull that may get one.
     fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
         let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(Standstill::Idle)) };
-        let pulls = &mut self.catalog.consumer_mut(id)?.pulls.queue;
+        let consumer = self.catalog.consumer_mut(id)?;
+        if consumer.is_stalled(&self.flow) {
+            return Ok(Progress::Done(Standstill::Blocked));
+        }
+        let pulls = &mut consumer.pulls.queue;
         let first = pulls.iter().position(|pull| self.flow.admits(pull));
         self.cache.visit(first.unwrap_or(pulls.len()));
         let Some(first) = first else { return Ok(Progress::Done(Standstill::Blocked)) };
@@ -248,6 +256,7 @@ impl Keeper {
         let position = consumer.position_mut(&mut self.cache);
         position.delivery = delivery;
         position.delivered = position.delivered.max(seq);
+        self.after_push(id, bytes)?;
         if is_deleted {
             self.remove(id.stream, seq)?;
         }
@@ -267,9 +276,12 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ends the first waiting pull with a status.
+    /// Ends the first waiting pull with a status, or unbinds the first listener.
     fn end_pull(&mut self, id: ConsumerId, status: &str) -> Result<(), StepError> {
-        if let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() {
+        let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
+        if self.push_config(id).is_some() {
+            self.note_unbound(id, &pull, status == FORBIDDEN);
+        } else {
             self.output.answers.push(pull.end(status));
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX};
+use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
@@ -55,7 +55,17 @@ impl Flow {
     pub(super) fn admits(&self, pull: &Pull) -> bool {
         let under_way = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
         // The last message may exceed the window. Otherwise one that is larger than the window could never be sent.
-        !self.congested.contains(&pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
+        !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
+    }
+
+    /// Returns true if a broker cannot take deliveries now.
+    pub(super) fn is_congested(&self, origin: BrokerIndex) -> bool {
+        self.congested.contains(&origin)
+    }
+
+    /// Makes the next step end the pulls and listeners of an address, without a status.
+    pub(super) fn lose(&mut self, to: Address) {
+        self.gone.insert(to);
     }
 
     /// Counts a delivery of `bytes` bytes against the window of a pull's session.
@@ -84,14 +94,19 @@ impl Flow {
 }
 
 impl Keeper {
-    /// Handles a message under `$JS.FC.`. It concerns only the session that has sent it, so it needs no permission.
+    /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need no permission.
     pub(super) fn control_flow(&mut self, operation: &Operation) {
-        let Some(from) = &operation.reply else { return };
-        if *operation.subject == *CREDIT_SUBJECT {
-            let bytes = std::str::from_utf8(&operation.payload).ok().and_then(|text| text.parse().ok());
-            self.credit(Session::of(from), bytes.unwrap_or(0));
-        } else if let Some(names) = operation.subject.strip_prefix(END_PREFIX) {
-            self.end_pulls_of(from, names);
+        let ended = operation.subject.strip_prefix(END_PREFIX);
+        match (&*operation.subject, &operation.reply, ended) {
+            (CREDIT_SUBJECT, Some(from), _) => {
+                let bytes = std::str::from_utf8(&operation.payload).ok().and_then(|text| text.parse().ok());
+                self.credit(Session::of(from), bytes.unwrap_or(0));
+            }
+            (LISTEN_SUBJECT, ..) => self.listen(operation),
+            (LEAVE_SUBJECT, ..) => self.leave(operation),
+            (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
+            // A client's answer has no reply subject, so its stream may have the name `END`. Nobody waits for a refusal.
+            _ => drop(self.take_answer(operation)),
         }
     }
 
@@ -107,7 +122,10 @@ impl Keeper {
     fn end_pulls_of(&mut self, from: &Address, names: &str) {
         let Some((stream, consumer)) = names.split_once('.') else { return };
         let Ok(id) = self.catalog.consumer_id(stream, consumer) else { return };
-        let Ok(consumer) = self.catalog.consumer_mut(id) else { return };
+        let Some(consumer) = self.catalog.consumer_mut(id).ok().filter(|consumer| !consumer.row.config.is_push())
+        else {
+            return;
+        };
         let before = consumer.pulls.queue.len();
         self.cache.visit(before);
         consumer.pulls.queue.retain(|pull| pull.to != *from);
@@ -133,7 +151,7 @@ impl Keeper {
 
     /// Makes the next step end the pulls of a requester that has not received a delivery.
     pub(super) fn lose_requester(&mut self, to: &Address) {
-        self.flow.gone.insert(to.clone());
+        self.flow.lose(to.clone());
         // No credit comes for that delivery.
         if self.flow.sessions.remove(&Session::of(to)).is_some() {
             self.wake_blocked();
@@ -170,16 +188,23 @@ impl Keeper {
         let lost = std::mem::take(&mut self.flow.lost);
         let stalled = std::mem::take(&mut self.flow.stalled);
         self.flow.sessions.retain(|session, _| !lost.contains(&session.origin));
-        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len());
+        self.listeners.forget(|to| lost.contains(&to.origin) || gone.contains(to));
+        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len() + self.listeners.len());
+        if !stalled.is_empty() {
+            // Their listeners stay, and have a new window.
+            self.wake_blocked();
+        }
 
         for consumer in self.catalog.consumers.values_mut() {
             let before = consumer.pulls.queue.len();
+            let is_push = consumer.row.config.is_push();
             consumer.pulls.queue.retain(|pull| {
-                let is_told = lost.contains(&pull.to.origin) || stalled.contains(&Session::of(&pull.to));
+                let is_lost = lost.contains(&pull.to.origin);
+                let is_told = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
                 if is_told {
                     self.output.answers.push(pull.end(TIMEOUT));
                 }
-                !is_told && !gone.contains(&pull.to)
+                !is_told && !is_lost && !gone.contains(&pull.to)
             });
             if consumer.pulls.queue.len() < before {
                 consumer.used_at = self.now;

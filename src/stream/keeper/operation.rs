@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::delivery::replies::Address;
-use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, PULL_PREFIX};
+use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
 use glocal_core::name::{RawFilter, RawName};
 
 /// Rights of the agent that sent a message.
@@ -18,6 +18,11 @@ pub trait Rights: Send + Sync {
 
     /// Returns true if the agent may write a name.
     fn may_write(&self, name: RawName<'_>) -> bool;
+
+    /// Returns true if the agent may have a consumer deliver to a name. The rules for reply subjects apply.
+    fn may_deliver_to(&self, name: RawName<'_>) -> bool {
+        self.may_write(name)
+    }
 }
 
 /// Message for the home of a tenant: a publish, a request of the JetStream API, or an acknowledgement.
@@ -61,7 +66,12 @@ impl Operation {
             || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))
     }
 
-    /// Returns true if a session's broker has sent the operation about the session's pulls.
+    /// Returns true if a session's broker has sent the operation for a subscriber of a deliver subject.
+    pub fn is_listen(&self) -> bool {
+        *self.subject == *LISTEN_SUBJECT
+    }
+
+    /// Returns true if the operation concerns the pulls or listeners of a session, or answers flow control.
     pub(crate) fn is_flow(&self) -> bool {
         self.subject.starts_with(FLOW_PREFIX)
     }

@@ -112,7 +112,8 @@ impl Keeper {
 
     /// Returns the value of a row of pending messages, or `None` if its block has no consumer.
     pub(super) fn encode_pending(&self, key: Key) -> Option<Vec<u8>> {
-        let mut consumers = self.catalog.consumers.range(block_ids(key)?).peekable();
+        let all = self.catalog.consumers.range(block_ids(key)?);
+        let mut consumers = all.filter(|(_, consumer)| !consumer.is_transient).peekable();
         consumers.peek()?;
         let pending = consumers.map(|(id, consumer)| (id.number, consumer.backlog()));
         Some(encode_pending(pending.filter(|(_, pending)| pending.messages > 0)))

@@ -146,6 +146,9 @@ impl Keeper {
                 Err(_) => self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(MOVED))),
             }
         }
+        for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
+            self.open_push(id);
+        }
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -181,7 +184,7 @@ impl Keeper {
     /// Returns the present value of a row, or `None` if it is deleted.
     fn value(&self, key: Key) -> Option<Bytes> {
         let stream = || self.catalog.streams.get(&StreamId::of(key));
-        let consumer = || self.catalog.consumers.get(&ConsumerId::of(key)?);
+        let consumer = || self.catalog.consumers.get(&ConsumerId::of(key)?).filter(|consumer| !consumer.is_transient);
         let value = match key.kind {
             Kind::Tenant => self.catalog.tenant.encode(),
             Kind::Stream => serde_json::to_vec(&stream()?.row).ok()?,
@@ -204,7 +207,7 @@ impl Keeper {
         self.cache.committed();
     }
 
-    /// Forgets everything except waiting pulls, so that the next steps begin with the stored rows.
+    /// Forgets everything except waiting pulls and listeners, so that the next steps begin with the stored rows.
     ///
     /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It ends with a
     /// status after which clients pull again. Returns these statuses.
@@ -213,6 +216,9 @@ impl Keeper {
         self.clock = old.clock;
         self.flow = old.flow;
         self.flow.forget_windows();
+        self.listeners = old.listeners;
+        self.listeners.forget_consumers();
+        self.agenda.wake(Owner::Tenant, Time::IMMEDIATELY);
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
         self.lost = old.lost;
@@ -221,7 +227,10 @@ impl Keeper {
         let mut ended = BTreeSet::new();
         for answer in lost.into_iter().chain(old.output.answers) {
             if answer.is_delivery
-                && let Target::Requester { to, .. } = answer.target
+                && let Target::Requester { to, shown } = answer.target
+                // Information for a listener travels with deliveries, but is neither a message nor a status.
+                && (shown.is_some() || !answer.headers.is_empty())
+                && !self.listeners.has_subject(&to)
             {
                 ended.insert(to);
             }
@@ -230,7 +239,10 @@ impl Keeper {
         let mut pulls = match old.opening {
             // The keeper has not opened since the last reset, so no consumer has got its pulls back.
             Some(opening) => opening.pulls,
-            None => old.catalog.consumers.into_iter().map(|(id, consumer)| (id, consumer.pulls)).collect(),
+            None => {
+                let pulled = old.catalog.consumers.into_iter().filter(|(_, consumer)| !consumer.row.config.is_push());
+                pulled.map(|(id, consumer)| (id, consumer.pulls)).collect()
+            }
         };
         for pulls in pulls.values_mut() {
             pulls.queue.retain(|pull| !ended.contains(&pull.to));

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::api::check_api_level;
 use super::headers::raw_value;
+use super::push::Pace;
 use super::search::check_filters;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
@@ -39,7 +40,7 @@ struct Request {
     id: String,
 }
 
-/// Waiting pulls of one consumer.
+/// Waiting pulls of one consumer. Those of a push consumer are its listeners.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     /// Pulls in the order in which they are served.
@@ -48,6 +49,7 @@ pub(super) struct Pulls {
     pub(super) wakes_at: Option<Time>,
     /// False if no pull in the queue has `no_wait`.
     has_no_wait: bool,
+    pub(super) pace: Pace,
 }
 
 /// Waiting request for messages.
@@ -107,6 +109,10 @@ impl Keeper {
     /// Adds a pull to those that wait at a consumer.
     pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
+        if self.push_config(id).is_some() {
+            self.output.answers.push(Answer::status(to, "409 Consumer is push based"));
+            return Ok(());
+        }
         if self.check_reader(id, operation).is_err() {
             self.output.answers.push(Answer::status(to, FORBIDDEN));
             return Ok(());
@@ -156,16 +162,21 @@ impl Keeper {
 
     /// Checks that the sender may read all messages of a consumer.
     pub(super) fn check_reader(&mut self, id: ConsumerId, operation: &Operation) -> Result<(), ApiError> {
+        self.check_rights(id, &*operation.rights)
+    }
+
+    /// Checks that an agent may read all messages of a consumer.
+    pub(super) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Rights) -> Result<(), ApiError> {
         let stream = self.catalog.stream(id.stream)?;
         let consumer = self.catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
         self.cache.visit(4 * filters.len());
-        check_filters(&*operation.rights, filters)
+        check_filters(rights, filters)
     }
 }
 
 /// Returns the window that the session's broker has given a pull. Even the smallest one admits one message.
-fn window_bytes(operation: &Operation) -> Option<u64> {
+pub(super) fn window_bytes(operation: &Operation) -> Option<u64> {
     let text = std::str::from_utf8(raw_value(&operation.headers, WINDOW_HEADER)?).ok()?;
     text.parse().ok().map(|bytes: u64| bytes.max(1))
 }
@@ -263,6 +274,21 @@ impl Pulls {
 }
 
 impl Pull {
+    /// Returns the pull of a listener.
+    pub(super) fn endless(to: Address, rights: Arc<dyn Rights>, window_bytes: Option<u64>) -> Self {
+        Self {
+            to,
+            rights,
+            messages: u64::MAX,
+            bytes: None,
+            window_bytes,
+            expires: None,
+            no_wait: false,
+            is_served: false,
+            heartbeat: None,
+        }
+    }
+
     fn wakes_at(&self) -> Option<Time> {
         earliest(self.expires, self.heartbeat.map(|heartbeat| heartbeat.next))
     }

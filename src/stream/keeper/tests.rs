@@ -26,6 +26,7 @@ mod hostile;
 mod limits;
 mod log_model;
 mod model;
+mod push;
 mod queues;
 mod schedules;
 mod search_model;

@@ -102,7 +102,7 @@ impl Site {
                         self.home.stored(&self.store.commit(&changes).await, now);
                     }
                     Action::Send(_, answers) => sent.extend(answers),
-                    Action::Subscribe(..) => {}
+                    Action::Subscribe(..) | Action::Announce(..) => {}
                     Action::Report(_, problem) => panic!("{problem}"),
                 }
             }

@@ -25,6 +25,7 @@ mod granted;
 mod home;
 mod hostile;
 mod largest;
+mod listeners;
 mod loss_report;
 mod members;
 mod prepared;

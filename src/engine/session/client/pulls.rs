@@ -1,7 +1,7 @@
 //! Pulls of a session. They are publishes that the broker also keeps count of, see [`Puller`].
 
 use glocal_core::deny::Deny;
-use glocal_core::home::{CREDIT_SUBJECT, STREAMS_PREFIX};
+use glocal_core::home::{CREDIT_SUBJECT, LISTEN_SUBJECT, STREAMS_PREFIX};
 use glocal_core::limits::WORK_PULL_BYTE;
 use glocal_core::time::Time;
 
@@ -28,8 +28,8 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
-        // A client that gave itself credit could fill its session, and block its whole tenant on this broker.
-        if outgoing.name == CREDIT_SUBJECT.as_bytes() {
+        // A client that gave itself credit or a window could fill its session, and block its whole tenant on this broker.
+        if outgoing.name == CREDIT_SUBJECT.as_bytes() || outgoing.name == LISTEN_SUBJECT.as_bytes() {
             return Err(Unpublished::Denied(outgoing.name, Deny::HomeOnly));
         }
         let has_home = self.quota.tenant.section().streams.is_some();
@@ -38,8 +38,7 @@ impl Client {
             return self.publish(identity, outgoing, true, now, effects);
         };
         effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
-        let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.session, &self.sender));
-        let puller = self.puller.get_or_insert_with(open);
+        let puller = self.open_puller(identity);
         let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
             return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
         };
@@ -53,6 +52,11 @@ impl Client {
         })
     }
 
+    fn open_puller(&mut self, identity: &Identity) -> &mut Puller {
+        let open = || Box::new(Puller::new(&identity.shared, &self.quota.tenant, &self.session, &self.sender));
+        self.puller.get_or_insert_with(open)
+    }
+
     /// Notes that subscriptions end, so that their pulls end, too.
     pub(crate) fn unsubscribes(&mut self) {
         if let Some(puller) = &mut self.puller {
@@ -61,10 +65,12 @@ impl Client {
     }
 
     /// See [`crate::session::machine::Machine::tend`].
-    pub(crate) fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
-        let puller = self.puller.as_mut()?;
-        if !self.is_closed && self.session.inbox().is_closed() {
-            self.is_closed = true;
+    pub(crate) fn tend(&mut self, identity: &Identity, now: Time, effects: &mut Effects) -> Option<Time> {
+        self.session.pulls()?;
+        let has_closed = !self.is_closed && self.session.inbox().is_closed();
+        self.is_closed |= has_closed;
+        let puller = self.open_puller(identity);
+        if has_closed {
             puller.review_at(now);
         }
         effects.batch.work.begin();

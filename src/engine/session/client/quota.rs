@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::home::ACK_PREFIX;
+use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX};
 use glocal_core::limits::RATE_TEXTS_PER_SECOND;
 use glocal_core::name::Class;
 use glocal_core::quota::rate::{Excess, LineLimit, Over, RateLimiter, SessionCommands};
@@ -66,7 +66,8 @@ impl PublishQuota {
 }
 
 fn excess(tenant: &Tenant, outgoing: &Outgoing<'_>) -> Excess {
-    let is_ack = outgoing.name.starts_with(ACK_PREFIX.as_bytes());
+    // A lost answer to flow control would stall its consumer.
+    let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| outgoing.name.starts_with(prefix.as_bytes()));
     if (!is_ack && outgoing.reply.is_empty()) || tenant.section().streams.is_none() {
         Excess::ByClass
     } else if is_ack {

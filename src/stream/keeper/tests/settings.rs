@@ -22,8 +22,8 @@ fn settings_without_effect_are_named_and_can_be_sent_back() {
     assert_eq!(home.ask("STREAM.CREATE.S", &info["config"])["config"], info["config"]);
 
     let answer =
-        consumer(&mut home, json!({ "replay_policy": "original", "flow_control": true, "priority_policy": "none" }));
-    assert_eq!(ignored(&answer), "replay_policy, flow_control");
+        consumer(&mut home, json!({ "replay_policy": "original", "novelty": true, "priority_policy": "none" }));
+    assert_eq!(ignored(&answer), "replay_policy, novelty");
     let again = home.ask("CONSUMER.CREATE.S.c", &json!({ "config": answer["config"], "action": "create" }));
     assert_eq!(ignored(&again), "replay_policy");
     assert!(ignored(&consumer(&mut home, json!({}))).is_null());

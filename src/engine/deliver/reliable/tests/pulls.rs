@@ -8,7 +8,7 @@ use crate::session::home_port::{Answer, Report};
 
 impl Line {
     /// Does a client's work for its pulls, as the node does after a wake-up.
-    fn tend(&mut self, at: usize, client: &mut Client) {
+    pub(super) fn tend(&mut self, at: usize, client: &mut Client) {
         client.feed_at(&mut self.nodes[at], b"", self.now).unwrap();
         self.carry();
     }
@@ -37,7 +37,7 @@ impl Line {
         String::from_utf8(client.read_bytes()).unwrap()
     }
 
-    fn cut_region_a(&mut self) {
+    pub(super) fn cut_region_a(&mut self) {
         let edge = self.nodes[A].key(0);
         self.nodes[A].driver.apply(Command::EdgeDown { edge });
         self.nodes[A].driver.commit(self.now);

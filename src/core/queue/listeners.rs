@@ -1,0 +1,111 @@
+//! Subscriptions of one session to the deliver subjects of push consumers.
+//!
+//! The control half adds and removes them. The session's task tells the home.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::name::{QueueGroup, RawFilter};
+use crate::queue::session::Subscription;
+
+/// Subscriptions of a session with one deliver subject and queue group. The home sees them as one listener.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Listener {
+    /// Deliver subject.
+    pub subject: RawFilter,
+    /// Queue group.
+    pub group: Option<QueueGroup>,
+}
+
+impl Listener {
+    fn of(sub: &Subscription) -> Self {
+        Self { subject: sub.raw().clone(), group: sub.queue().cloned() }
+    }
+}
+
+/// Message for the home about a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The listener exists.
+    Listen(Listener),
+    /// Its last subscription has ended.
+    Leave(Listener),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    subscriptions: usize,
+    /// True if the home may know the listener.
+    is_known: bool,
+}
+
+/// Listeners of one session. Each has a subscription, or had one when the home was last told.
+#[derive(Debug, Default)]
+pub struct SessionListeners {
+    states: BTreeMap<Listener, State>,
+    /// Listeners about which the home must be told.
+    untold: BTreeSet<Listener>,
+}
+
+impl SessionListeners {
+    /// Adds a subscription to a deliver subject.
+    pub(crate) fn add(&mut self, sub: &Subscription) {
+        let listener = Listener::of(sub);
+        self.states.entry(listener.clone()).or_default().subscriptions += 1;
+        self.untold.insert(listener);
+    }
+
+    /// Removes a subscription that was added.
+    pub(crate) fn remove(&mut self, sub: &Subscription) {
+        let listener = Listener::of(sub);
+        let Some(state) = self.states.get_mut(&listener) else { return };
+        state.subscriptions = state.subscriptions.saturating_sub(1);
+        if state.subscriptions > 0 {
+            return;
+        }
+        if state.is_known {
+            self.untold.insert(listener);
+        } else {
+            self.states.remove(&listener);
+            self.untold.remove(&listener);
+        }
+    }
+
+    /// Returns the number of listeners.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Returns true if there is no listener.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.states.is_empty()
+    }
+
+    /// Makes [`Self::take_notice`] return each listener once more.
+    pub fn repeat(&mut self) {
+        self.untold = self.states.keys().cloned().collect();
+    }
+
+    /// Returns the next message for the home.
+    pub fn take_notice(&mut self) -> Option<Notice> {
+        let listener = self.untold.pop_first()?;
+        match self.states.get_mut(&listener) {
+            Some(state) if state.subscriptions > 0 => {
+                state.is_known = true;
+                Some(Notice::Listen(listener))
+            }
+            _ => {
+                self.states.remove(&listener);
+                Some(Notice::Leave(listener))
+            }
+        }
+    }
+
+    /// Takes back a message that has found no room in the mesh.
+    pub fn put_back(&mut self, notice: Notice) {
+        let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
+        self.states.entry(listener.clone()).or_default().is_known = true;
+        self.untold.insert(listener);
+    }
+}

@@ -1,0 +1,64 @@
+//! Messages to the home about a session's listeners.
+//!
+//! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does not hear of.
+
+use glocal_core::home::{CREDIT_SUBJECT, LEAVE_SUBJECT, LISTEN_SUBJECT};
+use glocal_core::limits::{LISTEN_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, RELIABLE_TICK_MS, WORK_TABLE_NODE};
+use glocal_core::name::QueueGroup;
+use glocal_core::queue::listeners::Notice;
+use glocal_core::time::Time;
+
+use super::{Note, Puller};
+use crate::deliver::batch::Batch;
+use crate::deliver::home::pull::with_window;
+use crate::message::Full;
+
+impl Puller {
+    /// Sends some of the notices that are due. Returns the time of the next call.
+    pub(super) fn tend_listeners(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
+        if self.repeats_at.take_if(|time| *time <= now).is_some() {
+            self.repeat_listeners(now, batch);
+        }
+        for _ in 0..PULL_REVIEW_INBOXES_MAX {
+            let Some(notice) = self.pulls.lock().listeners.take_notice() else { return self.repeats_at };
+            if self.give_notice(&notice, now, batch).is_err() {
+                self.pulls.lock().listeners.put_back(notice);
+                return Some(now.plus_millis(RELIABLE_TICK_MS));
+            }
+        }
+        Some(now)
+    }
+
+    fn repeat_listeners(&self, now: Time, batch: &mut Batch) {
+        let mut pulls = self.pulls.lock();
+        if pulls.listeners.is_empty() {
+            return;
+        }
+        pulls.listeners.repeat();
+        batch.work.add_many(pulls.listeners.len(), WORK_TABLE_NODE);
+        drop(pulls);
+
+        // Without credit, the home would forget the window, and send another one to a session that does not read.
+        if self.session.inbox().with(|lanes| lanes.bulk_bytes()) > 0 {
+            let credit = Note { subject: CREDIT_SUBJECT, inbox: &self.inbox, payload: b"0", ..Note::default() };
+            // The home waits for several repetitions, so one may find no room.
+            let _ = self.tell_home(credit, now, batch);
+        }
+    }
+
+    fn give_notice(&mut self, notice: &Notice, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
+        let inbox = listener.subject.as_str();
+        let payload = listener.group.as_ref().map_or("", QueueGroup::as_str).as_bytes();
+        if matches!(notice, Notice::Leave(_)) {
+            return self.tell_home(Note { subject: LEAVE_SUBJECT, inbox, payload, ..Note::default() }, now, batch);
+        }
+
+        let window_bytes = self.window_bytes();
+        self.pulls.lock().note_window(window_bytes);
+        inbox.clone_into(&mut self.inbox);
+        self.repeats_at.get_or_insert(now.plus_millis(LISTEN_REPEAT_MS));
+        let headers = with_window(b"", window_bytes).unwrap_or_default();
+        self.tell_home(Note { subject: LISTEN_SUBJECT, inbox, headers: &headers, payload }, now, batch)
+    }
+}

@@ -1,0 +1,86 @@
+//! Settings of push consumers.
+
+use glocal_core::home::is_for_home;
+use glocal_core::limits::HEARTBEAT_MS_MIN;
+use glocal_core::name::{QueueGroup, RawFilter};
+
+use super::{AckPolicy, ConsumerConfig};
+use crate::config::{Retention, StreamConfig, literal};
+use crate::error::ApiError;
+
+impl ConsumerConfig {
+    /// Returns true if the consumer sends its messages to the subscribers of a subject, and takes no pulls.
+    pub(crate) const fn is_push(&self) -> bool {
+        !self.deliver_subject.is_empty()
+    }
+
+    /// Returns true if a new consumer needs no rows. Its client has asked for that, or notices the loss of the consumer by its
+    /// heartbeats and creates it again. With retention by interest, messages depend on the consumer.
+    pub(crate) fn is_transient(&self, stream: &StreamConfig) -> bool {
+        let may_be_lost = self.mem_storage || self.idle_heartbeat > 0;
+        may_be_lost && self.is_plain_reader() && stream.retention != Retention::Interest
+    }
+
+    /// Returns true if the consumer is not durable and has no acknowledgements.
+    pub(super) fn is_plain_reader(&self) -> bool {
+        self.durable_name.is_empty() && self.ack_policy == AckPolicy::None
+    }
+
+    /// Checks the settings that only push consumers have, and those that they cannot have.
+    pub(super) fn check_push(&self, stream: &StreamConfig) -> Result<(), ApiError> {
+        let refuse = |number, reason: &str| Err(ApiError::new(400, number, reason));
+        if !self.is_push() {
+            if self.idle_heartbeat > 0 {
+                return refuse(10088, "consumer idle heartbeat requires a push based consumer");
+            }
+            if self.flow_control {
+                return refuse(10089, "consumer flow control requires a push based consumer");
+            }
+            return Ok(());
+        }
+
+        if self.deliver_subject.split('.').any(|token| token == "*" || token == ">") {
+            return refuse(10079, "consumer deliver subject has wildcards");
+        }
+        let Some(subject) = literal(&self.deliver_subject).filter(|subject| !is_for_home(subject.as_str())) else {
+            return refuse(10112, "invalid push consumer deliver subject");
+        };
+        let stores = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|filter| filter.matches(subject));
+        if stream.subjects.iter().any(stores) {
+            return refuse(10081, "consumer deliver subject forms a cycle");
+        }
+        if self.max_waiting > 0 {
+            return refuse(10080, "consumer in push mode can not set max waiting");
+        }
+        if self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None {
+            return refuse(10082, "consumer requires ack policy for max ack pending");
+        }
+        if (1..HEARTBEAT_MS_MIN * 1_000_000).contains(&self.idle_heartbeat.max(0).unsigned_abs()) {
+            return refuse(10083, "consumer idle heartbeat needs to be >= 100ms");
+        }
+        if self.flow_control && self.idle_heartbeat <= 0 {
+            return refuse(10108, "consumer with flow control also needs heartbeats");
+        }
+        if !self.deliver_group.is_empty()
+            && let Err(error) = QueueGroup::parse(&self.deliver_group)
+        {
+            return refuse(10012, &format!("'deliver_group' {error}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why the push settings cannot change to those of `new`, if there is one.
+    pub(crate) const fn fixed_push_setting(&self, new: &Self) -> Option<&'static str> {
+        if self.idle_heartbeat != new.idle_heartbeat {
+            Some("heart beats can not be updated")
+        } else if self.flow_control != new.flow_control {
+            Some("flow control can not be updated")
+        } else if !self.is_push() && new.is_push() {
+            Some("can not update pull consumer to push based")
+        } else if self.is_push() && !new.is_push() {
+            Some("can not update push consumer to pull based")
+        } else {
+            None
+        }
+    }
+}
