@@ -1,14 +1,15 @@
 //! Format of an export. Numbers are big-endian.
 //!
 //! ```text
-//! file     "glocal-streams-1" · random id 16 · record …
-//! record   length u32 · encrypted value; its associated data is the id and the number of the record
+//! file     "glocal-streams-2" · random id 16 · record …
+//! record   length u32 · encrypted value; its associated data is the first 32 bytes and the number of the record
 //! first    generation u32 · tenant
-//! middle   count u32 · deleted ranges (start · end) · written rows (key · length u32 · value)
+//! middle   an edit, see `crate::edit`
 //! last     empty
 //! ```
 //!
-//! So a reader detects records that are changed, missing, reordered or taken from another export.
+//! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the same layout,
+//! but fewer kinds of rows.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use bytes::{Buf, Bytes};
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
 use glocal_core::name::TenantId;
-use glocal_stream::key::Key;
-use glocal_stream::store::{KeyRange, Row};
 
-use crate::embedded::Edit;
+use crate::edit::Edit;
 use crate::{Keys, StoreError, keys};
 
-const MAGIC: [u8; 16] = *b"glocal-streams-1";
+const VERSION: u64 = 2;
+const MAGIC: [u8; 16] = *b"glocal-streams-2";
+const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
 /// [`MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
@@ -31,6 +32,7 @@ const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 pub(crate) struct Archive<'a, F> {
     file: F,
     key: &'a Keys,
+    magic: [u8; 16],
     id: [u8; 16],
     records: u64,
 }
@@ -38,30 +40,21 @@ pub(crate) struct Archive<'a, F> {
 impl<F> Archive<'_, F> {
     fn next_associated_data(&mut self) -> Vec<u8> {
         self.records += 1;
-        [MAGIC.as_slice(), &self.id, &self.records.to_be_bytes()].concat()
+        [self.magic.as_slice(), &self.id, &self.records.to_be_bytes()].concat()
     }
 }
 
 impl<'a, F: Write> Archive<'a, F> {
-    pub(crate) fn create(mut file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
-        let id = keys::random()?;
-        file.write_all(&[MAGIC, id].concat()).map_err(interrupted)?;
-        let mut archive = Self { file, key, id, records: 0 };
+    pub(crate) fn create(file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
+        let mut archive = Self { file, key, magic: MAGIC, id: keys::random()?, records: 0 };
+        archive.file.write_all(&[archive.magic, archive.id].concat()).map_err(interrupted)?;
         archive.write_record(&[&generation.to_be_bytes(), tenant.as_str().as_bytes()].concat())?;
         Ok(archive)
     }
 
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
-        let mut plain = length(edit.deleted.len())?.to_vec();
-        for range in &edit.deleted {
-            plain.extend_from_slice(&range.start.encode());
-            plain.extend_from_slice(&range.end.encode());
-        }
-        for row in &edit.written {
-            plain.extend_from_slice(&row.key.encode());
-            plain.extend_from_slice(&length(row.value.len())?);
-            plain.extend_from_slice(&row.value);
-        }
+        let mut plain = Vec::with_capacity(edit.encoded_bytes());
+        edit.encode(&mut plain);
         self.write_record(&plain)
     }
 
@@ -81,13 +74,13 @@ impl<'a, F: Read> Archive<'a, F> {
     /// Opens an export of this tenant, of this generation or an earlier one.
     pub(crate) fn open(mut file: F, key: &'a Keys, tenant: &TenantId, generation: u32) -> Result<Self, StoreError> {
         let magic = read_array(&mut file)?;
-        format::check_magic(&magic, MAGIC_PREFIX, format::FIRST)
+        format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
-        if magic != MAGIC {
+        if ![MAGIC, FIRST_MAGIC].contains(&magic) {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
 
-        let mut archive = Self { id: read_array(&mut file)?, file, key, records: 0 };
+        let mut archive = Self { id: read_array(&mut file)?, file, key, magic, records: 0 };
         let mut first = archive.read_record()?;
         let exported = first.try_get_u32().map_err(|_| damaged())?;
         if first != tenant.as_str() {
@@ -106,7 +99,7 @@ impl<'a, F: Read> Archive<'a, F> {
         if plain.is_empty() {
             return Ok(None);
         }
-        decode(plain).map(Some).ok_or_else(damaged)
+        Edit::decode(plain).map(Some).ok_or_else(damaged)
     }
 
     fn read_record(&mut self) -> Result<Bytes, StoreError> {
@@ -123,21 +116,6 @@ impl<'a, F: Read> Archive<'a, F> {
         }
         self.key.open(&self.next_associated_data(), &sealed).map(Bytes::from).ok_or_else(damaged)
     }
-}
-
-fn decode(mut plain: Bytes) -> Option<Edit> {
-    let take = |plain: &mut Bytes, length| (length <= plain.len()).then(|| plain.split_to(length));
-    let key = |plain: &mut Bytes| Key::decode(&take(plain, Key::BYTES)?);
-    let mut edit = Edit::default();
-    for _ in 0..plain.try_get_u32().ok()? {
-        edit.deleted.push(KeyRange::new(key(&mut plain)?, key(&mut plain)?));
-    }
-    while !plain.is_empty() {
-        let key = key(&mut plain)?;
-        let length = plain.try_get_u32().ok()?;
-        edit.written.push(Row { key, value: take(&mut plain, length as usize)? });
-    }
-    Some(edit)
 }
 
 fn read_array<const N: usize>(file: &mut impl Read) -> Result<[u8; N], StoreError> {

@@ -4,15 +4,88 @@
 //! that finds the disk full takes a piece of the reserve and tries again. Pieces are small, because other programs can take them, too.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use glocal_core::limits::{STORE_DISK_PERCENT_MAX, STORE_RESERVE_BYTES};
 use redb::{BackendError, StorageBackend};
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Advice, FallocateFlags};
 
 const PIECE_BYTES: u64 = 64 * 1024;
+
+/// Directory of a store.
+#[derive(Debug)]
+pub(crate) struct Disk {
+    state_dir: PathBuf,
+    pub(crate) reserve: Reserve,
+    #[cfg(test)]
+    pub(crate) recorder: std::sync::Arc<crate::tests::Recorder>,
+}
+
+impl Disk {
+    pub(crate) fn new(state_dir: &Path) -> Self {
+        Self {
+            state_dir: state_dir.to_owned(),
+            reserve: Reserve(state_dir.join("streams.reserve")),
+            #[cfg(test)]
+            recorder: std::sync::Arc::default(),
+        }
+    }
+
+    pub(crate) fn database(&self) -> PathBuf {
+        self.state_dir.join("streams.redb")
+    }
+
+    pub(crate) fn log(&self) -> PathBuf {
+        self.state_dir.join("streams.log")
+    }
+
+    /// Returns the directory of the segments.
+    pub(crate) fn values(&self) -> PathBuf {
+        self.state_dir.join("streams.values")
+    }
+
+    pub(crate) fn segment(&self, number: u64) -> PathBuf {
+        self.values().join(number.to_string())
+    }
+
+    /// Prepares an open file for writing. `path` is its name, or will be.
+    #[cfg_attr(not(test), expect(unused_variables, reason = "only tests record writes"))]
+    pub(crate) fn wrap(&self, file: File, path: &Path) -> DataFile {
+        DataFile {
+            file,
+            reserve: Some(self.reserve.clone()),
+            #[cfg(test)]
+            tap: self.recorder.tap(path),
+        }
+    }
+
+    /// Creates an empty segment, with its name on stable storage.
+    pub(crate) fn create(&self, path: &Path) -> io::Result<DataFile> {
+        let file = self.wrap(self.reserve.support(|| options().create_new(true).open(path))?, path);
+        self.sync_values()?;
+        Ok(file)
+    }
+
+    /// Deletes segments durably. They need not exist.
+    pub(crate) fn remove_segments(&self, numbers: &[u64]) -> io::Result<()> {
+        for number in numbers {
+            match std::fs::remove_file(self.segment(*number)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.sync_values()
+    }
+
+    fn sync_values(&self) -> io::Result<()> {
+        #[cfg(test)]
+        return self.recorder.sync_names();
+        #[cfg(not(test))]
+        File::open(self.values())?.sync_all()
+    }
+}
 
 /// Reserve file. Its length is the space that it holds.
 #[derive(Clone, Debug)]
@@ -40,7 +113,7 @@ impl Reserve {
     }
 
     /// Repeats a write while the disk is full and the reserve has space to give.
-    fn support(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn support<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
                 Err(error) if is_no_space(&error) && self.bytes() > 0 => {
@@ -52,43 +125,116 @@ impl Reserve {
     }
 }
 
-/// File of the database, locked against other processes.
+/// Database, log or segment.
 #[derive(Debug)]
-pub(crate) struct Backend {
+pub(crate) struct DataFile {
     file: File,
-    reserve: Reserve,
+    reserve: Option<Reserve>,
+    #[cfg(test)]
+    tap: crate::tests::Tap,
 }
 
+impl DataFile {
+    pub(crate) fn without_reserve(self) -> Self {
+        Self { reserve: None, ..self }
+    }
+
+    pub(crate) fn len(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    pub(crate) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(out, offset)
+    }
+
+    /// Asks the kernel to drop the file from its cache. It keeps pages that were read in units too large for small writes.
+    pub(crate) fn evict(&self) {
+        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+    }
+
+    pub(crate) fn set_len(&self, length: u64) -> io::Result<()> {
+        #[cfg(test)]
+        self.tap.set_len(length);
+        self.supported(|| self.file.set_len(length))
+    }
+
+    pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        #[cfg(test)]
+        self.tap.write(offset, &[IoSlice::new(data)])?;
+        self.supported(|| self.file.write_all_at(data, offset))
+    }
+
+    /// Writes several parts one after the other, without copying them.
+    pub(crate) fn write_parts(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        #[cfg(test)]
+        self.tap.write(offset, parts)?;
+        self.supported(|| {
+            let mut file = &self.file;
+            file.seek(SeekFrom::Start(offset))?;
+            let mut parts = parts.to_vec();
+            let mut rest = parts.as_mut_slice();
+            while !rest.is_empty() {
+                match file.write_vectored(rest) {
+                    Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                    Ok(written) => IoSlice::advance_slices(&mut rest, written),
+                    Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        #[cfg(test)]
+        return self.tap.sync();
+        #[cfg(not(test))]
+        self.file.sync_data()
+    }
+
+    fn supported(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        match &self.reserve {
+            Some(reserve) => reserve.support(write),
+            None => write(),
+        }
+    }
+}
+
+/// File of the database. Its lock keeps other processes away from the whole store.
+#[derive(Debug)]
+pub(crate) struct Backend(DataFile);
+
 impl Backend {
-    pub(crate) fn new(file: File, reserve: Reserve) -> io::Result<Self> {
-        file.try_lock().map_err(|error| io::Error::other(format!("another process may be using the file: {error}")))?;
-        Ok(Self { file, reserve })
+    pub(crate) fn new(data: DataFile) -> io::Result<Self> {
+        let locked = data.file.try_lock();
+        locked.map_err(|error| io::Error::other(format!("another process may be using the file: {error}")))?;
+        Ok(Self(data))
     }
 }
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.0.len()?)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.file.read_exact_at(out, offset)?)
+        Ok(self.0.read(offset, out)?)
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        Ok(self.reserve.support(|| self.file.set_len(length))?)
+        Ok(self.0.set_len(length)?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.file.sync_data()?)
+        Ok(self.0.sync()?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        Ok(self.reserve.support(|| self.file.write_all_at(data, offset))?)
+        Ok(self.0.write(offset, data)?)
     }
 
     fn close(&self) -> Result<(), BackendError> {
-        Ok(self.file.unlock()?)
+        Ok(self.0.file.unlock()?)
     }
 }
 
@@ -110,6 +256,11 @@ pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
     // Blocks that only root may use do not count.
     let usable = used.saturating_add(disk.f_bavail);
     needed.saturating_mul(100) > usable.saturating_mul(STORE_DISK_PERCENT_MAX)
+}
+
+/// Returns the free bytes on the disk of a file.
+pub(crate) fn available_bytes(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Creates a file that is complete or absent after a crash. `fill` must sync the content. Never replaces a file.

@@ -25,7 +25,8 @@ use self::check::Space;
 use self::chores::Chore;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
-use crate::embedded::{Edit, Embedded};
+use crate::edit::Edit;
+use crate::embedded::Embedded;
 use crate::heads::TenantHead;
 use crate::master::Master;
 use crate::snapshot::Snapshot;
@@ -58,11 +59,13 @@ struct Tenant {
     is_owned: bool,
     /// False if the database certainly has nothing of this tenant.
     may_have_head: bool,
+    /// True if a commit was refused because of a damaged page, until `own` has told so.
+    has_met_damage: bool,
 }
 
 impl Tenants {
     fn entry(&mut self, tenant: &TenantId) -> &mut Tenant {
-        let new = Tenant { term: Term(0), generation: 1, is_owned: false, may_have_head: false };
+        let new = Tenant { term: Term(0), generation: 1, is_owned: false, may_have_head: false, has_met_damage: false };
         self.all.entry(tenant.clone()).or_insert(new)
     }
 
@@ -157,6 +160,13 @@ impl EncryptedStore {
 
     pub(crate) fn own(&self, tenant: &TenantId) -> Result<Term, StoreError> {
         let state = self.begin_term(tenant)?;
+        // Without this refusal, the home would repeat the change at once, and fail the next commit of all tenants, too.
+        if std::mem::take(&mut self.tenants.lock().entry(tenant).has_met_damage) {
+            return Err(StoreError::Corrupted(format!(
+                "too many changes of '{tenant}' belong on a damaged page of streams.redb; restore a backup with \
+                 'glocal stream import --replace'"
+            )));
+        }
         let head = admit(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
 
         // The home must learn of a wrong key now, before it accepts messages.
@@ -202,7 +212,7 @@ impl EncryptedStore {
         // The second half of the reserve is for acknowledgements and deletions alone.
         let has_messages =
             || changes.iter().flat_map(|change| &change.written).any(|row| row.key.kind == Kind::Message);
-        if self.tables.is_full() && self.tables.reserve.bytes() < STORE_RESERVE_BYTES / 2 && has_messages() {
+        if self.tables.is_full() && self.tables.disk.reserve.bytes() < STORE_RESERVE_BYTES / 2 && has_messages() {
             return Err(CommitError::Full);
         }
         let result = self.seal_and_write(&mut writer, changes);
@@ -243,8 +253,9 @@ impl EncryptedStore {
         if !deposed.is_empty() {
             return Err(CommitError::Deposed(deposed));
         }
-        self.tables.write(&Vec::from_iter(newcomers.heads), &edits)?;
-        for ((space, _), change) in edits.iter().zip(changes) {
+        let spaces: Vec<_> = edits.iter().map(|(space, _)| *space).collect();
+        self.tables.write(&Vec::from_iter(newcomers.heads), edits)?;
+        for (space, change) in spaces.iter().zip(changes) {
             if let Some(backlog) = writer.exports.get_mut(space) {
                 backlog.push(change);
             }
@@ -274,6 +285,10 @@ impl EncryptedStore {
 
     /// Encrypts the changes of a tenant. Returns them with the number of its space.
     fn seal_changes(&self, head: &TenantHead, changes: &TenantChanges) -> Result<(u64, Edit), StoreError> {
+        if let Err(error) = self.tables.admit(head.space, &changes.written) {
+            self.tenants.lock().entry(&changes.tenant).has_met_damage = true;
+            return Err(error);
+        }
         let keys = self.master.open(&changes.tenant, head)?;
         let written = seal_rows(&keys, &changes.tenant, &changes.written)?;
         Ok((head.space, Edit { deleted: changes.deleted.clone(), written }))
@@ -282,7 +297,7 @@ impl EncryptedStore {
     /// Ends the term of a tenant, and stores its new head.
     fn depose(&self, _writer: &mut Writer, tenant: &TenantId, head: TenantHead) -> Result<(), StoreError> {
         self.tenants.lock().begin_write(tenant).is_owned = false;
-        let result = self.tables.write(&[(tenant.clone(), head)], &[]);
+        let result = self.tables.write(&[(tenant.clone(), head)], Vec::new());
         self.tenants.lock().writing.clear();
         result
     }
@@ -399,9 +414,14 @@ fn associated_data(tenant: &TenantId, key: Key) -> Vec<u8> {
 }
 
 fn seal_rows(keys: &Keys, tenant: &TenantId, rows: &[Row]) -> Result<Vec<Row>, StoreError> {
-    rows.iter()
-        .map(|row| Ok(Row { key: row.key, value: keys.seal(&associated_data(tenant, row.key), &row.value)? }))
-        .collect()
+    let mut sealer = keys.sealer(rows.iter().map(|row| row.value.len()))?;
+    let mut associated = associated_data(tenant, KeyRange::ALL.start);
+    let mut sealed = Vec::with_capacity(rows.len());
+    for row in rows {
+        associated.splice(..Key::BYTES, row.key.encode());
+        sealed.push(Row { key: row.key, value: sealer.seal(&associated, &row.value)? });
+    }
+    Ok(sealed)
 }
 
 fn open_row(keys: &Keys, tenant: &TenantId, row: &Row) -> Result<Row, StoreError> {

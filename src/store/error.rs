@@ -9,6 +9,8 @@ use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, OwnError, ReadError, report};
 
+use crate::disk;
+
 /// Reason why the store did not do its work.
 ///
 /// The text of an error does not repeat its source. [`Self::report`] joins the two. Sources are shared, because the store returns
@@ -57,6 +59,14 @@ pub enum StoreError {
         /// Error of redb.
         source: Arc<redb::Error>,
     },
+    /// The log or a segment failed. Nothing was stored.
+    #[error("{}", path.display())]
+    File {
+        /// Path of the file.
+        path: PathBuf,
+        /// Error of the operating system.
+        source: Arc<io::Error>,
+    },
     /// The database failed in a commit, which may be stored or not.
     #[error(transparent)]
     UnknownOutcome(Box<Self>),
@@ -92,6 +102,18 @@ impl StoreError {
 
     pub(crate) fn key_io(path: &Path, reason: &str, source: io::Error) -> Self {
         Self::Key { path: path.to_owned(), reason: reason.to_owned(), source: Some(Arc::new(source)) }
+    }
+
+    pub(crate) fn file(path: &Path, source: io::Error) -> Self {
+        if disk::is_no_space(&source) {
+            Self::Full
+        } else {
+            Self::File { path: path.to_owned(), source: Arc::new(source) }
+        }
+    }
+
+    pub(crate) fn unknown_outcome(self) -> Self {
+        Self::UnknownOutcome(Box::new(self))
     }
 
     pub(crate) fn thread(source: impl Error + Send + Sync + 'static) -> Self {

@@ -11,19 +11,22 @@ use std::path::Path;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use glocal_core::access::pem::is_open_to_everybody;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
 use glocal_core::limits::KEY_FILE_BYTES_MAX;
 use zeroize::Zeroizing;
 
+use crate::limits::Limits;
 use crate::{StoreError, disk};
 
 const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
 /// Length of version and key id.
 const LABEL_BYTES: usize = 5;
+/// Bytes that encryption adds to a value: label, nonce and tag.
+const OVERHEAD_BYTES: usize = LABEL_BYTES + NONCE_LEN + 16;
 
 /// One or more secret keys. The last one encrypts, and each one decrypts.
 pub struct Keys {
@@ -155,22 +158,16 @@ impl Keys {
     }
 
     pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
+        self.sealer([plain.len()].into_iter())?.seal(associated_data, plain)
+    }
+
+    /// Prepares the encryption of values with these lengths.
+    pub(crate) fn sealer(&self, lengths: impl ExactSizeIterator<Item = usize>) -> Result<Sealer<'_>, StoreError> {
         let (label, cipher) = self.ciphers.last().ok_or(StoreError::Cryptography)?;
-        let nonce = random::<NONCE_LEN>()?;
-        let mut sealed = Vec::with_capacity(LABEL_BYTES + NONCE_LEN + plain.len() + AES_256_GCM_SIV.tag_len());
-        sealed.extend_from_slice(label);
-        sealed.extend_from_slice(&nonce);
-        sealed.extend_from_slice(plain);
-        if !guard::off(Guard::Encryption) {
-            let (_, text) = sealed.split_at_mut(LABEL_BYTES + NONCE_LEN);
-            let tag = cipher.seal_in_place_separate_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(associated_data),
-                text,
-            );
-            sealed.extend_from_slice(tag.map_err(|_| StoreError::Cryptography)?.as_ref());
-        }
-        Ok(sealed.into())
+        let mut nonces = vec![[0; NONCE_LEN]; lengths.len()];
+        aws_lc_rs::rand::fill(nonces.as_flattened_mut()).map_err(|_| StoreError::Cryptography)?;
+        let shared_bytes = lengths.map(|length| length + OVERHEAD_BYTES).filter(|bytes| is_small(*bytes)).sum();
+        Ok(Sealer { label, cipher, nonces, shared: BytesMut::with_capacity(shared_bytes) })
     }
 
     /// Decrypts a value. Returns `None` if it was changed, or belongs to another key or other associated data.
@@ -195,6 +192,43 @@ impl Keys {
     pub(crate) fn open_keys(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Self> {
         Self::from_secrets(self.open(associated_data, sealed)?.into())
     }
+}
+
+/// Encryption of several values. One call of the random generator and one allocation for each would cost more than the cipher.
+pub(crate) struct Sealer<'a> {
+    label: &'a [u8; LABEL_BYTES],
+    cipher: &'a LessSafeKey,
+    nonces: Vec<[u8; NONCE_LEN]>,
+    /// Memory of the small values.
+    shared: BytesMut,
+}
+
+impl Sealer<'_> {
+    pub(crate) fn seal(&mut self, associated_data: &[u8], plain: &[u8]) -> Result<Bytes, StoreError> {
+        let nonce = self.nonces.pop().ok_or(StoreError::Cryptography)?;
+        let bytes = plain.len() + OVERHEAD_BYTES;
+        let mut sealed = if is_small(bytes) {
+            let rest = self.shared.split_off(bytes.min(self.shared.capacity()));
+            std::mem::replace(&mut self.shared, rest)
+        } else {
+            BytesMut::with_capacity(bytes)
+        };
+        sealed.extend_from_slice(self.label);
+        sealed.extend_from_slice(&nonce);
+        sealed.extend_from_slice(plain);
+        if !guard::off(Guard::Encryption) {
+            let (_, text) = sealed.split_at_mut(LABEL_BYTES + NONCE_LEN);
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            let tag = self.cipher.seal_in_place_separate_tag(nonce, Aad::from(associated_data), text);
+            sealed.extend_from_slice(tag.map_err(|_| StoreError::Cryptography)?.as_ref());
+        }
+        Ok(sealed.freeze())
+    }
+}
+
+/// Returns true if an encrypted value may share its memory. One that goes to a segment must be freed without the others.
+const fn is_small(bytes: usize) -> bool {
+    bytes < Limits::DEFAULT.large_value_bytes
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], StoreError> {

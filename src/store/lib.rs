@@ -6,21 +6,31 @@
 //! | `encrypted` | tenants: terms, generations, encryption of each value, and the operator's commands |
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
-//! | `embedded`, `snapshot` | commits and reads in redb, which see only encrypted values |
+//! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
+//! | `edit`, `memtable`, `log` | changes since the last checkpoint: in memory, and on the disk |
+//! | `segment`, `ledger` | files with large values, and the count of their live bytes |
+//! | `fences`, `bookkeeping` | damage in redb: changes that a page cannot take, and redb's own tables |
 //! | `heads`, `version` | the owners of rows, and the version of the file |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
 mod bookkeeping;
 mod disk;
+mod edit;
 mod embedded;
 mod encrypted;
 mod error;
+mod fences;
 mod heads;
 mod keys;
+mod ledger;
+mod limits;
 mod local;
+mod log;
 mod master;
+mod memtable;
 mod ordered;
+mod segment;
 mod snapshot;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Threads of the embedded store: one for commits and chores, and a few of the runtime's blocking threads for reads.
+//! Threads of the embedded store: one for commits, one for chores, and a few of the runtime's blocking threads for reads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -13,13 +13,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::{EncryptedStore, StoreError};
 
-/// Encrypted store in a directory of this machine. Dropping it waits for the running commit.
+/// Encrypted store in a directory of this machine. Dropping it waits for the running commit, and makes a checkpoint.
 #[derive(Debug)]
 pub struct Local {
     pub(crate) encrypted: Arc<EncryptedStore>,
-    /// Thread for commits, which starts at the first use.
-    thread: OnceLock<Result<CommitThread, StoreError>>,
-    /// One permit, for the single slot in the queue of the thread.
+    /// The threads start at the first use.
+    threads: OnceLock<Result<Threads, StoreError>>,
+    /// One permit, for the single slot in the queue of commits.
     commits: Arc<Semaphore>,
     reads: Semaphore,
     /// Calls of `own` can wait for a commit, so they must not take the threads of reads.
@@ -27,9 +27,11 @@ pub struct Local {
 }
 
 #[derive(Debug)]
-struct CommitThread {
+struct Threads {
     queue: SyncSender<Commit>,
-    handle: JoinHandle<()>,
+    /// Chores end when this is dropped.
+    chores: SyncSender<()>,
+    handles: [JoinHandle<()>; 2],
 }
 
 #[derive(Debug)]
@@ -45,7 +47,7 @@ impl Local {
     pub fn new(state_dir: impl AsRef<Path>, key_file: impl AsRef<Path>) -> Self {
         Self {
             encrypted: Arc::new(EncryptedStore::new(state_dir.as_ref(), key_file.as_ref().to_owned())),
-            thread: OnceLock::new(),
+            threads: OnceLock::new(),
             commits: Arc::new(Semaphore::new(1)),
             reads: Semaphore::new(STORE_READS_MAX),
             owns: Semaphore::new(STORE_READS_MAX),
@@ -86,25 +88,36 @@ impl Local {
         &self,
         work: impl FnOnce(&EncryptedStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // The work may leave chores, which need the thread.
+        // The work may leave chores, which need their thread.
         self.queue()?;
         let encrypted = Arc::clone(&self.encrypted);
         tokio::task::spawn_blocking(move || work(&encrypted)).await.map_err(StoreError::thread)?
     }
 
     fn queue(&self) -> Result<&SyncSender<Commit>, StoreError> {
-        match self.thread.get_or_init(|| self.start_thread()) {
-            Ok(thread) => Ok(&thread.queue),
+        match self.threads.get_or_init(|| self.start_threads()) {
+            Ok(threads) => Ok(&threads.queue),
             Err(error) => Err(error.clone()),
         }
     }
 
-    fn start_thread(&self) -> Result<CommitThread, StoreError> {
+    fn start_threads(&self) -> Result<Threads, StoreError> {
         let (queue, commits) = sync_channel(1);
+        let (chores, end) = sync_channel(0);
+        let handles = [
+            self.spawn("store", move |store| serve(store, &commits))?,
+            self.spawn("store-chores", move |store| tend(store, &end))?,
+        ];
+        Ok(Threads { queue, chores, handles })
+    }
+
+    fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce(&EncryptedStore) + Send + 'static,
+    ) -> Result<JoinHandle<()>, StoreError> {
         let store = Arc::clone(&self.encrypted);
-        let builder = std::thread::Builder::new().name("store".to_owned());
-        let handle = builder.spawn(move || serve(&store, &commits)).map_err(StoreError::thread)?;
-        Ok(CommitThread { queue, handle })
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || work(&store)).map_err(StoreError::thread)
     }
 }
 
@@ -148,33 +161,33 @@ impl Store for Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if let Some(Ok(CommitThread { queue, handle })) = self.thread.take() {
-            // The thread ends when its queue is closed.
+        if let Some(Ok(Threads { queue, chores, handles })) = self.threads.take() {
+            // Each thread ends when its channel is closed.
             drop(queue);
-            let _ = handle.join();
+            drop(chores);
+            for handle in handles {
+                let _ = handle.join();
+            }
+            self.encrypted.finish();
         }
     }
 }
 
-/// Runs commits until the store is dropped. Chores get at most a quarter of the time, however busy the home is.
+/// Runs commits until the store is dropped.
 fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>) {
-    let mut tends_at = Instant::now();
-    loop {
-        match commits.recv_timeout(tends_at.saturating_duration_since(Instant::now())) {
-            Ok(commit) => {
-                let result = encrypted.commit(&commit.changes);
-                // The caller may have stopped waiting.
-                let _ = commit.result.send(result);
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
-        }
+    for commit in commits {
+        let result = encrypted.commit(&commit.changes);
+        // The caller may have stopped waiting.
+        let _ = commit.result.send(result);
+    }
+}
+
+/// Runs chores until the store is dropped. They take at most a quarter of the time, however busy the home is.
+fn tend(encrypted: &EncryptedStore, end: &Receiver<()>) {
+    let rest = Duration::from_millis(STORE_RETRY_MS);
+    let mut pause = Duration::ZERO;
+    while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         let began = Instant::now();
-        let rest = Duration::from_millis(STORE_RETRY_MS);
-        if began >= tends_at {
-            let has_more = encrypted.tend();
-            let pause = if has_more { rest.min(3 * began.elapsed()) } else { rest };
-            tends_at = Instant::now() + pause;
-        }
+        pause = if encrypted.tend() { rest.min(3 * began.elapsed()) } else { rest };
     }
 }

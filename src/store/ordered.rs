@@ -2,20 +2,41 @@
 //!
 //! Some of them write pages and header with one sync. If that sync fails, the kernel can show a complete commit that is only partly on
 //! the disk. The next commits would build on it, and a power cut would destroy the file. So the header waits for a sync of the pages.
+//!
+//! After a panic in a transaction, redb closes the file with a commit that makes the next start verify every row, and refuse the file
+//! for a single damaged page. So after a failed transaction the file takes no more writes, and stays as a kill would leave it.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
+/// State of the transactions, as their writer tells it.
+#[derive(Debug, Default)]
+pub(crate) struct Signals {
+    /// True during a commit that has two phases already.
+    pub(crate) has_two_phases: AtomicBool,
+    /// True after a failed transaction.
+    pub(crate) has_failed: AtomicBool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Ordered<B> {
     pub(crate) file: B,
-    /// True during a commit that has two phases already.
-    pub(crate) has_two_phases: Arc<AtomicBool>,
+    pub(crate) signals: Arc<Signals>,
     /// Write at offset 0 that waits for the next sync.
     pub(crate) header: Mutex<Option<Vec<u8>>>,
+}
+
+impl<B> Ordered<B> {
+    fn check(&self) -> io::Result<()> {
+        if self.signals.has_failed.load(Ordering::Relaxed) {
+            return Err(io::Error::other("a transaction has failed"));
+        }
+        Ok(())
+    }
 }
 
 impl<B: StorageBackend> StorageBackend for Ordered<B> {
@@ -37,13 +58,15 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        self.check()?;
         self.file.set_len(length)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        self.check()?;
         let header = self.header.lock().take();
         if let Some(header) = header {
-            if !self.has_two_phases.load(Ordering::Relaxed) {
+            if !self.signals.has_two_phases.load(Ordering::Relaxed) {
                 self.file.sync_data()?;
             }
             self.file.write(0, &header)?;
@@ -52,6 +75,7 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.check()?;
         if offset > 0 {
             return self.file.write(offset, data);
         }

@@ -1,21 +1,24 @@
-//! Reads of the tables. This module sees only encrypted values.
+//! Reads, which merge the memtable with the tables and follow pointers into segments. This module sees only encrypted values.
 //!
 //! redb does not verify a page when it reads it. Encryption reveals a damaged value, but a damaged *key* sends a search to the wrong
 //! place, and rows then seem not to exist. So every read checks that its rows are in order. The caller can also ask for the rows next to
 //! a range: a search that has gone wrong always ends beside the damaged key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::name::TenantId;
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Row, Rows};
-use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition};
+use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::StoreError;
 use crate::embedded::Embedded;
 use crate::heads::{Entry, Heads, TenantHead};
+use crate::memtable::Memtable;
+use crate::segment::{Pointer, Values};
 
 /// Length of the key of a row in the database: the number of its space, and its [`Key`].
 pub(crate) const ADDRESS_BYTES: usize = 8 + Key::BYTES;
@@ -32,9 +35,20 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    pub(crate) fn open(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
-        Ok(Self { heads: Heads::open(transaction)?, rows: transaction.open_table(ROWS)? })
+    pub(crate) fn open(database: &Database) -> Result<Self, redb::Error> {
+        let transaction = database.begin_read()?;
+        Ok(Self { heads: Heads::open(&transaction)?, rows: transaction.open_table(ROWS)? })
     }
+}
+
+/// State of a store after one commit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    /// `None` if the store has no files yet.
+    pub(crate) tables: Option<Arc<Tables>>,
+    pub(crate) memtable: Arc<Memtable>,
+    /// Counter of the copies of this view. It keeps the segments to which they point.
+    pub(crate) readers: Arc<()>,
 }
 
 /// Result of a read.
@@ -54,8 +68,7 @@ pub(crate) struct Neighbour<'v> {
 /// Consistent view of the database. It never waits for a commit.
 pub(crate) struct Snapshot<'a> {
     pub(crate) store: &'a Embedded,
-    /// `None` if the database has no file yet.
-    pub(crate) tables: Option<Arc<Tables>>,
+    pub(crate) view: View,
 }
 
 impl Snapshot<'_> {
@@ -92,14 +105,19 @@ impl Snapshot<'_> {
         self.look(|tables| tables.heads.garbage())
     }
 
-    /// Returns the spaces that have rows.
-    pub(crate) fn spaces(&self) -> Result<Vec<u64>, StoreError> {
-        self.look(|tables| spaces(&tables.rows))
+    /// Returns the spaces that have rows, or had some at the last checkpoint.
+    pub(crate) fn spaces(&self) -> Result<BTreeSet<u64>, StoreError> {
+        Ok(self.look(|tables| spaces(&tables.rows))?.into_iter().chain(self.view.memtable.spaces()).collect())
     }
 
-    /// Returns true if a search finds a row.
-    pub(crate) fn finds(&self, space: u64, key: Key) -> Result<bool, StoreError> {
-        self.look(|tables| Ok(tables.rows.get(&address(space, key))?.is_some()))
+    /// Searches for a row. Returns its value, or its pointer.
+    pub(crate) fn stored_value(&self, space: u64, key: Key) -> Result<Option<Bytes>, StoreError> {
+        if self.view.memtable.hides(space, key) {
+            return Ok(self.view.memtable.value(space, key).cloned());
+        }
+        self.look(|tables| {
+            Ok(tables.rows.get(&address(space, key))?.map(|value| Bytes::copy_from_slice(value.value())))
+        })
     }
 
     /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
@@ -109,13 +127,45 @@ impl Snapshot<'_> {
 
     /// Same as [`Self::rows`], with the number of misplaced messages. Any other misplaced row is an error.
     pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
+        let size =
+            |row: &Row| Pointer::of_row(space, row.key, &row.value).map_or(row.value.len(), Pointer::value_bytes);
+        let mut scan = self.merge(space, ranges, bytes_max, &size)?;
+        let mut values = Values::new(&self.store.disk);
+        for row in &mut scan.rows.rows {
+            // A damaged pointer stays, and fails to decrypt.
+            if let Some(pointer) = Pointer::of_row(space, row.key, &row.value) {
+                row.value = values.read(pointer)?;
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Same as [`Self::rows`], but with pointers in place of their values. Addresses count towards the size.
+    pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
+        self.merge(space, ranges, bytes_max, &|row| ADDRESS_BYTES + row.value.len()).map(|scan| scan.rows)
+    }
+
+    fn merge(
+        &self,
+        space: u64,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+        size: &dyn Fn(&Row) -> usize,
+    ) -> Result<Scan, StoreError> {
+        let memtable = &*self.view.memtable;
         self.look(|tables| {
-            let mut reader = Reader { space, bytes: 0, bytes_max, scan: Scan::default() };
+            let mut reader = Reader { space, memtable, size, bytes: 0, bytes_max, scan: Scan::default() };
             let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
             while let Some(range) = ranges.next() {
-                let entries = tables.rows.range(&address(space, range.start)..&address(space, range.end))?;
-                let rest =
-                    if range.is_backward { reader.read(range, entries.rev()) } else { reader.read(range, entries) }?;
+                let bounds = &address(space, range.start)..&address(space, range.end);
+                let stored = if memtable.hides_all(space, range) { None } else { Some(tables.rows.range(bounds)?) };
+                let stored = stored.into_iter().flatten();
+                let recent = memtable.rows(space, range);
+                let rest = if range.is_backward {
+                    reader.read(range, stored.rev(), recent.rev())
+                } else {
+                    reader.read(range, stored, recent)
+                }?;
                 if let Some(rest) = rest {
                     reader.scan.rows.rest = std::iter::once(rest).chain(ranges).collect();
                     break;
@@ -125,7 +175,7 @@ impl Snapshot<'_> {
         })
     }
 
-    /// Checks the rows on both sides of a key: their order, and that `is_stray` holds for neither of the nearest two.
+    /// Checks the tables' rows on both sides of a key: their order, and that `is_stray` holds for neither of the nearest two.
     pub(crate) fn check_around(
         &self,
         space: u64,
@@ -150,7 +200,7 @@ impl Snapshot<'_> {
     }
 
     fn look<T: Default>(&self, work: impl FnOnce(&Tables) -> Result<T, redb::Error>) -> Result<T, StoreError> {
-        match &self.tables {
+        match &self.view.tables {
             Some(tables) => self.store.attempt(|| work(tables)),
             None => Ok(T::default()),
         }
@@ -158,39 +208,67 @@ impl Snapshot<'_> {
 }
 
 /// Progress of one read.
-struct Reader {
+struct Reader<'a> {
     space: u64,
+    memtable: &'a Memtable,
+    size: &'a dyn Fn(&Row) -> usize,
     bytes: usize,
     bytes_max: usize,
     scan: Scan,
 }
 
-impl Reader {
-    /// Takes the rows of a range, in its direction. Returns the rest of the range if the read has reached its size.
+impl<'a> Reader<'a> {
+    /// Takes the rows of a range from the tables and the memtable, in its direction. Returns the rest of the range if the read has
+    /// reached its size.
     fn read<'t>(
         &mut self,
         mut rest: KeyRange,
-        entries: impl Iterator<Item = Result<Found<'t>, redb::StorageError>>,
+        stored: impl Iterator<Item = Result<Found<'t>, redb::StorageError>>,
+        recent: impl Iterator<Item = (Key, &'a Bytes)>,
     ) -> Result<Option<KeyRange>, redb::Error> {
-        let mut entries = entries.peekable();
-        while let Some(entry) = entries.next() {
-            let (address, value) = entry?;
-            let next = entries.peek().and_then(|next| key_in(self.space, next.as_ref().ok()?.0.value()));
-            let Some(key) = key_in(self.space, address.value()).filter(|key| is_in_place(*key, &rest, next)) else {
-                self.leave_out(&rest, next)?;
-                continue;
+        let mut stored = stored.peekable();
+        let mut recent = recent.peekable();
+        let mut unseen = rest;
+        let mut next_stored = self.next_stored(&mut stored, &mut unseen)?;
+        loop {
+            let is_first = |key: Key| next_stored.as_ref().is_none_or(|row| (key < row.key) != rest.is_backward);
+            let row = match recent.next_if(|(key, _)| is_first(*key)) {
+                Some((key, value)) => Row { key, value: value.clone() },
+                None => match next_stored.take() {
+                    Some(row) => row,
+                    None => return Ok(None),
+                },
             };
             // The size is checked before a row, not after it. So a read that has a rest always has more rows.
             if self.bytes >= self.bytes_max && !self.scan.rows.rows.is_empty() {
-                return Ok(Some(if rest.is_backward { rest } else { KeyRange { start: key, ..rest } }));
+                return Ok(Some(if rest.is_backward { rest } else { KeyRange { start: row.key, ..rest } }));
             }
-            if rest.is_backward {
-                rest.end = key;
-            } else {
-                rest.start = key.next();
+            pass(&mut rest, row.key);
+            self.bytes += (self.size)(&row);
+            self.scan.rows.rows.push(row);
+            if next_stored.is_none() {
+                next_stored = self.next_stored(&mut stored, &mut unseen)?;
             }
-            self.bytes += value.value().len();
-            self.scan.rows.rows.push(Row { key, value: Bytes::copy_from_slice(value.value()) });
+        }
+    }
+
+    /// Returns the next row of the tables that is in its place, and that the memtable does not hide.
+    fn next_stored<'t>(
+        &mut self,
+        entries: &mut Peekable<impl Iterator<Item = Result<Found<'t>, redb::StorageError>>>,
+        unseen: &mut KeyRange,
+    ) -> Result<Option<Row>, redb::Error> {
+        while let Some(entry) = entries.next() {
+            let (address, value) = entry?;
+            let next = entries.peek().and_then(|next| key_in(self.space, next.as_ref().ok()?.0.value()));
+            let Some(key) = key_in(self.space, address.value()).filter(|key| is_in_place(*key, unseen, next)) else {
+                self.leave_out(unseen, next)?;
+                continue;
+            };
+            pass(unseen, key);
+            if !self.memtable.hides(self.space, key) {
+                return Ok(Some(Row { key, value: Bytes::copy_from_slice(value.value()) }));
+            }
         }
         Ok(None)
     }
@@ -204,6 +282,15 @@ impl Reader {
         }
         self.scan.misplaced += 1;
         Ok(())
+    }
+}
+
+/// Shortens a range to the keys that follow one in its direction.
+const fn pass(range: &mut KeyRange, key: Key) {
+    if range.is_backward {
+        range.end = key;
+    } else {
+        range.start = key.next();
     }
 }
 

@@ -3,13 +3,17 @@
 mod commands;
 mod conformance;
 mod damage;
+mod fences;
 mod keys;
+mod log;
 mod power;
 mod recorder;
+mod segments;
 mod versions;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use glocal_core::name::TenantId;
@@ -17,13 +21,65 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term, report};
 use tempfile::TempDir;
 
-pub(crate) use self::recorder::Recorder;
+pub(crate) use self::recorder::{Recorder, Tap};
+use crate::limits::Limits;
+use crate::segment::{self, Pointer};
 use crate::{EncryptedStore, Import};
 
 /// Rows of one tenant.
 type Model = BTreeMap<Key, Bytes>;
 
 const REPLACE: Import = Import { generation: 1, replaces: true, key: None };
+
+/// Limits with which a few commits fill the log, a segment, and the allowance for dead bytes.
+const SMALL: Limits = Limits {
+    log_bytes: 64 * 1024,
+    memtable_bytes: 40 * 1024,
+    memtable_rows: 256,
+    held_bytes: 16 * 1024,
+    large_value_bytes: 512,
+    batch_bytes: 24 * 1024,
+    segment_bytes: 128 * 1024,
+    dead_bytes: 64 * 1024,
+    compaction_step_bytes: 32 * 1024,
+};
+/// Limits with which all values stay in the database, as in the versions before segments.
+const INLINE: Limits = Limits { large_value_bytes: usize::MAX, ..SMALL };
+
+/// Files of a store by their names, without the reserve.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Image {
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    /// True if the directory of the segments exists.
+    has_values: bool,
+}
+
+impl Image {
+    fn of(dir: &Path) -> Self {
+        let values = dir.join("streams.values");
+        let paths = [dir, &values].into_iter().flat_map(std::fs::read_dir).flatten().map(|entry| entry.unwrap().path());
+        let read = |path: PathBuf| (path.strip_prefix(dir).unwrap().to_owned(), std::fs::read(path).unwrap());
+        let files = paths.filter(|path| path.is_file() && !path.ends_with("streams.reserve")).map(read).collect();
+        Self { files, has_values: values.exists() }
+    }
+
+    fn file(&mut self, name: &str) -> &mut Vec<u8> {
+        self.files.get_mut(Path::new(name)).unwrap()
+    }
+
+    /// Returns a store with these files, which is not open yet.
+    fn site(&self, limits: Limits) -> Site {
+        let site = Site::with(limits);
+        if self.has_values {
+            std::fs::create_dir(site.path("streams.values")).unwrap();
+        }
+        for (name, content) in &self.files {
+            crate::disk::options().create(true).open(site.path(name)).unwrap();
+            std::fs::write(site.path(name), content).unwrap();
+        }
+        site
+    }
+}
 
 /// Store without threads in a temporary directory. Chores run only when the test asks for them.
 struct Site {
@@ -33,16 +89,53 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        Self::at(tempfile::tempdir().unwrap())
+        Self::with(Limits::DEFAULT)
     }
 
-    fn at(dir: TempDir) -> Self {
-        Self { store: EncryptedStore::new(dir.path(), dir.path().join("stream-key")), dir }
+    fn with(limits: Limits) -> Self {
+        Self::at(tempfile::tempdir().unwrap(), limits)
     }
 
+    fn at(dir: TempDir, limits: Limits) -> Self {
+        let mut store = EncryptedStore::new(dir.path(), dir.path().join("stream-key"));
+        store.tables.limits = limits;
+        Self { store, dir }
+    }
+
+    /// Starts again without a last checkpoint, as after a kill.
     fn restart(self) -> Self {
+        let limits = self.store.tables.limits;
         drop(self.store);
-        Self::at(self.dir)
+        Self::at(self.dir, limits)
+    }
+
+    /// Ends the store as a broker does, and returns its files.
+    fn stop(self) -> Image {
+        self.store.finish();
+        self.kill()
+    }
+
+    /// Returns the files with the commits that are still in the log.
+    fn kill(self) -> Image {
+        drop(self.store);
+        Image::of(self.dir.path())
+    }
+
+    fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn recorder(&self) -> &Recorder {
+        &self.store.tables.disk.recorder
+    }
+
+    fn syncs(&self) -> u64 {
+        self.recorder().syncs.load(Ordering::SeqCst)
+    }
+
+    /// Returns the lengths of the segments by their numbers.
+    fn segments(&self) -> BTreeMap<u64, u64> {
+        segment::list(&self.store.tables.disk).unwrap().unwrap_or_default()
     }
 
     fn key_file(&self) -> PathBuf {
@@ -57,7 +150,7 @@ impl Site {
 
     /// Makes the disk look full: a directory in the place of the reserve cannot be filled.
     fn lose_reserve(&self) {
-        let reserve = &self.store.tables.reserve.0;
+        let reserve = &self.store.tables.disk.reserve.0;
         std::fs::remove_file(reserve).and_then(|()| std::fs::create_dir(reserve)).unwrap();
     }
 
@@ -79,6 +172,11 @@ impl Site {
         rows.into_iter().map(|row| (row.key, row.value)).collect()
     }
 
+    fn delete(&self, name: &str, numbers: std::ops::Range<u64>) {
+        let deleted = vec![KeyRange::new(key(numbers.start), key(numbers.end))];
+        self.commit(TenantChanges { deleted, ..writes(name, Term(0), &[]) }).unwrap();
+    }
+
     /// Returns the space of a tenant, and its rows as they are stored.
     fn raw(&self, name: &str) -> (u64, Vec<Row>) {
         let snapshot = self.store.tables.snapshot().unwrap();
@@ -94,9 +192,26 @@ impl Site {
 
     /// Finishes all chores. Returns the number of spaces with rows.
     fn settle(&self) -> usize {
+        self.store.finish();
         while self.store.tend() {}
+        self.store.tables.snapshot().unwrap().spaces().unwrap().len()
+    }
+
+    /// Checks that each segment has a count, and that it is the sum of the pointers to it.
+    fn recount(&self) {
+        self.store.tables.checkpoint().unwrap();
         let snapshot = self.store.tables.snapshot().unwrap();
-        snapshot.spaces().unwrap().len()
+        let mut live: BTreeMap<_, _> = self.segments().into_keys().map(|number| (number, 0)).collect();
+        for space in snapshot.spaces().unwrap() {
+            for row in snapshot.stored_rows(space, &[KeyRange::ALL], usize::MAX).unwrap().rows {
+                if let Some(pointer) = Pointer::of_row(space, row.key, &row.value) {
+                    *live.get_mut(&pointer.segment).expect("a file for each pointer") += pointer.entry_bytes();
+                }
+            }
+        }
+        let mut counted = self.store.tables.live_bytes();
+        counted.retain(|number, bytes| *bytes > 0 || live.contains_key(number));
+        assert_eq!(counted, live);
     }
 }
 

@@ -1,9 +1,10 @@
-//! Version of `streams.redb`. It covers the tables, the encryption of values, and the encoding of rows.
+//! Version of a store. It covers the tables, the log, the segments, the encryption of values, and the encoding of rows.
 //!
-//! The table `format` holds the version. A database without this table has version 1.
+//! The table `format` of `streams.redb` holds the version. A database without this table has version 1.
 //!
-//! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Opening upgrades a file in one commit. The
-//! release that wrote version 1 reads no version and would not keep the checksums, so the upgrade renames a table that it needs.
+//! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Version 3 adds the log and the segments. Opening
+//! upgrades a database in one commit, which changes no row. The release that wrote version 1 reads no version, so each upgrade
+//! renames a table that it needs.
 
 use std::panic::catch_unwind;
 use std::path::Path;
@@ -12,33 +13,40 @@ use glocal_core::format::{self, UPGRADE_HINT};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 use crate::StoreError;
-use crate::embedded::SIZES;
 use crate::heads::HeadsMut;
 use crate::snapshot::{ROWS, spaces};
 
 pub(crate) const FORMAT: TableDefinition<(), u64> = TableDefinition::new("format");
+/// Live and free bytes of the rows. The statistics of redb would read the whole file.
+pub(crate) const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-3");
 /// Name of [`SIZES`] in version 1.
 const FIRST_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes");
+/// Name of [`SIZES`] in version 2.
+const SECOND_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-2");
 
 /// Version that this release writes.
-pub(crate) const CURRENT: u64 = 2;
+pub(crate) const CURRENT: u64 = 3;
 
-/// Marks a database as one of the current version.
-pub(crate) fn write(transaction: &WriteTransaction) -> Result<(), redb::Error> {
-    transaction.open_table(FORMAT)?.insert((), CURRENT)?;
-    Ok(())
+/// Makes a new database an empty one of version 1.
+pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
+    let transaction = database.begin_write()?;
+    // Readers cannot create tables, so all must exist from the start.
+    transaction.open_table(FIRST_SIZES)?;
+    transaction.open_table(ROWS)?;
+    HeadsMut::open(&transaction)?;
+    Ok(transaction.commit()?)
 }
 
-/// Upgrades a database of version 1.
-pub(crate) fn upgrade(database: &Database) -> Result<(), redb::Error> {
-    let mut transaction = database.begin_write()?;
-    transaction.set_quick_repair(true);
+/// Upgrades the tables that a database of an earlier version has. Returns true if it has rows.
+pub(crate) fn upgrade(transaction: &WriteTransaction, from: u64) -> Result<bool, redb::Error> {
     // This fails for a later version whose number is damaged.
-    transaction.rename_table(FIRST_SIZES, SIZES)?;
-    let filled = spaces(&transaction.open_table(ROWS)?)?.into_iter().collect();
-    HeadsMut::open(&transaction)?.upgrade(&filled)?;
-    write(&transaction)?;
-    Ok(transaction.commit()?)
+    transaction.rename_table(if from == format::FIRST { FIRST_SIZES } else { SECOND_SIZES }, SIZES)?;
+    if from == format::FIRST {
+        let filled = spaces(&transaction.open_table(ROWS)?)?.into_iter().collect();
+        HeadsMut::open(transaction)?.upgrade(&filled)?;
+    }
+    transaction.open_table(FORMAT)?.insert((), CURRENT)?;
+    Ok(transaction.open_table(SIZES)?.get(())?.is_some_and(|sizes| sizes.value().0 > 0))
 }
 
 /// Returns the version of an open database.

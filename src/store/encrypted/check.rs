@@ -8,6 +8,7 @@ use glocal_stream::store::{KeyRange, Rows};
 
 use super::{EncryptedStore, associated_data, open_row};
 use crate::heads::{Entry, TenantHead};
+use crate::segment::Pointer;
 use crate::snapshot::{ADDRESS_BYTES, Neighbour, Snapshot, key_in};
 use crate::{Keys, StoreError};
 
@@ -118,7 +119,7 @@ fn check_step(
     for row in &scan.rows.rows {
         inspection.rows += 1;
         // A scan walks along the rows, but the home searches for them. A damaged key can mislead only the search.
-        let is_found = snapshot.finds(space.head.space, row.key)?;
+        let is_found = snapshot.stored_value(space.head.space, row.key)?.is_some();
         let value = match open_row(space.keys, space.tenant, row) {
             Ok(row) if is_found => Some(row.value),
             _ => None,
@@ -145,27 +146,40 @@ impl Space<'_> {
         if range.start >= range.end || (range.start.kind == Kind::Message && range.end.kind == Kind::Message) {
             return Ok(());
         }
-        let has_row = |is_wanted: &dyn Fn(Key) -> bool| read.rows.iter().any(|row| is_wanted(row.key));
-        // A key that has jumped beyond the range ends the read early. The last row of the range is then missing.
-        let is_missed = |key: Key| read.rest.is_empty() && range.contains(&key) && !has_row(&|found| found == key);
+        let space = self.head.space;
+        let memtable = &snapshot.view.memtable;
+        if memtable.hides_all(space, range) {
+            return Ok(());
+        }
+        let has_stored = |is_wanted: &dyn Fn(Key) -> bool| {
+            read.rows.iter().any(|row| is_wanted(row.key) && !memtable.hides(space, row.key))
+        };
+        // A key that has jumped beyond the range ends the read of the tables early. Their last row in the range is then missing.
+        let is_due = |key: Key| range.contains(&key) && !read.rest.iter().any(|rest| rest.contains(&key));
+        let is_missed = |key: Key| is_due(key) && !memtable.hides(space, key) && !has_stored(&|found| found == key);
         let is_stray = |neighbour: &Neighbour<'_>| {
-            key_in(self.head.space, &neighbour.address).is_some_and(is_missed) || self.belongs_into(range, neighbour)
+            key_in(space, &neighbour.address).is_some_and(is_missed) || self.belongs_into(range, neighbour)
         };
 
         // A row exactly at an end of the range shows that the search has found this end.
-        if !has_row(&|key| key == range.start) {
-            snapshot.check_around(self.head.space, range.start, is_stray)?;
+        if !has_stored(&|key| key == range.start) {
+            snapshot.check_around(space, range.start, is_stray)?;
         }
-        if read.rest.is_empty() && !has_row(&|key| key.next() == range.end) {
-            snapshot.check_around(self.head.space, range.end, is_stray)?;
+        match read.rest.first() {
+            None if !has_stored(&|key| key.next() == range.end) => snapshot.check_around(space, range.end, is_stray),
+            // Rows of the memtable can carry a read beyond such an early end.
+            Some(rest) if memtable.rows(space, range).next().is_some() => {
+                snapshot.check_around(space, if rest.is_backward { rest.end } else { rest.start }, is_stray)
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    /// Returns true if a flipped bit has moved a row out of a range: its value decrypts under a key in the range.
+    /// Returns true if a flipped bit has moved a row out of a range: its value or pointer is sound under a key in the range.
     fn belongs_into(&self, range: KeyRange, neighbour: &Neighbour<'_>) -> bool {
         let own_key = key_in(self.head.space, &neighbour.address);
-        if !self.keys.knows(neighbour.value) || own_key.is_some_and(|key| range.contains(&key)) {
+        let is_pointer = Pointer::is_meant(neighbour.value);
+        if !(is_pointer || self.keys.knows(neighbour.value)) || own_key.is_some_and(|key| range.contains(&key)) {
             return false;
         }
         let flipped = |bit: usize| {
@@ -173,9 +187,12 @@ impl Space<'_> {
             *address.get_mut(bit / 8)? ^= 1 << (bit % 8);
             key_in(self.head.space, &address).filter(|key| range.contains(key))
         };
-        let decrypts = |key: Key| self.keys.open(&associated_data(self.tenant, key), neighbour.value).is_some();
+        let is_sound = |key: Key| {
+            Pointer::of_row(self.head.space, key, neighbour.value).is_some()
+                || self.keys.open(&associated_data(self.tenant, key), neighbour.value).is_some()
+        };
         let candidates: Vec<_> = (0..8 * ADDRESS_BYTES).filter_map(flipped).collect();
         // A sound neighbour costs at most one decryption.
-        !candidates.is_empty() && !own_key.is_some_and(decrypts) && candidates.into_iter().any(decrypts)
+        !candidates.is_empty() && !own_key.is_some_and(is_sound) && candidates.into_iter().any(is_sound)
     }
 }

@@ -9,7 +9,7 @@ use glocal_stream::store::{KeyRange, Rows};
 use super::check::Space;
 use super::{EncryptedStore, open_row, seal_rows, with_keys};
 use crate::StoreError;
-use crate::embedded::Edit;
+use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl EncryptedStore {
         let master = self.master.durable(&self.tables)?;
         let keys = self.master.open(tenant, &head)?.with_new()?;
         let head = with_keys(head, tenant, &keys, &master)?;
-        self.tables.write(&[(tenant.clone(), head)], &[])?;
+        self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
 
         // A rotation that is under way must begin again: the rows behind it have a key that is old now.
         writer.chores.retain(|chore| !matches!(chore, Chore::Reseal(other, _) if other == tenant));
@@ -70,7 +70,7 @@ impl EncryptedStore {
                 heads.push((tenant, head));
             }
         }
-        self.tables.write(&heads, &[])?;
+        self.tables.write(&heads, Vec::new())?;
         Ok(heads.len())
     }
 
@@ -95,10 +95,26 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Opens a failed database again, looks at the disk, and does one step of a chore. Returns true if more steps can follow at once.
+    /// Opens a failed database again, looks at the disk, and does one step of a chore and one of a compaction. Returns true if more
+    /// steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
+        let has_chores = self.do_chore();
+        let has_reclaimed = self.tables.reclaim(|| self.writer()).unwrap_or(false);
+        has_chores || has_reclaimed
+    }
+
+    /// Empties the log, so that the next start needs none of it. After a failure, that start replays it.
+    pub(crate) fn finish(&self) {
+        let _writer = self.writer.lock();
+        let _ = self.tables.checkpoint();
+    }
+
+    fn do_chore(&self) -> bool {
         let Ok(mut writer) = self.writer() else { return false };
         self.tables.measure();
+        if self.tables.checkpoint_if_due().is_err() {
+            return false;
+        }
         for _ in 0..writer.chores.len() {
             let Some(chore) = writer.chores.pop_front() else { break };
             let rest = match &chore {
@@ -135,20 +151,21 @@ impl EncryptedStore {
         // A damaged row stays as it is, and remains an error for its readers.
         let old = rows.iter().filter(|row| !row.value.starts_with(&keys.label()));
         let plain: Vec<_> = old.filter_map(|row| open_row(&keys, tenant, row).ok()).collect();
-        let edits = [(head.space, Edit { deleted: Vec::new(), written: seal_rows(&keys, tenant, &plain)? })];
+        self.tables.admit(head.space, &plain)?;
+        let edits = vec![(head.space, Edit { deleted: Vec::new(), written: seal_rows(&keys, tenant, &plain)? })];
         if rest.is_empty() {
             // The old keys go in the same commit as the last rows that need them.
             let head = with_keys(head, tenant, &keys.without_old()?, &*self.master.durable(&self.tables)?)?;
-            self.tables.write(&[(tenant.clone(), head)], &edits)?;
+            self.tables.write(&[(tenant.clone(), head)], edits)?;
             tracing::info!("the streams of '{tenant}' are encrypted with a new key, and the old key is deleted");
         } else if !plain.is_empty() {
-            self.tables.write(&[], &edits)?;
+            self.tables.write(&[], edits)?;
         }
         Ok(rest.first().map(|range| Chore::Reseal(tenant.clone(), *range)))
     }
 
     fn sweep(&self, space: u64) -> Result<Option<Chore>, StoreError> {
-        let Rows { rows, rest } = self.tables.snapshot()?.rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
+        let Rows { rows, rest } = self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
         let end = rest.first().map_or(KeyRange::ALL.end, |rest| rest.start);
         let deleted = match rows.first() {
             Some(first) => vec![KeyRange::new(first.key, end)],
@@ -156,7 +173,7 @@ impl EncryptedStore {
         };
         // A space without rows needs a commit only to leave the list of garbage.
         if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
-            self.tables.write_marked(space, &[(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
+            self.tables.write_marked(space, vec![(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
         }
         Ok((!rest.is_empty()).then_some(Chore::Sweep(space)))
     }

@@ -15,7 +15,7 @@ use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
 use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
 use crate::archive::Archive;
-use crate::embedded::Edit;
+use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
 use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
@@ -240,7 +240,7 @@ impl EncryptedStore {
                 return Err(StoreError::Full);
             }
             // The space is garbage until a head names it.
-            self.tables.write_marked(space, &edits, true)?;
+            self.tables.write_marked(space, edits, true)?;
             if bytes < STORE_STEP_BYTES {
                 return Ok(keys);
             }

@@ -56,6 +56,8 @@ fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
     let a = tenant("a");
     let b = site.fill("b", 3);
     site.fill("a", 100);
+    let small: Vec<_> = (100..1500).map(|number| row(number, vec![1; 400])).collect();
+    site.commit(writes("a", Term(0), &small)).unwrap();
     let term = site.store.own(&a).unwrap();
     site.store.erase(&a, Some(1)).unwrap();
     refused(site.store.commit(&[writes("a", term, &[row(1, "late")])]), "another term");
@@ -65,6 +67,7 @@ fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
     let new = site.fill("a", 1);
     assert_eq!(site.settle(), 2);
     assert!(site.rows("a") == new && site.rows("b") == b);
+    site.recount();
     refused(site.store.erase(&tenant("typo"), None), "stores no streams of 'typo'");
 }
 
@@ -189,7 +192,7 @@ fn messages_leave_half_of_the_reserve_to_deletions() {
     refused(site.store.import(&a, REPLACE, &mut &site.export("a")[..]), "disk is full");
     refused(site.commit(writes("a", Term(0), &[row(2, "x")])), "disk is full");
     site.commit(TenantChanges { deleted: vec![KeyRange::new(key(0), key(1))], ..writes("a", Term(0), &[]) }).unwrap();
-    std::fs::remove_dir(&site.store.tables.reserve.0).unwrap();
+    std::fs::remove_dir(&site.store.tables.disk.reserve.0).unwrap();
     site.settle();
     site.commit(writes("a", Term(0), &[row(2, "x")])).unwrap();
     assert!(!site.store.is_rotating(&a).unwrap());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use glocal_core::limits::STORE_READS_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges, Term};
 
-use super::{Model, Random, Site, apply, key, refused, row, tenant, writes};
+use super::{INLINE, Model, Random, Site, apply, key, refused, row, tenant, writes};
 use crate::Local;
 
 fn local(site: &Site) -> Local {
@@ -108,7 +108,7 @@ async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
     let term = store.own(&a).await.unwrap();
     let other = store.own(&b).await.unwrap();
     store.commit(&[writes("a", term, &[row(1, "old")]), writes("b", other, &[])]).await.unwrap();
-    let recorder = &store.encrypted.tables.recorder;
+    let recorder = &store.encrypted.tables.disk.recorder;
     let gate = recorder.gate.lock();
     let syncs = recorder.syncs.load(Ordering::SeqCst);
     let held = store.clone();
@@ -152,7 +152,7 @@ async fn a_busy_or_damaged_file_is_refused_and_never_replaced() {
 
 #[test]
 fn a_start_gives_free_space_back() {
-    let site = Site::new();
+    let site = Site::with(INLINE);
     let written: Vec<_> = (0..80).map(|number| row(number, vec![1; 500_000])).collect();
     site.commit(writes("a", Term(0), &written)).unwrap();
     let deleted = vec![KeyRange::new(key(0), key(79))];

@@ -1,15 +1,14 @@
-//! Flipped bits in the file of the database.
+//! Flipped bits in the files of a store.
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
-use std::path::Path;
 
 use glocal_stream::check::UNREADABLE;
-use redb::{ReadableDatabase, ReadableTable};
 
+use super::versions::downgrade;
 use super::*;
 use crate::StoreError;
-use crate::embedded::Edit;
+use crate::edit::Edit;
 use crate::heads::HEADS;
 
 const TENANTS: [&str; 3] = ["acme", "beta", "cora"];
@@ -44,38 +43,38 @@ fn reads(rows: &Model) -> Vec<KeyRange> {
 
 /// Closed store with three tenants, and with old versions of its pages.
 struct Original {
+    image: Image,
+    /// Content of the database.
     file: Vec<u8>,
-    key: Vec<u8>,
     rows: [Model; 3],
 }
 
 impl Original {
     fn new() -> Self {
-        let site = Site::new();
+        let site = Site::with(SMALL);
         let mut random = Random(1);
         let rows = TENANTS.map(|name| {
             let mut rows = rows_of_a_home(&mut random);
             for _ in 0..3 {
                 for row in &mut rows {
-                    row.value = random.bytes(32).into();
+                    let is_large = row.key.kind == Kind::Message && row.key.a % 4 == 1;
+                    row.value = random.bytes(if is_large { 600 } else { 32 }).into();
                 }
                 site.commit(writes(name, Term(0), &rows)).unwrap();
+                site.store.tables.checkpoint().unwrap();
             }
             rows.into_iter().map(|row| (row.key, row.value)).collect()
         });
-        let key = std::fs::read(site.key_file()).unwrap();
-        drop(site.store);
-        Self { file: std::fs::read(site.dir.path().join("streams.redb")).unwrap(), key, rows }
+        let mut image = site.stop();
+        Self { file: image.file("streams.redb").clone(), image, rows }
     }
 
     /// Returns a store in which one bit is flipped, or `None` if no checksum of redb covers this bit.
     fn flipped(&self, bit: usize) -> Option<Site> {
-        let site = Site::new();
-        let mut file = self.file.clone();
-        file[bit / 8] ^= 1 << (bit % 8);
-        let path = site.dir.path().join("streams.redb");
-        std::fs::write(&path, file).unwrap();
-        site.write_key(&self.key);
+        let mut image = self.image.clone();
+        image.file("streams.redb")[bit / 8] ^= 1 << (bit % 8);
+        let site = image.site(SMALL);
+        let path = site.path("streams.redb");
         let verify = || redb::Database::builder().set_check_integrity_on_open(true).open_read_only(&path).is_ok();
         (!catch_unwind(verify).unwrap_or(false)).then_some(site)
     }
@@ -118,14 +117,31 @@ impl Original {
         let deletion = TenantChanges { deleted: vec![doomed], ..writes(TENANTS[1], Term(0), &[]) };
         let is_deleted = site.store.own(&deletion.tenant).is_ok() && site.commit(deletion).is_ok();
         if is_deleted {
+            // The deletion is answered, so its checkpoint must not stop the store.
+            site.store.tables.checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
+            for _ in 0..3 {
+                site.store.tend();
+            }
             for (number, key) in readable.into_iter().filter(|(number, key)| *number != 1 || !doomed.contains(key)) {
                 let tenant = tenant(TENANTS[number]);
                 let read = site.store.read(&tenant, &[KeyRange::new(key, key.next())], 1);
                 let is_kept = read.is_err() || key.kind == Kind::Message || read.is_ok_and(|read| read.rows.len() == 1);
                 assert!(is_kept, "bit {bit}: {key} of {tenant} is gone");
             }
+            self.rewrite(site, bit);
         }
         is_reported
+    }
+
+    /// Replaces every row. Whichever page is damaged, the store must continue.
+    fn rewrite(&self, site: &Site, bit: usize) {
+        for (name, rows) in TENANTS.iter().zip(&self.rows) {
+            let rows: Vec<_> = rows.keys().map(|key| Row { key: *key, value: "new".into() }).collect();
+            if site.store.own(&tenant(name)).is_ok() {
+                site.commit(writes(name, Term(0), &rows)).unwrap_or_else(|error| panic!("bit {bit}: {error:?}"));
+                site.store.tables.checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
+            }
+        }
     }
 }
 
@@ -163,8 +179,9 @@ fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
 fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
     let original = Original::new();
     let find_damage = |site: &Site| {
-        let file = crate::disk::options().open(site.dir.path().join("streams.redb")).unwrap();
-        let backend = crate::disk::Backend::new(file, site.store.tables.reserve.clone()).unwrap();
+        let path = site.path("streams.redb");
+        let file = site.store.tables.disk.wrap(crate::disk::options().open(&path).unwrap(), &path);
+        let backend = crate::disk::Backend::new(file).unwrap();
         crate::bookkeeping::find_damage(&backend).unwrap().is_some()
     };
     let mut repaired = 0;
@@ -174,8 +191,7 @@ fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
         repaired += 1;
         site.fill("dora", 50);
         assert!(!original.read_all(&site, bit).1, "bit {bit}");
-        drop(site.store);
-        assert!(!find_damage(&Site::at(site.dir)));
+        assert!(!find_damage(&site.restart()));
     }
     assert!(repaired >= 3, "{repaired}");
 }
@@ -184,12 +200,11 @@ fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
 fn an_empty_or_shortened_file_is_refused_with_the_next_step_and_is_not_changed() {
     let original = Original::new();
     for length in [0, 100, 4096, original.file.len() / 2] {
-        let site = Site::new();
-        let path = site.dir.path().join("streams.redb");
-        std::fs::write(&path, &original.file[..length]).unwrap();
-        site.write_key(&original.key);
-        refused(site.store.own(&tenant("acme")), "move the file away");
-        assert!(std::fs::read(&path).unwrap() == original.file[..length], "{length}");
+        let mut image = original.image.clone();
+        image.file("streams.redb").truncate(length);
+        let site = image.site(SMALL);
+        refused(site.store.own(&tenant("acme")), "move streams.redb, streams.log and streams.values away");
+        assert!(site.kill() == image, "{length}");
     }
 }
 
@@ -211,9 +226,8 @@ fn a_damaged_head_refuses_its_tenant_until_an_import_and_nothing_is_swept() {
         let rows = site.fill("acme", 3);
         let others = site.fill("beta", 3);
         let backup = site.export("acme");
-        drop(site.store);
+        let site = site.restart();
         change_head(site.dir.path(), name, space_change);
-        let site = Site::at(site.dir);
         refused(site.store.own(&tenant("acme")), "the head of 'acme' in streams.redb is damaged");
         assert!(site.store.tenants().unwrap().contains(&tenant("acme")));
         assert_eq!(site.settle(), 2);
@@ -236,7 +250,7 @@ fn an_export_names_a_damaged_message_and_keeps_it_damaged() {
     site.commit(writes("acme", Term(0), &[row(1, &b"\x01\x01a\x00sound"[..]), row(2, "x")])).unwrap();
     let (space, _) = site.raw("acme");
     let damage =
-        |row| site.store.tables.write(&[], &[(space, Edit { written: vec![row], ..Edit::default() })]).unwrap();
+        |row| site.store.tables.write(&[], vec![(space, Edit { written: vec![row], ..Edit::default() })]).unwrap();
     damage(row(2, "noise"));
     let mut file = Vec::new();
     let exported = site.store.export(&acme, None, &mut file).unwrap().findings;
@@ -251,45 +265,13 @@ fn an_export_names_a_damaged_message_and_keeps_it_damaged() {
     assert_eq!(site.store.check(None, &mut |_| Ok(())).unwrap().findings, exported);
 }
 
-/// Turns a closed store into one of format version 1.
-fn downgrade(dir: &Path) {
-    let database = redb::Database::open(dir.join("streams.redb")).unwrap();
-    let transaction = database.begin_write().unwrap();
-    let named = redb::TableDefinition::<(), (u64, u64)>::new;
-    transaction.rename_table(named("sizes-2"), named("sizes")).unwrap();
-    for name in ["format", "checksums", "garbage"] {
-        assert!(transaction.delete_table(named(name)).unwrap());
-    }
-    transaction.commit().unwrap();
-}
-
-#[test]
-fn an_upgrade_continues_an_erasure_and_locks_out_the_older_release() {
-    let site = Site::new();
-    let rows = site.fill("acme", 3);
-    site.fill("beta", 3);
-    site.store.erase(&tenant("beta"), None).unwrap();
-    drop(site.store);
-    downgrade(site.dir.path());
-    let site = Site::at(site.dir);
-    assert_eq!(site.rows("acme"), rows);
-    assert_eq!(site.settle(), 1);
-    drop(site.store);
-    let database = redb::Database::open(site.dir.path().join("streams.redb")).unwrap();
-    let transaction = database.begin_read().unwrap();
-    assert!(transaction.open_table(redb::TableDefinition::<(), (u64, u64)>::new("sizes")).is_err());
-    assert_eq!(transaction.open_table(HEADS).unwrap().iter().unwrap().count(), 2);
-}
-
 #[test]
 fn an_upgrade_does_not_certify_a_head_that_has_lost_its_rows() {
-    let site = Site::new();
+    let site = Site::with(INLINE);
     site.fill("acme", 3);
     let others = site.fill("beta", 3);
-    drop(site.store);
-    downgrade(site.dir.path());
+    let site = downgrade(site, 1).site(SMALL);
     change_head(site.dir.path(), "acme", 4);
-    let site = Site::at(site.dir);
     refused(site.store.own(&tenant("acme")), "is damaged");
     assert_eq!(site.settle(), 2);
     assert_eq!(site.rows("beta"), others);
@@ -297,23 +279,24 @@ fn an_upgrade_does_not_certify_a_head_that_has_lost_its_rows() {
 
 #[test]
 fn a_key_that_ends_a_read_early_is_reported_and_a_rotation_keeps_the_rows_behind_it() {
-    let site = Site::new();
+    let site = Site::with(INLINE);
     let acme = tenant("acme");
     let rows: Vec<_> = (1..=50).map(|number| row(number, vec![7; 3000])).collect();
     site.commit(writes("acme", Term(0), &rows)).unwrap();
     let address = crate::snapshot::address(site.raw("acme").0, key(10));
-    drop(site.store);
-    let path = site.dir.path().join("streams.redb");
-    let mut file = std::fs::read(&path).unwrap();
+    let mut image = site.stop();
+    let file = image.file("streams.redb");
     // A leaf with one row has its key after eight bytes.
     for page in file.chunks_mut(4096).filter(|page| page[0] == 1 && page[8..].starts_with(&address)) {
         page[8] ^= 0x80;
     }
-    std::fs::write(&path, file).unwrap();
-    let site = Site::at(site.dir);
+    let site = image.site(INLINE);
     assert!(!site.store.check(None, &mut |_| Ok(())).unwrap().findings.is_empty());
     assert!(site.store.export(&acme, None, &mut Vec::new()).is_err());
     site.store.own(&acme).unwrap();
+    // Rows of the memtable must not carry a read over the hidden ones.
+    site.commit(writes("acme", Term(0), &[row(60, vec![7; 3000]), row(61, vec![7; 3000])])).unwrap();
+    assert!(site.store.read(&acme, &[KeyRange::ALL], 10 * 3000).is_err());
     site.store.rotate(&acme).unwrap();
     while site.store.tend() {}
     let read = site.store.read(&acme, &[KeyRange::new(key(40), key(41))], usize::MAX).unwrap();

@@ -7,7 +7,7 @@ use glocal_core::limits::KEY_FILE_BYTES_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Term};
 
 use super::{Site, key, refused, row, tenant, writes};
-use crate::embedded::Edit;
+use crate::edit::Edit;
 use crate::{EncryptedStore, Keys, StoreError};
 
 #[test]
@@ -127,7 +127,7 @@ fn changed_or_moved_values_are_errors_for_their_readers() {
         forged.last_mut().unwrap()[place] ^= 1;
     }
     for value in forged {
-        site.store.tables.write(&[], &[(space, Edit { written: vec![row(1, value)], ..Edit::default() })]).unwrap();
+        site.store.tables.write(&[], vec![(space, Edit { written: vec![row(1, value)], ..Edit::default() })]).unwrap();
         let read = site.store.read(&a, &[KeyRange::ALL], usize::MAX);
         assert!(matches!(read, Err(StoreError::Damaged(damaged)) if damaged == key(1)), "{read:?}");
         site.store.read(&a, &[KeyRange::new(key(0), key(1))], usize::MAX).unwrap();
@@ -137,6 +137,6 @@ fn changed_or_moved_values_are_errors_for_their_readers() {
     let read = site.store.read(&a, &[KeyRange::ALL], usize::MAX);
     assert!(matches!(read, Err(StoreError::Damaged(damaged)) if damaged == key(1)), "{read:?}");
     let head = site.store.tables.snapshot().unwrap().head(&tenant("b")).unwrap().unwrap();
-    site.store.tables.write(&[(a.clone(), head)], &[]).unwrap();
+    site.store.tables.write(&[(a.clone(), head)], Vec::new()).unwrap();
     refused(site.store.own(&a), "does not decrypt the keys of 'a'");
 }

@@ -1,12 +1,13 @@
-//! Power cuts and failed syncs, in commits, commands, creation and recovery. `GLOCAL_POWER_SEEDS` sets the number of histories.
+//! Power cuts, failed syncs and full disks: in commits, checkpoints, commands, creation, upgrade, replay and compaction.
+//! `GLOCAL_POWER_SEEDS` sets the number of histories.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use glocal_stream::store::{CommitError, KeyRange, TenantChanges, Term};
 
-use super::recorder::Platter;
-use super::{Model, REPLACE, Random, Site, apply, row, tenant, writes};
+use super::recorder::{Fault, Platter};
+use super::versions::downgrade;
+use super::{INLINE, Image, Model, REPLACE, Random, SMALL, Site, apply, row, tenant, writes};
 
 const TENANTS: [&str; 2] = ["a", "b"];
 type State = [Model; 2];
@@ -21,65 +22,125 @@ struct Trial {
 #[test]
 fn every_answered_commit_survives_a_power_cut() {
     let mut trial = Trial::default();
-    for seed in 0..seeds() {
+    for seed in 0..seeds().into() {
         trial.random = Random(seed);
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| trial.history()));
         assert!(result.is_ok(), "repeat with: GLOCAL_POWER_SEEDS={} cargo test -p glocal-store power", seed + 1);
     }
     println!("{} power cuts, nothing lost: {:?}", trial.cuts.values().sum::<usize>(), trial.cuts);
-    assert_eq!(trial.cuts.len(), 9, "each moment was tried");
+    assert_eq!(trial.cuts.len(), 10, "each moment was tried");
 }
 
 #[test]
-fn a_compaction_survives_a_power_cut_and_a_failed_sync() {
-    // Each sync is the failing one once.
-    assert!((0..).find(|good_syncs| compaction(*good_syncs)) > Some(10));
+fn an_upgrade_survives_a_fault_and_a_power_cut_at_each_sync() {
+    for version in [1, 2].into_iter().take(seeds() as usize) {
+        let site = Site::with(INLINE);
+        let state = [site.fill("a", 3), site.fill("b", 1)];
+        let syncs = fail_each_sync("upgrade", &downgrade(site, version), &state, |site| _ = site.store.tables.open());
+        assert!(syncs >= 5, "{syncs}");
+    }
 }
 
-/// Returns true if the compaction needs at most `good_syncs`.
-fn compaction(good_syncs: u64) -> bool {
-    let site = Site::new();
+#[test]
+fn a_replay_survives_a_fault_and_a_power_cut_at_each_sync() {
+    let site = Site::with(SMALL);
+    site.fill("a", 1);
+    site.fill("b", 1);
+    // The log gets pointers to a batch, and a large value of its own.
+    let state = [site.fill("a", 4), site.fill("b", 2)];
+    let syncs = fail_each_sync("replay", &site.kill(), &state, |site| _ = site.store.tables.open());
+    assert!(syncs >= 4, "{syncs}");
+}
+
+#[test]
+fn a_compaction_survives_a_fault_and_a_power_cut_at_each_sync() {
+    let site = Site::with(SMALL);
+    site.fill("b", 12);
+    site.delete("b", 1..11);
+    let state = [site.fill("a", 2), site.rows("b")];
+    let syncs = fail_each_sync("compaction", &site.stop(), &state, |site| {
+        while site.store.tend() {}
+        assert!(site.recorder().fault.lock().is_some() || site.segments().values().sum::<u64>() < 60_000);
+    });
+    assert!(syncs >= 10, "{syncs}");
+}
+
+#[test]
+fn shrinking_the_database_survives_a_power_cut_and_a_failed_sync() {
+    // Each sync is the failing one once.
+    assert!((0..).find(|good_syncs| shrink(*good_syncs)) > Some(10));
+}
+
+/// Returns true if redb's compaction needs at most `good_syncs`.
+fn shrink(good_syncs: u64) -> bool {
+    let site = Site::with(INLINE);
     site.commit(writes("b", Term(0), &Vec::from_iter((0..10).map(|number| row(number, vec![1; 500_000]))))).unwrap();
     let state = [site.fill("a", 20), Model::new()];
     site.commit(TenantChanges { deleted: vec![KeyRange::ALL], ..writes("b", Term(0), &[]) }).unwrap();
-    let file = || std::fs::read(site.dir.path().join("streams.redb")).unwrap();
-    assert!(file().len() > 5_000_000);
-    *site.store.tables.recorder.platter.lock() = Some(Platter::new(file(), good_syncs));
+    let length = || site.path("streams.redb").metadata().unwrap().len();
+    assert!(length() > 5_000_000);
+    record(&site, good_syncs);
+    site.recorder().with(|platter| platter.skips_cuts = true);
     site.lose_reserve();
-    site.store.tend();
-    site.store.tables.recorder.with(|platter| platter.skips_cuts = true);
-    let is_complete = open_on_a_failing_disk(&site, good_syncs);
-    assert!(site.rows("a") == state[0] && (!is_complete || file().len() < 2_000_000));
-    let mut trial = Trial::default();
-    trial.check_cuts(&site, "compaction", &[&state]);
-    let image = site.store.tables.recorder.with(Platter::cut).unwrap();
-    trial.check(&site, "compaction", ("streams.redb", image), &[&state]);
+    site.store.tables.measure();
+    let is_complete = !with_fault(&site, Fault::Sync, good_syncs, || _ = site.store.tables.open());
+    assert!(site.rows("a") == state[0] && (!is_complete || length() < 2_000_000));
+    Trial::default().check_until_now(&site, "shrinking", &state);
     is_complete
 }
 
-fn seeds() -> u64 {
+fn seeds() -> u32 {
     std::env::var("GLOCAL_POWER_SEEDS").map_or(1, |seeds| seeds.parse().unwrap())
 }
 
-/// Opens the database again. The sync after `good_syncs` fails. Returns true if there was no such sync.
-fn open_on_a_failing_disk(site: &Site, good_syncs: u64) -> bool {
-    let recorder = &site.store.tables.recorder;
-    let failing = recorder.syncs.load(Ordering::SeqCst) + good_syncs;
-    recorder.with(|platter| platter.failing_sync = Some(failing));
-    let _ = site.store.tables.open();
-    recorder.with(|platter| platter.failing_sync = None);
-    recorder.syncs.load(Ordering::SeqCst) <= failing
+fn record(site: &Site, seed: u64) {
+    *site.recorder().platter.lock() = Some(Platter::new(site.dir.path(), seed));
+}
+
+/// Does some work with a fault after `good_syncs`. Returns true if the work had more syncs.
+fn with_fault(site: &Site, fault: fn(u64) -> Fault, good_syncs: u64, work: impl FnOnce()) -> bool {
+    let failing = site.syncs() + good_syncs;
+    *site.recorder().fault.lock() = Some(fault(failing));
+    work();
+    *site.recorder().fault.lock() = None;
+    site.syncs() > failing
+}
+
+/// Repeats work that changes no row: with cuts in all syncs, and with each fault at each sync. Returns the number of syncs.
+fn fail_each_sync(moment: &'static str, image: &Image, state: &State, work: impl Fn(&Site)) -> u64 {
+    let mut trial = Trial::default();
+    let mut syncs = 0;
+    for seed in 0..seeds().into() {
+        let site = image.site(SMALL);
+        record(&site, seed);
+        work(&site);
+        syncs = site.syncs();
+        trial.check_until_now(&site, moment, state);
+        for (good_syncs, fault) in (0..syncs).flat_map(|number| [Fault::Sync, Fault::Full].map(|fault| (number, fault)))
+        {
+            let site = image.site(SMALL);
+            record(&site, trial.random.next());
+            site.recorder().with(|platter| platter.skips_cuts = true);
+            with_fault(&site, fault, good_syncs, || work(&site));
+            // The store recovers without a restart, and builds on nothing that the fault has lost.
+            site.store.tables.open().unwrap();
+            site.settle();
+            assert!(TENANTS.map(|name| site.rows(name)) == *state, "{:?}", fault(good_syncs));
+            trial.check_until_now(&site, moment, state);
+        }
+    }
+    println!("{} power cuts, nothing lost: {:?}", trial.cuts.values().sum::<usize>(), trial.cuts);
+    syncs
 }
 
 impl Trial {
     fn history(&mut self) {
-        let site = Site::new();
-        let recorder = &site.store.tables.recorder;
-        *recorder.platter.lock() = Some(Platter::new(Vec::new(), self.random.next()));
+        let site = Site::with(SMALL);
+        record(&site, self.random.next());
         let mut state = State::default();
-        self.commit(&site, &mut state, "creation");
+        self.commit(&site, &mut state, "creation", None);
         let backup = (site.export("a"), state[0].clone());
-        for step in 0..16 {
+        for step in 0..18 {
             let before = state.clone();
             match step {
                 4 => {
@@ -99,32 +160,42 @@ impl Trial {
                     self.check_cuts(&site, "erasure", &[&before, &state]);
                 }
                 14 => {
-                    open_on_a_failing_disk(&site, self.random.below(16));
+                    with_fault(&site, Fault::Sync, self.random.below(10), || _ = site.store.tables.open());
                     assert!(TENANTS.map(|name| site.rows(name)) == state);
                     self.check_cuts(&site, "restart", &[&state]);
                 }
-                2 | 5 | 9 | 10 => {
-                    let failing = recorder.syncs.load(Ordering::SeqCst) + step % 2;
-                    recorder.with(|platter| platter.failing_sync = Some(failing));
-                    self.commit(&site, &mut state, "failed sync");
-                }
-                _ => self.commit(&site, &mut state, "commit"),
+                2 | 5 | 9 | 10 => self.commit(&site, &mut state, "failed sync", Some(Fault::Sync)),
+                6 | 16 => self.commit(&site, &mut state, "full disk", Some(Fault::Full)),
+                _ => self.commit(&site, &mut state, "commit", None),
             }
-            let image = recorder.with(Platter::cut).unwrap();
-            self.check(&site, "after the answer", ("streams.redb", image), &[&state]);
+            let image = site.recorder().with(Platter::cut).unwrap();
+            self.check("after the answer", &image, &[&state]);
         }
     }
 
     /// Commits for both tenants at once, and checks the cuts during this commit.
-    fn commit(&mut self, site: &Site, state: &mut State, moment: &'static str) {
+    fn commit(&mut self, site: &Site, state: &mut State, moment: &'static str, fault: Option<fn(u64) -> Fault>) {
         let before = state.clone();
         let term = |name| site.store.own(&tenant(name)).unwrap();
-        let changes = TENANTS.map(|name| TenantChanges { term: term(name), ..self.random.changes(name, 40) });
-        state.iter_mut().zip(&changes).for_each(|(model, changes)| apply(model, changes));
-        let result = site.store.commit(&changes);
-        assert_eq!(result.is_err(), moment == "failed sync", "{result:?}");
+        let mut changes = TENANTS.map(|name| TenantChanges { term: term(name), ..self.random.changes(name, 40) });
+        // Most commits should be too small for a batch in a segment.
+        let rows_max = self.random.pick(&[1, 2, usize::MAX]);
+        for (model, changes) in state.iter_mut().zip(&mut changes) {
+            changes.written.truncate(rows_max);
+            apply(model, changes);
+        }
+        let mut result = Ok(());
+        let mut commit = || result = site.store.commit(&changes);
+        match fault {
+            Some(fault) => {
+                let has_met_fault = with_fault(site, fault, self.random.pick(&[0, 0, 1, 2]), commit);
+                assert!(result.is_err() || !has_met_fault, "a failed sync was confirmed");
+            }
+            None => commit(),
+        }
         if result.is_err() {
-            open_on_a_failing_disk(site, self.random.below(6));
+            assert!(fault.is_some(), "{result:?}");
+            with_fault(site, Fault::Sync, self.random.below(8), || _ = site.store.tables.open());
         }
         let found = TENANTS.map(|name| site.rows(name));
         match result {
@@ -139,26 +210,30 @@ impl Trial {
         *state = found;
     }
 
+    fn check_until_now(&mut self, site: &Site, moment: &'static str, state: &State) {
+        self.check_cuts(site, moment, &[state]);
+        self.check(moment, &site.recorder().with(Platter::cut).unwrap(), &[state]);
+    }
+
     fn check_cuts(&mut self, site: &Site, moment: &'static str, allowed: &[&State]) {
-        for cut in site.store.tables.recorder.with(|platter| std::mem::take(&mut platter.cuts)).unwrap_or_default() {
-            self.check(site, moment, cut, allowed);
+        for cut in site.recorder().with(|platter| std::mem::take(&mut platter.cuts)).unwrap_or_default() {
+            self.check(moment, &cut, allowed);
         }
     }
 
-    /// Opens the file that a cut has left, and writes to it. Sometimes the power fails again meanwhile.
-    fn check(&mut self, origin: &Site, moment: &'static str, (name, image): (&str, Vec<u8>), allowed: &[&State]) {
+    /// Opens the files that a cut has left, and writes to them. Sometimes the power fails again meanwhile.
+    fn check(&mut self, moment: &'static str, image: &Image, allowed: &[&State]) {
         *self.cuts.entry(moment).or_default() += 1;
-        let site = Site::new();
-        std::fs::copy(origin.key_file(), site.key_file()).unwrap();
-        std::fs::write(site.dir.path().join(name), &image).unwrap();
-        if name == "streams.redb" && self.random.below(24) == 0 {
-            *site.store.tables.recorder.platter.lock() = Some(Platter::new(image, self.random.next()));
+        let site = image.site(SMALL);
+        if moment != "recovery" && self.random.below(40) == 0 {
+            record(&site, self.random.next());
         }
         let spaces = site.settle();
         let mut found = TENANTS.map(|name| site.rows(name));
         assert!(allowed.contains(&&found), "a cut during '{moment}' left a state that never existed, or an old one");
         assert_eq!(spaces, found.iter().filter(|rows| !rows.is_empty()).count(), "garbage is left");
+        site.recount();
         self.check_cuts(&site, "recovery", allowed);
-        self.commit(&site, &mut found, "recovery");
+        self.commit(&site, &mut found, "recovery", None);
     }
 }

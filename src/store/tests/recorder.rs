@@ -1,57 +1,103 @@
 //! Disk that records writes, and builds the files that a power cut could leave.
 //!
-//! The real file stands for the kernel's cache. Blocks written since the last sync can each be old, new, zero or noise; the file can
-//! have any length that it had since then. Only the first sector is never torn, as disks guarantee.
+//! The real files stand for the kernel's cache. Blocks written since the last sync can each be old, new, zero or noise; a file can
+//! have any length that it had since then. Only the first sector is never torn, as disks guarantee. A segment that was created or
+//! deleted since the last sync of its directory may exist or not.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use redb::{BackendError, StorageBackend};
+use rustix::io::Errno;
 
-use super::Random;
-use crate::disk::Backend;
+use super::{Image, Random};
 
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     /// `None` if writes are not recorded.
     pub(super) platter: Mutex<Option<Platter>>,
+    pub(super) fault: Mutex<Option<Fault>>,
     /// Number of syncs that have begun.
     pub(super) syncs: AtomicU64,
+    pub(super) written_bytes: AtomicU64,
     /// Syncs wait while a test holds this lock.
     pub(super) gate: Mutex<()>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The sync with this number fails. Its lost blocks stay in the cache, and no later sync writes them.
+    Sync(u64),
+    /// After this number of syncs, no write finds room.
+    Full(u64),
+}
+
+/// Content of the disk.
+#[derive(Debug)]
 pub(super) struct Platter {
+    dir: PathBuf,
+    files: BTreeMap<PathBuf, Recorded>,
+    /// Files that existed at the last sync of the segments' directory.
+    named: BTreeSet<PathBuf>,
+    random: Random,
+    /// True if only a failing sync is cut.
+    pub(super) skips_cuts: bool,
+    /// Files after a cut in each sync.
+    pub(super) cuts: Vec<Image>,
+}
+
+#[derive(Debug, Default)]
+struct Recorded {
     durable: Vec<u8>,
     writes: Vec<(usize, Vec<u8>)>,
     lengths: Vec<usize>,
-    random: Random,
-    /// Number of the sync that fails. Its lost blocks stay in the cache, and no later sync writes them.
-    pub(super) failing_sync: Option<u64>,
-    /// True if only the failing sync is cut, because the file is large.
-    pub(super) skips_cuts: bool,
-    /// Name and content of the file after a cut in each sync.
-    pub(super) cuts: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Platter {
-    pub(super) fn new(durable: Vec<u8>, seed: u64) -> Self {
-        Self { durable, random: Random(seed), ..Self::default() }
+    /// Begins with the files of a directory, as if they were synced.
+    pub(super) fn new(dir: &Path, seed: u64) -> Self {
+        let recorded = |(name, durable)| (dir.join(name), Recorded { durable, ..Recorded::default() });
+        let files: BTreeMap<_, _> = Image::of(dir).files.into_iter().map(recorded).collect();
+        let named = files.keys().cloned().collect();
+        Self { dir: dir.to_owned(), files, named, random: Random(seed), skips_cuts: false, cuts: Vec::new() }
     }
 
-    pub(super) fn cut(&mut self) -> Vec<u8> {
-        let length = self.random.pick(&[&self.lengths[..], &[self.durable.len()]].concat());
-        let mut image = self.damaged();
+    pub(super) fn cut(&mut self) -> Image {
+        let mut image = Image { has_values: self.dir.join("streams.values").exists(), files: BTreeMap::new() };
+        for (path, file) in &self.files {
+            let mut name = path.strip_prefix(&self.dir).unwrap().to_owned();
+            if name.starts_with("streams.values") {
+                if !self.random.pick(&[path.exists(), self.named.contains(path)]) {
+                    continue;
+                }
+            } else if !path.exists() {
+                name.as_mut_os_string().push(".draft");
+            }
+            image.files.insert(name, file.cut(&mut self.random));
+        }
+        // The master key is synced before it is used.
+        image.files.extend(std::fs::read(self.dir.join("stream-key")).map(|key| ("stream-key".into(), key)));
+        image
+    }
+
+    fn file(&mut self, path: &Path) -> &mut Recorded {
+        self.files.entry(path.to_owned()).or_default()
+    }
+}
+
+impl Recorded {
+    fn cut(&self, random: &mut Random) -> Vec<u8> {
+        let length = random.pick(&[&self.lengths[..], &[self.durable.len()]].concat());
+        let mut image = self.damaged(random);
         image.resize(length, 0);
         image
     }
 
-    fn damaged(&mut self) -> Vec<u8> {
+    fn damaged(&self, random: &mut Random) -> Vec<u8> {
         let mut image = self.durable.clone();
-        let random = &mut self.random;
         let size = random.pick(&[512, 4096]);
         let lost_percent = random.pick(&[0, 0, 5, 50, 100]);
         let harm = random.below(3);
@@ -69,21 +115,22 @@ impl Platter {
         image
     }
 
-    fn sync(&mut self, name: &'static str, number: u64) -> std::io::Result<()> {
-        let fails = self.failing_sync == Some(number);
-        if fails || !self.skips_cuts {
-            let image = self.cut();
-            self.cuts.push((name, image));
+    fn write(&mut self, offset: usize, data: Vec<u8>) {
+        if offset + data.len() > self.lengths.last().copied().unwrap_or(self.durable.len()) {
+            self.lengths.push(offset + data.len());
         }
+        self.writes.push((offset, data));
+    }
+
+    fn sync(&mut self, fails: bool, random: &mut Random) {
         if fails {
-            self.durable = self.damaged();
+            self.durable = self.damaged(random);
             self.writes.clear();
         }
         self.writes.drain(..).for_each(|(offset, data)| put(&mut self.durable, offset, &data));
         if let Some(length) = std::mem::take(&mut self.lengths).pop() {
             self.durable.resize(length, 0);
         }
-        if fails { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
     }
 }
 
@@ -93,8 +140,37 @@ fn put(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
 }
 
 impl Recorder {
-    pub(crate) fn wrap(self: &Arc<Self>, file: Backend, path: &Path) -> impl StorageBackend {
-        Recording { file, recorder: Arc::clone(self), path: path.to_owned() }
+    pub(crate) fn tap(self: &Arc<Self>, path: &Path) -> Tap {
+        self.with(|platter| {
+            // A draft begins empty.
+            if !path.exists() {
+                platter.files.remove(path);
+            }
+            platter.file(path);
+        });
+        Tap { recorder: Arc::clone(self), path: path.to_owned() }
+    }
+
+    pub(crate) fn sync_names(&self) -> io::Result<()> {
+        self.sync(|platter, fails| {
+            if !fails {
+                platter.named = platter.files.keys().filter(|path| path.exists()).cloned().collect();
+            }
+        })
+    }
+
+    fn sync(&self, store: impl FnOnce(&mut Platter, bool)) -> io::Result<()> {
+        let number = self.syncs.fetch_add(1, Ordering::SeqCst);
+        let _open = self.gate.lock();
+        let fails = *self.fault.lock() == Some(Fault::Sync(number));
+        self.with(|platter| {
+            if fails || !platter.skips_cuts {
+                let image = platter.cut();
+                platter.cuts.push(image);
+            }
+            store(platter, fails);
+        });
+        if fails { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Platter) -> T) -> Option<T> {
@@ -102,40 +178,35 @@ impl Recorder {
     }
 }
 
+/// Recorder of one file.
 #[derive(Debug)]
-struct Recording {
-    file: Backend,
+pub(crate) struct Tap {
     recorder: Arc<Recorder>,
     path: PathBuf,
 }
 
-impl StorageBackend for Recording {
-    fn len(&self) -> Result<u64, BackendError> {
-        self.file.len()
+impl Tap {
+    pub(crate) fn set_len(&self, length: u64) {
+        self.recorder.with(|platter| platter.file(&self.path).lengths.push(length.try_into().unwrap()));
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.file.read(offset, out)
+    pub(crate) fn write(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        let recorder = &self.recorder;
+        if matches!(*recorder.fault.lock(), Some(Fault::Full(from)) if from <= recorder.syncs.load(Ordering::SeqCst)) {
+            return Err(Errno::NOSPC.into());
+        }
+        recorder.written_bytes.fetch_add(parts.iter().map(|part| part.len() as u64).sum(), Ordering::SeqCst);
+        recorder.with(|platter| {
+            let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
+            platter.file(&self.path).write(offset.try_into().unwrap(), parts.concat());
+        });
+        Ok(())
     }
 
-    fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        self.recorder.with(|platter| platter.lengths.push(length.try_into().unwrap()));
-        self.file.set_len(length)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        let number = self.recorder.syncs.fetch_add(1, Ordering::SeqCst);
-        let _open = self.recorder.gate.lock();
-        let name = if self.path.exists() { "streams.redb" } else { "streams.redb.draft" };
-        Ok(self.recorder.with(|platter| platter.sync(name, number)).unwrap_or(Ok(()))?)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.recorder.with(|platter| platter.writes.push((offset.try_into().unwrap(), data.to_vec())));
-        self.file.write(offset, data)
-    }
-
-    fn close(&self) -> Result<(), BackendError> {
-        self.file.close()
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.recorder.sync(|platter, fails| {
+            let mut random = Random(platter.random.next());
+            platter.file(&self.path).sync(fails, &mut random);
+        })
     }
 }

@@ -1,9 +1,72 @@
-//! Files that a later release wrote are refused by name, and stay as they are.
+//! Files of earlier releases are upgraded. Those of a later one are refused by name, and stay as they are.
 
-use super::{REPLACE, Site, tenant};
+use redb::{ReadableDatabase, TableDefinition};
+
+use super::{INLINE, Image, Limits, REPLACE, SMALL, Site, refused, tenant};
 use crate::version::FORMAT;
 
-const REFUSAL: &str = "has format version 3; this release reads up to version 2";
+const REFUSAL: &str = "has format version 4; this release reads up to version 3";
+
+const fn table(name: &str) -> TableDefinition<'_, (), (u64, u64)> {
+    TableDefinition::new(name)
+}
+
+/// Returns the files that an earlier version would have for a store without segments.
+pub(super) fn downgrade(site: Site, version: u64) -> Image {
+    site.store.finish();
+    let site = site.restart();
+    std::fs::remove_file(site.path("streams.log")).unwrap();
+    std::fs::remove_dir(site.path("streams.values")).unwrap();
+    let database = redb::Database::open(site.path("streams.redb")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    transaction.rename_table(table("sizes-3"), table(if version == 1 { "sizes" } else { "sizes-2" })).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), version).unwrap();
+    let since_2 = if version == 1 { &["format", "checksums", "garbage"][..] } else { &[] };
+    for name in ["checkpoint", "held", "segments"].iter().chain(since_2) {
+        assert!(transaction.delete_table(table(name)).unwrap());
+    }
+    transaction.commit().unwrap();
+    drop(database);
+    site.kill()
+}
+
+#[test]
+fn an_upgrade_keeps_rows_in_place_continues_an_erasure_and_locks_out_older_releases() {
+    for version in [1, 2] {
+        let site = Site::with(INLINE);
+        let rows = site.fill("acme", 3);
+        site.fill("beta", 3);
+        site.store.erase(&tenant("beta"), None).unwrap();
+        let site = downgrade(site, version).site(SMALL);
+        assert_eq!(site.rows("acme"), rows);
+        assert!(site.settle() == 1 && site.segments().is_empty());
+
+        site.store.rotate(&tenant("acme")).unwrap();
+        site.settle();
+        assert!(site.store.tables.live_bytes().values().sum::<u64>() > 30_000, "a rotation moves large values");
+        let site = site.restart();
+        assert_eq!(site.rows("acme"), rows);
+
+        // The release of version 1 needs its table of sizes, and that of version 2 reads the version.
+        let site = site.restart();
+        let database = redb::Database::open(site.path("streams.redb")).unwrap();
+        assert!(database.begin_read().unwrap().open_table(table("sizes")).is_err());
+        assert_eq!(crate::version::of_database(&database).unwrap(), 3);
+    }
+}
+
+#[test]
+fn an_old_database_beside_newer_segments_is_refused_and_they_stay() {
+    let old = Site::with(INLINE);
+    old.fill("acme", 3);
+    let new = Site::with(SMALL);
+    new.fill("acme", 3);
+    let mut image = new.stop();
+    image.files.extend(downgrade(old, 2).files);
+    let site = image.site(SMALL);
+    refused(site.store.own(&tenant("acme")), "belongs to another database");
+    assert!(!site.store.tend() && site.segments().len() == 1);
+}
 
 /// Returns a closed store with rows, whose database has the next version. `crashes` leaves it in need of a repair.
 fn newer_store(crashes: bool) -> tempfile::TempDir {
@@ -13,7 +76,7 @@ fn newer_store(crashes: bool) -> tempfile::TempDir {
     let path = site.dir.path().join("streams.redb");
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(FORMAT).unwrap().insert((), 3).unwrap();
+    transaction.open_table(FORMAT).unwrap().insert((), 4).unwrap();
     transaction.commit().unwrap();
     let while_open = std::fs::read(&path).unwrap();
     drop(database);
@@ -28,7 +91,7 @@ fn a_newer_database_is_refused_and_keeps_its_bytes() {
     let dir = newer_store(false);
     let path = dir.path().join("streams.redb");
     let before = std::fs::read(&path).unwrap();
-    let Site { store, dir: _dir } = Site::at(dir);
+    let Site { store, dir: _dir } = Site::at(dir, Limits::DEFAULT);
     let error = store.own(&tenant("acme")).unwrap_err().to_string();
     assert!(error.contains(&format!("streams.redb {REFUSAL}")), "{error}");
     assert!(store.erase(&tenant("acme"), None).is_err());
@@ -39,7 +102,7 @@ fn a_newer_database_is_refused_and_keeps_its_bytes() {
 
 #[test]
 fn a_newer_database_is_refused_after_a_crash() {
-    let site = Site::at(newer_store(true));
+    let site = Site::at(newer_store(true), Limits::DEFAULT);
     let error = site.store.own(&tenant("acme")).unwrap_err().to_string();
     assert!(error.contains(REFUSAL), "{error}");
 }
@@ -50,8 +113,9 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
     let rows = site.fill("acme", 3);
     let mut export = Vec::new();
     site.store.export(&tenant("acme"), None, &mut export).unwrap();
-    export[..16].copy_from_slice(b"glocal-streams-2");
+    assert!(export.starts_with(b"glocal-streams-2"));
+    export[..16].copy_from_slice(b"glocal-streams-3");
     let error = site.store.import(&tenant("acme"), REPLACE, &mut &export[..]).unwrap_err().to_string();
-    assert!(error.starts_with("the export has format version 2; this release reads up to version 1"), "{error}");
+    assert!(error.starts_with("the export has format version 3; this release reads up to version 2"), "{error}");
     assert_eq!(site.rows("acme"), rows);
 }

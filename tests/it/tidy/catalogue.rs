@@ -19,6 +19,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/reliable.rs",
     "src/core/limits/store.rs",
     "src/core/limits/streams.rs",
+    "src/store/limits.rs",
 ];
 
 /// Numeric constants in other files that look like limits, as `file: NAME`, with the reason.

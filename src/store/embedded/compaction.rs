@@ -1,0 +1,210 @@
+//! Return of the space of deleted messages: empty segments are deleted, and sparse ones are emptied first. This needs no key.
+//!
+//! A compaction copies the live entries of one segment to a segment of survivors, and commits their new pointers. It never deletes
+//! anything itself: only a count of 0 in the [ledger](crate::ledger) does. So a segment with damage stays.
+//!
+//! Reading, copying and deleting take place beside the commits. A step is the store's writer only to plan and to commit pointers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Changes, Embedded, Files};
+use crate::edit::{Edit, Edits};
+use crate::ledger::Segment;
+use crate::segment::{self, Appender, Entry, Pointer};
+use crate::snapshot::Snapshot;
+use crate::{StoreError, disk};
+
+#[derive(Debug, Default)]
+pub(super) struct Compactor {
+    doomed: Option<Doomed>,
+    pass: Option<Pass>,
+    survivors: Option<Appender>,
+    /// Segments that were read to their end. Another pass would find nothing more.
+    passed: BTreeSet<u64>,
+}
+
+/// Segments to which no row points.
+#[derive(Debug)]
+struct Doomed {
+    numbers: Vec<u64>,
+    /// Shared with each snapshot that can still have pointers to them.
+    readers: Arc<()>,
+}
+
+/// Progress in the segment that is being emptied.
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    segment: u64,
+    offset: u64,
+}
+
+impl Embedded {
+    /// Does one step. Returns true if more can follow at once. The caller is the store's writer while it has a guard of `writer`.
+    pub(crate) fn reclaim<G>(&self, writer: impl Fn() -> Result<G, StoreError>) -> Result<bool, StoreError> {
+        let compactor = &mut *self.compactor.lock();
+        let guard = writer()?;
+        if let Some(files) = &mut *self.files.lock() {
+            self.doom(compactor, files);
+            self.choose(compactor, files);
+        }
+        drop(guard);
+
+        let has_deleted = self.delete(compactor, &writer)?;
+        let Some(pass) = compactor.pass.take() else { return Ok(has_deleted) };
+        self.step(compactor, pass, &writer)?;
+        Ok(true)
+    }
+
+    fn doom(&self, compactor: &mut Compactor, files: &mut Files) {
+        // One group at a time, so that no reader is older than the group's counter of readers.
+        if compactor.doomed.is_some() {
+            return;
+        }
+        let is_worth = |number: u64, segment: Segment| {
+            !is_open(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes
+        };
+        let empty =
+            files.ledger.segments().filter(|(number, segment)| segment.used() == 0 && is_worth(*number, *segment));
+        let numbers: Vec<_> = empty.map(|(number, _)| number).collect();
+        if numbers.is_empty() {
+            return;
+        }
+        for number in &numbers {
+            close(compactor, files, *number);
+        }
+        compactor.doomed = Some(Doomed { numbers, readers: std::mem::take(&mut self.view.lock().readers) });
+    }
+
+    fn choose(&self, compactor: &mut Compactor, files: &mut Files) {
+        compactor.pass.take_if(|pass| files.ledger.segment(pass.segment).is_none_or(|segment| segment.used() == 0));
+        if compactor.pass.is_some() {
+            return;
+        }
+        let is_full = self.is_full();
+        // A compaction that cannot finish would only take the last free space.
+        let room = disk::available_bytes(&self.path).saturating_sub(self.limits.compaction_step_bytes);
+        let may_take = |number: u64, segment: Segment| {
+            (1..=room).contains(&segment.used())
+                && !compactor.passed.contains(&number)
+                && (is_full || !is_open(compactor, files, number))
+        };
+        if let Some(segment) = files.ledger.victim(&self.limits, is_full, may_take) {
+            close(compactor, files, segment);
+            compactor.pass = Some(Pass { segment, offset: 0 });
+        }
+    }
+
+    /// Deletes the doomed segments if their last reader has ended. Returns true if it did.
+    fn delete<G>(
+        &self,
+        compactor: &mut Compactor,
+        writer: impl Fn() -> Result<G, StoreError>,
+    ) -> Result<bool, StoreError> {
+        let Some(doomed) = compactor.doomed.take_if(|doomed| Arc::strong_count(&doomed.readers) == 1) else {
+            return Ok(false);
+        };
+        // The files go before their counts, because a file without a count is kept for ever.
+        if let Err(error) = self.disk.remove_segments(&doomed.numbers) {
+            let error = StoreError::file(&self.disk.values(), error);
+            tracing::warn!("empty segments cannot be deleted: {}", error.report());
+            return Err(error);
+        }
+        let _guard = writer()?;
+        for number in doomed.numbers {
+            compactor.passed.remove(&number);
+            self.with_files(|files| files.ledger.forget(number))?;
+        }
+        Ok(true)
+    }
+
+    /// Moves the next live entries of a segment. After an error, a later pass begins again.
+    fn step<G>(
+        &self,
+        compactor: &mut Compactor,
+        pass: Pass,
+        writer: impl Fn() -> Result<G, StoreError>,
+    ) -> Result<(), StoreError> {
+        let read = segment::entries(&self.disk, pass.segment, pass.offset, self.limits.compaction_step_bytes);
+        let (mut entries, next) = read.unwrap_or_else(|error| {
+            tracing::warn!("{} cannot be compacted: {error}", self.disk.segment(pass.segment).display());
+            (Vec::new(), None)
+        });
+        let snapshot = self.snapshot()?;
+        entries.retain(|entry| self.may_move(&snapshot, entry));
+        drop(snapshot);
+        let grown = self.copy(compactor, &mut entries, &writer)?;
+
+        if grown.is_some() || next.is_none() {
+            let _guard = writer()?;
+            if let Some((number, bytes)) = grown {
+                self.with_files(|files| files.ledger.set_length(number, bytes))?;
+            }
+            // A commit may have deleted or replaced a row during the copy.
+            let snapshot = self.snapshot()?;
+            entries.retain(|entry| self.may_move(&snapshot, entry));
+            drop(snapshot);
+            // The checkpoint at the end brings the segment's count to 0.
+            self.commit(Changes { edits: edits(entries), is_checkpoint: next.is_none(), ..Changes::default() })?;
+        }
+        match next {
+            Some(offset) => compactor.pass = Some(Pass { offset, ..pass }),
+            None => _ = compactor.passed.insert(pass.segment),
+        }
+        Ok(())
+    }
+
+    /// Returns true if the row of an entry points to it, and is on no damaged page.
+    fn may_move(&self, snapshot: &Snapshot<'_>, Entry { space, row, pointer }: &Entry) -> bool {
+        let stored = snapshot.stored_value(*space, row.key).ok().flatten();
+        stored.and_then(|value| Pointer::of_row(*space, row.key, &value)) == Some(*pointer)
+            && !self.fences.lock().contains(*space, row.key)
+    }
+
+    /// Appends entries to the survivors, and gives their rows the new pointers. Returns the number and length of that segment.
+    fn copy<G>(
+        &self,
+        compactor: &mut Compactor,
+        entries: &mut [Entry],
+        writer: impl Fn() -> Result<G, StoreError>,
+    ) -> Result<Option<(u64, u64)>, StoreError> {
+        if entries.is_empty() {
+            return Ok(None);
+        }
+        let mut survivors = match compactor.survivors.take() {
+            Some(survivors) => survivors,
+            None => {
+                let _guard = writer()?;
+                Appender::create(&self.disk, self.with_files(|files| files.ledger.begin())?)?.without_reserve()
+            }
+        };
+        survivors.append(&mut Vec::from_iter(entries.iter_mut().map(|entry| (entry.space, &mut entry.row))))?;
+        let grown = (survivors.number, survivors.end);
+        compactor.survivors = (survivors.end < self.limits.segment_bytes).then_some(survivors);
+        Ok(Some(grown))
+    }
+
+    fn with_files<T>(&self, work: impl FnOnce(&mut Files) -> T) -> Result<T, StoreError> {
+        self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
+    }
+}
+
+fn is_open(compactor: &Compactor, files: &Files, number: u64) -> bool {
+    files.appender.iter().chain(&compactor.survivors).any(|appender| appender.number == number)
+}
+
+fn close(compactor: &mut Compactor, files: &mut Files, number: u64) {
+    files.appender.take_if(|appender| appender.number == number);
+    compactor.survivors.take_if(|appender| appender.number == number);
+}
+
+fn edits(entries: Vec<Entry>) -> Edits {
+    let mut edits = Edits::new();
+    for Entry { space, row, .. } in entries {
+        match edits.last_mut() {
+            Some((last, edit)) if *last == space => edit.written.push(row),
+            _ => edits.push((space, Edit { deleted: Vec::new(), written: vec![row] })),
+        }
+    }
+    edits
+}

@@ -1,0 +1,219 @@
+//! Creating, upgrading and opening the files of a store.
+//!
+//! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a kill or a failed
+//! sync is either on stable storage afterwards, or was never seen.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use glocal_core::limits::STORE_CACHE_BYTES;
+use parking_lot::Mutex;
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
+
+use super::checkpoint::{Stored, new_id};
+use super::{Changes, Embedded, Files, Logged};
+use crate::disk::{self, Backend};
+use crate::ledger::Ledger;
+use crate::limits::START_COMPACTION_BYTES_MAX;
+use crate::log::Log;
+use crate::memtable::Memtable;
+use crate::ordered::Ordered;
+use crate::snapshot::{ROWS, damaged};
+use crate::{StoreError, bookkeeping, segment, version};
+
+const UNUSABLE_HINT: &str = "stop the broker, move streams.redb, streams.log and streams.values away, start the broker, and \
+     restore each tenant with 'glocal stream import'";
+
+impl Embedded {
+    /// Closes the store, and opens its files if there are any.
+    pub(crate) fn open(&self) -> Result<(), StoreError> {
+        self.failure.lock().get_or_insert(StoreError::NotOpen);
+        let opened = loop {
+            let fences = self.fences.lock().count();
+            let opened = self.try_open();
+            // With a new fence, the next attempt gets further.
+            if opened.is_ok() || self.fences.lock().count() == fences {
+                break opened;
+            }
+        };
+        *self.failure.lock() = opened.clone().err();
+        opened
+    }
+
+    fn try_open(&self) -> Result<(), StoreError> {
+        let has_database = self.attempt(|| {
+            // Closing writes to the file and can panic, so it takes place here, and without the locks.
+            let files = self.files.lock().take();
+            self.replace_view(None, Memtable::default());
+            drop(files);
+            // A file that disappears while the broker runs is an error, not an empty store.
+            Ok(self.path.try_exists()? || self.had_files.load(Ordering::Relaxed))
+        })?;
+        if has_database {
+            *self.files.lock() = Some(self.open_files()?);
+        } else if !self.is_absent() || self.has_segments()? {
+            let path = self.path.display();
+            return Err(StoreError::Corrupted(format!(
+                "{path} is missing beside the other files of the store; put it back, or {UNUSABLE_HINT}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Creates an empty database of the first version, and upgrades it. So there is never a log without its database.
+    pub(super) fn create(&self) -> Result<Files, StoreError> {
+        self.attempt(|| {
+            self.disk.reserve.fill()?;
+            disk::create_whole(&self.path, |file| {
+                let database = self.attach(file)?;
+                version::create_first(&database)?;
+                Ok(database.close()?)
+            })
+        })?;
+        self.open_files()
+    }
+
+    fn open_files(&self) -> Result<Files, StoreError> {
+        // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
+        if let Some(version) = version::of_file(&self.path) {
+            version::check(&self.path, version)?;
+        }
+        let database = self.attach_stored().map_err(with_hint)?;
+        let mut slot = Some(database);
+        let opened = self.adopt(&mut slot);
+        // Closing can panic.
+        let _ = self.attempt(|| Ok(slot.take().map(drop)));
+        opened
+    }
+
+    /// Upgrades a database if necessary, replays its log, and shows it to readers. After an error, `slot` may still have it.
+    fn adopt(&self, slot: &mut Option<Database>) -> Result<Files, StoreError> {
+        let database = slot.as_ref().ok_or(StoreError::NotOpen)?;
+        let version = self.attempt(|| version::of_database(database))?;
+        version::check(&self.path, version)?;
+        if version < version::CURRENT {
+            self.upgrade(database, version)?;
+        }
+
+        let Some(lengths) = segment::list(&self.disk)? else {
+            let path = self.disk.values();
+            return Err(StoreError::Corrupted(format!(
+                "{} is missing; put it back, or {UNUSABLE_HINT}",
+                path.display()
+            )));
+        };
+        let read = self.attempt(|| {
+            let transaction = database.begin_read()?;
+            let stored = Stored::read(&transaction)?;
+            // One bit says if a table has any rows.
+            if stored.sizes.live > 0 && transaction.open_table(ROWS)?.first().is_ok_and(|first| first.is_none()) {
+                return Err(damaged("the table of rows"));
+            }
+            Ok((Ledger::read(&transaction, stored.next_segment, &lengths)?, stored))
+        });
+        let (ledger, stored) = read.map_err(with_hint)?;
+        let (log, replayed) = Log::open(&self.disk, self.limits.log_bytes, stored.ids)?;
+        let mut memtable = Memtable::of(stored.held);
+        memtable.apply(replayed);
+
+        let database = slot.take().ok_or(StoreError::NotOpen)?;
+        let mut files = Files { database, sizes: stored.sizes, log, ledger, appender: None, logged: Logged::default() };
+        match self.recover(&mut files, memtable) {
+            Ok(()) => Ok(files),
+            Err(error) => {
+                *slot = Some(files.database);
+                Err(error)
+            }
+        }
+    }
+
+    fn recover(&self, files: &mut Files, memtable: Memtable) -> Result<(), StoreError> {
+        let mut held = self.write_checkpoint(files, memtable, &Changes::default())?;
+        let is_full = self.lacks_room(files.sizes);
+        if self.needs_shrinking(files.sizes, is_full) && (is_full || files.sizes.live < START_COMPACTION_BYTES_MAX) {
+            tracing::info!("compacting {}", self.path.display());
+            // The count is reset first, so that a compaction that fails is not repeated for ever.
+            files.sizes.free = 0;
+            held = self.write_checkpoint(files, held, &Changes::default())?;
+            self.attempt_write(|| Ok(files.database.compact(redb::CompactionMode::Balanced)?))?;
+            // The commits of a compaction do not allow a quick start after a crash.
+            held = self.write_checkpoint(files, held, &Changes::default())?;
+        }
+        self.had_files.store(true, Ordering::Relaxed);
+        self.publish(files, held)
+    }
+
+    /// Creates the other files, and then changes the version. Until that commit, the older release can still use the database.
+    fn upgrade(&self, database: &Database, from: u64) -> Result<(), StoreError> {
+        // These would count as dead.
+        if self.has_segments()? {
+            let path = self.path.display();
+            return Err(StoreError::Corrupted(format!(
+                "{path} has format version {from}, so streams.values belongs to another database; put that one back, or \
+                 move streams.log and streams.values away"
+            )));
+        }
+        segment::create_directory(&self.disk)?;
+        Log::create(&self.disk, self.limits.log_bytes)?;
+        let id = new_id()?;
+        let has_rows = self.attempt_write(|| {
+            let mut transaction = database.begin_write()?;
+            transaction.set_quick_repair(true);
+            let has_rows = version::upgrade(&transaction, from)?;
+            Stored::create(&transaction, id)?;
+            transaction.commit()?;
+            Ok(has_rows)
+        })?;
+        if has_rows {
+            let path = self.path.display();
+            tracing::info!("{path} has format version {} now; older releases refuse it", version::CURRENT);
+        }
+        Ok(())
+    }
+
+    fn has_segments(&self) -> Result<bool, StoreError> {
+        Ok(segment::list(&self.disk)?.is_some_and(|lengths| !lengths.is_empty()))
+    }
+
+    /// Opens the existing file, and lets redb rebuild its own tables if they are damaged.
+    fn attach_stored(&self) -> Result<Database, StoreError> {
+        let open = || disk::options().open(&self.path);
+        let locked = || Backend::new(self.disk.wrap(open()?, &self.path));
+        let damaged_header = self.attempt(|| {
+            disk::sync_name(&self.path)?;
+            let file = locked()?;
+            // redb would begin a new database in an empty file.
+            if file.len()? < bookkeeping::PAGE_BYTES {
+                return Err(redb::Error::Corrupted("the file is empty or cut off".to_owned()));
+            }
+            let header = bookkeeping::find_damage(&file)?;
+            if let Some(header) = &header {
+                tracing::warn!("the list of free pages in {} is damaged; rebuilding it", self.path.display());
+                header.without_tables().write(&file)?;
+            }
+            Ok(header)
+        })?;
+
+        let attached = self.attempt(|| self.attach(open()?));
+        if let (Err(_), Some(header)) = (&attached, damaged_header) {
+            // Rows are damaged, too. The file stays as it was found.
+            self.attempt(|| Ok(header.write(&locked()?)?))?;
+        }
+        attached
+    }
+
+    fn attach(&self, file: File) -> Result<Database, redb::Error> {
+        let file = Backend::new(self.disk.wrap(file, &self.path))?;
+        self.signals.has_failed.store(false, Ordering::Relaxed);
+        let backend = Ordered { file, signals: Arc::clone(&self.signals), header: Mutex::default() };
+        Ok(Database::builder().set_cache_size(STORE_CACHE_BYTES).create_with_backend(backend)?)
+    }
+}
+
+fn with_hint(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Corrupted(cause) => StoreError::Corrupted(format!("{cause}; {UNUSABLE_HINT}")),
+        other => other,
+    }
+}

@@ -1,0 +1,145 @@
+//! Write-ahead log in `state_dir/streams.log`: the commits since the last checkpoint. It sees only encrypted values.
+//!
+//! ```text
+//! record   checksum u64 · id u64 · number u32 · length u32 · edits · zeros to the end of the block
+//! ```
+//!
+//! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. Each checkpoint stores a new
+//! random id, and the log starts again at its first byte. Records with other ids mean nothing.
+//!
+//! A record is synced before the next one is written. So a crash can tear only the last one, which was not answered. A sound record
+//! behind a bad one shows that the bad one was answered, and is damaged.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes};
+
+use crate::StoreError;
+use crate::disk::{self, DataFile, Disk};
+use crate::edit::{self, Edit, Edits};
+use crate::limits::BLOCK_BYTES;
+
+const CHECKSUM_BYTES: usize = 8;
+const HEADER_BYTES: usize = CHECKSUM_BYTES + 8 + 4 + 4;
+
+#[derive(Debug)]
+pub(crate) struct Log {
+    file: DataFile,
+    path: PathBuf,
+    file_bytes: usize,
+    /// Id of the last checkpoint.
+    id: u64,
+    /// Number of records with this id.
+    records: u32,
+    /// Offset of the next record.
+    end: usize,
+    buffer: Vec<u8>,
+}
+
+impl Log {
+    /// Creates an empty log, unless the file exists.
+    pub(crate) fn create(disk: &Disk, file_bytes: usize) -> Result<(), StoreError> {
+        let path = disk.log();
+        let fill = |file| {
+            let file = disk.wrap(file, &path);
+            // After larger writes, the kernel would cache the file in larger units, and each record would make a whole one dirty.
+            for offset in (0..file_bytes).step_by(BLOCK_BYTES) {
+                file.write(offset as u64, &[0; BLOCK_BYTES])?;
+            }
+            file.sync()
+        };
+        let created = if path.exists() { disk::sync_name(&path) } else { disk::create_whole(&path, fill) };
+        created.map_err(|error| StoreError::file(&path, error))
+    }
+
+    /// Opens the log, and returns the changes since the checkpoint with one of these ids. It takes no record before [`Self::restart`].
+    pub(crate) fn open(disk: &Disk, file_bytes: usize, ids: [u64; 2]) -> Result<(Self, Edits), StoreError> {
+        let path = disk.log();
+        let failed = |error| StoreError::file(&path, error);
+        let file = match disk::options().open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(unusable(&path, "is missing", file_bytes)),
+            opened => disk.wrap(opened.map_err(failed)?, &path),
+        };
+        if file.len().map_err(failed)? != file_bytes as u64 {
+            return Err(unusable(&path, "has a wrong length", file_bytes));
+        }
+        let mut content = vec![0; file_bytes];
+        file.read(0, &mut content).map_err(failed)?;
+        file.evict();
+
+        let edits = replay(&content.into(), ids).ok_or_else(|| unusable(&path, "is damaged", file_bytes))?;
+        Ok((Self { file, path, file_bytes, id: 0, records: 0, end: file_bytes, buffer: Vec::new() }, edits))
+    }
+
+    /// Forgets all records. The checkpoint with this id must be on stable storage.
+    pub(crate) const fn restart(&mut self, id: u64) {
+        self.id = id;
+        self.records = 0;
+        self.end = 0;
+    }
+
+    pub(crate) fn has_room(&self, edits: &[(u64, Edit)]) -> bool {
+        self.end + HEADER_BYTES + edit::encoded_bytes(edits) <= self.file_bytes
+    }
+
+    /// Stores one commit durably. It must have room. After an error, the record may be stored or not.
+    pub(crate) fn append(&mut self, edits: &[(u64, Edit)]) -> Result<(), StoreError> {
+        let record = &mut self.buffer;
+        record.clear();
+        record.resize(CHECKSUM_BYTES, 0);
+        record.extend_from_slice(&self.id.to_be_bytes());
+        record.extend_from_slice(&self.records.to_be_bytes());
+        record.extend_from_slice(&edit::length(edit::encoded_bytes(edits)));
+        edit::encode(edits, record);
+        let (checksum, covered) = record.split_at_mut(CHECKSUM_BYTES);
+        checksum.copy_from_slice(&edit::checksum(covered).to_be_bytes());
+        record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
+
+        let written = self.file.write(self.end as u64, record).and_then(|()| self.file.sync());
+        written.map_err(|error| StoreError::file(&self.path, error))?;
+        self.records += 1;
+        self.end += record.len();
+        Ok(())
+    }
+}
+
+/// Returns the changes of all records in their order, or `None` if one before the last is damaged.
+fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
+    let mut edits = Vec::new();
+    let mut expected = 0;
+    let mut offset = 0;
+    while offset < content.len() {
+        let Some((number, body)) = record(content.slice(offset..), ids) else {
+            offset += BLOCK_BYTES;
+            continue;
+        };
+        if number != expected {
+            return None;
+        }
+        expected += 1;
+        offset += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
+        edits.extend(edit::decode(body)?);
+    }
+    Some(edits)
+}
+
+/// Returns the number and the body of a sound record at the start of `bytes`.
+fn record(mut bytes: Bytes, ids: [u64; 2]) -> Option<(u32, Bytes)> {
+    let checksum = bytes.try_get_u64().ok()?;
+    let mut header = bytes.as_ref();
+    header.try_get_u64().ok().filter(|id| ids.contains(id))?;
+    let number = header.try_get_u32().ok()?;
+    let length = header.try_get_u32().ok()? as usize;
+    let body_at = HEADER_BYTES - CHECKSUM_BYTES;
+    let covered = bytes.get(..body_at.checked_add(length)?)?;
+    (edit::checksum(covered) == checksum).then(|| (number, bytes.slice(body_at..covered.len())))
+}
+
+fn unusable(path: &Path, reason: &str, file_bytes: usize) -> StoreError {
+    StoreError::Corrupted(format!(
+        "{} {reason}; put the file back, or replace it with {file_bytes} zero bytes to give up the changes of the last \
+         30 seconds before the broker ended",
+        path.display()
+    ))
+}

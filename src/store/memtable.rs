@@ -1,0 +1,160 @@
+//! Changes since the last checkpoint, in the order of their keys. This module knows no files.
+//!
+//! A row of the memtable replaces a stored row with its key. A deleted range hides stored rows, but not those of the memtable: they
+//! were written after it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use glocal_stream::key::{Key, Kind};
+use glocal_stream::store::{KeyRange, Row};
+
+use crate::edit::{Edit, Edits};
+use crate::limits::{RANGE_WEIGHT, SCATTERED_ROW_WEIGHT, UNCOUNTED_RANGE_ROWS};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Memtable {
+    /// Values by space and key.
+    rows: BTreeMap<(u64, Key), Bytes>,
+    /// Ends of ranges by space and start. No two ranges touch.
+    deleted: BTreeMap<(u64, Key), Key>,
+    load: Load,
+}
+
+/// Estimate of the work that changes cause in a checkpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Load {
+    /// Size of the values.
+    pub(crate) bytes: u64,
+    /// Written and deleted rows, by their weights.
+    pub(crate) rows: u64,
+}
+
+impl Memtable {
+    pub(crate) fn of(edits: Edits) -> Self {
+        let mut memtable = Self::default();
+        memtable.apply(edits);
+        memtable
+    }
+
+    pub(crate) const fn load(&self) -> Load {
+        self.load
+    }
+
+    pub(crate) fn apply(&mut self, edits: Edits) {
+        for (space, edit) in edits {
+            for range in edit.deleted.into_iter().filter(|range| range.start < range.end) {
+                self.delete(space, range);
+            }
+            for Row { key, value } in edit.written {
+                self.load.add(Load::of_row(key, &value));
+                if let Some(old) = self.rows.insert((space, key), value) {
+                    self.load.subtract(Load::of_row(key, &old));
+                }
+            }
+        }
+    }
+
+    fn delete(&mut self, space: u64, mut range: KeyRange) {
+        for ((_, key), value) in self.rows.extract_if((space, range.start)..(space, range.end), |_, _| true) {
+            self.load.subtract(Load::of_row(key, &value));
+        }
+        while let Some(touched) = self.last_deleted(space, range.end).filter(|other| other.end >= range.start) {
+            self.deleted.remove(&(space, touched.start));
+            self.load.subtract(Load::of_range(touched));
+            range = KeyRange::new(range.start.min(touched.start), range.end.max(touched.end));
+        }
+        self.deleted.insert((space, range.start), range.end);
+        self.load.add(Load::of_range(range));
+    }
+
+    /// Returns the last deleted range that starts at a key or before it.
+    fn last_deleted(&self, space: u64, key: Key) -> Option<KeyRange> {
+        let ((found, start), end) = self.deleted.range(..=(space, key)).next_back()?;
+        (*found == space).then_some(KeyRange::new(*start, *end))
+    }
+
+    pub(crate) fn value(&self, space: u64, key: Key) -> Option<&Bytes> {
+        self.rows.get(&(space, key))
+    }
+
+    /// Returns the rows of a range that is not inverted, from the first to the last.
+    pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl DoubleEndedIterator<Item = (Key, &Bytes)> {
+        self.rows.range((space, range.start)..(space, range.end)).map(|((_, key), value)| (*key, value))
+    }
+
+    /// Returns true if a stored row with this key is replaced or deleted.
+    pub(crate) fn hides(&self, space: u64, key: Key) -> bool {
+        self.rows.contains_key(&(space, key)) || self.last_deleted(space, key).is_some_and(|range| key < range.end)
+    }
+
+    /// Returns true if no stored row of a range that is not empty can be visible.
+    pub(crate) fn hides_all(&self, space: u64, range: KeyRange) -> bool {
+        let is_deleted = self.last_deleted(space, range.start).is_some_and(|deleted| range.end <= deleted.end);
+        is_deleted || (range.start.next() == range.end && self.rows.contains_key(&(space, range.start)))
+    }
+
+    /// Returns the space of each row.
+    pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
+        self.rows.keys().map(|(space, _)| *space)
+    }
+
+    /// Returns one edit for each space, in the order of the keys.
+    pub(crate) fn into_edits(self) -> Edits {
+        let mut edits = BTreeMap::<u64, Edit>::new();
+        for ((space, start), end) in self.deleted {
+            edits.entry(space).or_default().deleted.push(KeyRange::new(start, end));
+        }
+        for ((space, key), value) in self.rows {
+            edits.entry(space).or_default().written.push(Row { key, value });
+        }
+        edits.into_iter().collect()
+    }
+}
+
+impl Load {
+    /// Returns the load with these changes, as if they replaced nothing.
+    pub(crate) fn with(mut self, edits: &[(u64, Edit)]) -> Self {
+        for (_, edit) in edits {
+            for range in edit.deleted.iter().filter(|range| range.start < range.end) {
+                self.add(Self::of_range(*range));
+            }
+            for row in &edit.written {
+                self.add(Self::of_row(row.key, &row.value));
+            }
+        }
+        self
+    }
+
+    fn of_row(key: Key, value: &[u8]) -> Self {
+        Self { bytes: value.len() as u64, rows: weight(key.kind) }
+    }
+
+    fn of_range(KeyRange { start, end, .. }: KeyRange) -> Self {
+        let rows = if (start.kind, start.stream) != (end.kind, end.stream) {
+            u64::MAX
+        } else if start.kind == Kind::Message {
+            end.a - start.a
+        } else if start.next() == end {
+            weight(start.kind)
+        } else {
+            UNCOUNTED_RANGE_ROWS
+        };
+        // The bound keeps sums from overflow.
+        Self { bytes: 0, rows: RANGE_WEIGHT + rows.min(u32::MAX.into()) }
+    }
+
+    const fn add(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.rows += other.rows;
+    }
+
+    pub(crate) const fn subtract(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+        self.rows = self.rows.saturating_sub(other.rows);
+    }
+}
+
+fn weight(kind: Kind) -> u64 {
+    if kind == Kind::Subject { SCATTERED_ROW_WEIGHT } else { 1 }
+}

@@ -1,0 +1,263 @@
+//! Files in `state_dir/streams.values` with the large values of messages. This module sees only encrypted values.
+//!
+//! The database would write such a value more than twice, and store it in twice its size. So its row has only a pointer.
+//!
+//! ```text
+//! segment   batch …
+//! batch     entry … · zeros to the end of the block
+//! entry     1 · address · length u32 · value
+//! pointer   0 · segment u64 · offset u32 · length u32 · checksum u64
+//! ```
+//!
+//! An encrypted value never begins with 0. The checksum covers the row's address, too. A batch is synced before any pointer to it is
+//! stored. No file is continued after a start or an error, so a torn batch is always the last one of its file.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind, IoSlice};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::PathBuf;
+
+use bytes::{Buf, BufMut, Bytes};
+use glocal_stream::key::Key;
+use glocal_stream::store::Row;
+
+use crate::StoreError;
+use crate::disk::{self, DataFile, Disk};
+use crate::edit;
+use crate::limits::BLOCK_BYTES;
+use crate::snapshot::{ADDRESS_BYTES, Address, address};
+
+const ENTRY_TAG: u8 = 1;
+const ENTRY_HEADER_BYTES: usize = 1 + ADDRESS_BYTES + 4;
+const POINTER_TAG: u8 = 0;
+const POINTER_BYTES: usize = 1 + 8 + 4 + 4 + 8;
+
+/// Place of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pointer {
+    pub(crate) segment: u64,
+    offset: u32,
+    length: u32,
+}
+
+impl Pointer {
+    /// Returns true if a stored value is meant as a pointer. It may be damaged.
+    pub(crate) fn is_meant(value: &[u8]) -> bool {
+        value.len() == POINTER_BYTES && value.first() == Some(&POINTER_TAG)
+    }
+
+    /// Returns the pointer in a row, if it has a sound one.
+    pub(crate) fn of_row(space: u64, key: Key, value: &[u8]) -> Option<Self> {
+        if Self::is_meant(value) { Self::decode(&address(space, key), value) } else { None }
+    }
+
+    pub(crate) fn decode(address: &Address, value: &[u8]) -> Option<Self> {
+        let mut fields = value.get(1..).filter(|_| Self::is_meant(value))?;
+        let pointer = Self { segment: fields.get_u64(), offset: fields.get_u32(), length: fields.get_u32() };
+        (fields.get_u64() == pointer.checksum(address)).then_some(pointer)
+    }
+
+    fn encode(self, address: &Address) -> Bytes {
+        let mut value = Vec::with_capacity(POINTER_BYTES);
+        value.put_u8(POINTER_TAG);
+        self.put_fields(&mut value);
+        value.put_u64(self.checksum(address));
+        value.into()
+    }
+
+    fn checksum(self, address: &Address) -> u64 {
+        let mut covered = [0; ADDRESS_BYTES + 8 + 4 + 4];
+        let mut rest = covered.as_mut_slice();
+        rest.put_slice(address);
+        self.put_fields(&mut rest);
+        edit::checksum(&covered)
+    }
+
+    fn put_fields(self, out: &mut impl BufMut) {
+        out.put_u64(self.segment);
+        out.put_u32(self.offset);
+        out.put_u32(self.length);
+    }
+
+    pub(crate) const fn value_bytes(self) -> usize {
+        self.length as usize
+    }
+
+    /// Returns the bytes that the value takes in its segment.
+    pub(crate) const fn entry_bytes(self) -> u64 {
+        ENTRY_HEADER_BYTES as u64 + self.length as u64
+    }
+}
+
+/// Segment that takes values. It must be dropped after an error.
+#[derive(Debug)]
+pub(crate) struct Appender {
+    pub(crate) number: u64,
+    /// Length of the file.
+    pub(crate) end: u64,
+    file: DataFile,
+    path: PathBuf,
+}
+
+impl Appender {
+    /// Creates a segment, with its name on stable storage.
+    pub(crate) fn create(disk: &Disk, number: u64) -> Result<Self, StoreError> {
+        let path = disk.segment(number);
+        let file = disk.create(&path).map_err(|error| StoreError::file(&path, error))?;
+        Ok(Self { number, end: 0, file, path })
+    }
+
+    /// Returns a segment whose writes fail on a full disk, instead of taking the reserve.
+    pub(crate) fn without_reserve(self) -> Self {
+        Self { file: self.file.without_reserve(), ..self }
+    }
+
+    /// Stores the values of rows durably as one batch, and replaces them with pointers. Each row comes with its space.
+    pub(crate) fn append(&mut self, rows: &mut [(u64, &mut Row)]) -> Result<(), StoreError> {
+        let pointers = self.write(rows).map_err(|error| {
+            // On a full disk, the space of half a batch is needed.
+            let _ = self.file.set_len(self.end);
+            StoreError::file(&self.path, error)
+        })?;
+        for ((_, row), pointer) in rows.iter_mut().zip(pointers) {
+            row.value = pointer;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, rows: &[(u64, &mut Row)]) -> io::Result<Vec<Bytes>> {
+        let short = |number: u64| u32::try_from(number).map_err(|_| io::Error::from(ErrorKind::FileTooLarge));
+        let mut headers = Vec::with_capacity(rows.len() * ENTRY_HEADER_BYTES);
+        let mut pointers = Vec::with_capacity(rows.len());
+        let mut end = self.end;
+        for (space, row) in rows {
+            let address = address(*space, row.key);
+            let offset = short(end + ENTRY_HEADER_BYTES as u64)?;
+            let pointer = Pointer { segment: self.number, offset, length: short(row.value.len() as u64)? };
+            headers.put_u8(ENTRY_TAG);
+            headers.put_slice(&address);
+            headers.put_u32(pointer.length);
+            pointers.push(pointer.encode(&address));
+            end += pointer.entry_bytes();
+        }
+        let padded = end.next_multiple_of(BLOCK_BYTES as u64);
+        let (padding, _) = [0; BLOCK_BYTES].split_at(short(padded - end)? as usize);
+
+        let entries = headers.chunks(ENTRY_HEADER_BYTES).zip(rows).flat_map(|(header, (_, row))| [header, &row.value]);
+        let parts: Vec<_> = entries.chain([padding]).map(IoSlice::new).collect();
+        self.file.write_parts(self.end, &parts)?;
+        self.file.sync()?;
+        self.end = padded;
+        Ok(pointers)
+    }
+}
+
+/// Reader of values. It keeps only its last file open, so the number of segments needs no limit.
+pub(crate) struct Values<'a> {
+    disk: &'a Disk,
+    last: Option<(u64, File)>,
+}
+
+impl<'a> Values<'a> {
+    pub(crate) const fn new(disk: &'a Disk) -> Self {
+        Self { disk, last: None }
+    }
+
+    /// Returns a value. One that its file lacks is empty, and so fails to decrypt like any damaged value.
+    pub(crate) fn read(&mut self, pointer: Pointer) -> Result<Bytes, StoreError> {
+        match self.try_read(pointer) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(Bytes::new()),
+            result => result.map_err(|error| StoreError::file(&self.disk.segment(pointer.segment), error)),
+        }
+    }
+
+    fn try_read(&mut self, pointer: Pointer) -> io::Result<Bytes> {
+        let file = match self.last.take() {
+            Some((number, file)) if number == pointer.segment => file,
+            _ => File::open(self.disk.segment(pointer.segment))?,
+        };
+        let mut value = vec![0; pointer.value_bytes()];
+        file.read_exact_at(&mut value, pointer.offset.into())?;
+        self.last = Some((pointer.segment, file));
+        Ok(value.into())
+    }
+}
+
+/// Value in a segment, which may be dead.
+pub(crate) struct Entry {
+    pub(crate) space: u64,
+    pub(crate) row: Row,
+    pub(crate) pointer: Pointer,
+}
+
+/// Returns the entries in about `bytes` from an offset on, and the offset of the next one. A damaged entry ends its segment.
+pub(crate) fn entries(disk: &Disk, segment: u64, from: u64, bytes: u64) -> io::Result<(Vec<Entry>, Option<u64>)> {
+    let file = File::open(disk.segment(segment))?;
+    let file_bytes = file.metadata()?.len();
+    let read = |offset: u64, bytes: u64| {
+        let length = usize::try_from(bytes.min(file_bytes.saturating_sub(offset))).map_err(io::Error::other)?;
+        let mut content = vec![0; length];
+        file.read_exact_at(&mut content, offset).map(|()| Bytes::from(content))
+    };
+
+    let mut entries = Vec::new();
+    let mut offset = from;
+    // Each header that begins in the step must be whole.
+    let content = read(from, bytes + ENTRY_HEADER_BYTES as u64)?;
+    while offset < from + bytes {
+        let at = usize::try_from(offset - from).map_err(io::Error::other)?;
+        let rest = content.get(at..).unwrap_or_default();
+        if rest.first() == Some(&0) {
+            offset = (offset + 1).next_multiple_of(BLOCK_BYTES as u64);
+            continue;
+        }
+        let header =
+            parse_header(rest, segment, offset).filter(|(.., pointer)| offset + pointer.entry_bytes() <= file_bytes);
+        let Some((space, key, pointer)) = header else { return Ok((entries, None)) };
+        let value = match rest.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + pointer.value_bytes()) {
+            Some(value) => content.slice_ref(value),
+            None => read(pointer.offset.into(), pointer.length.into())?,
+        };
+        entries.push(Entry { space, row: Row { key, value }, pointer });
+        offset += pointer.entry_bytes();
+    }
+    Ok((entries, Some(offset)))
+}
+
+fn parse_header(bytes: &[u8], segment: u64, offset: u64) -> Option<(u64, Key, Pointer)> {
+    let mut fields = bytes.strip_prefix(&[ENTRY_TAG])?;
+    let space = fields.try_get_u64().ok()?;
+    let (key, mut fields) = fields.split_at_checked(Key::BYTES)?;
+    let offset = u32::try_from(offset + ENTRY_HEADER_BYTES as u64).ok()?;
+    Some((space, Key::decode(key)?, Pointer { segment, offset, length: fields.try_get_u32().ok()? }))
+}
+
+/// Creates the directory of the segments, unless it exists.
+pub(crate) fn create_directory(disk: &Disk) -> Result<(), StoreError> {
+    let path = disk.values();
+    let created = disk.reserve.support(|| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path));
+    created.and_then(|()| disk::sync_name(&path)).map_err(|error| StoreError::file(&path, error))
+}
+
+/// Returns the lengths of all segments by their numbers, or `None` if the directory is missing.
+pub(crate) fn list(disk: &Disk) -> Result<Option<BTreeMap<u64, u64>>, StoreError> {
+    let path = disk.values();
+    let failed = |error| StoreError::file(&path, error);
+    let files = match std::fs::read_dir(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        files => files.map_err(failed)?,
+    };
+    let mut lengths = BTreeMap::new();
+    for file in files {
+        let file = file.map_err(failed)?;
+        let Some(number) = file.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        match file.metadata() {
+            Ok(metadata) => _ = lengths.insert(number, metadata.len()),
+            // An empty segment can be deleted at any time.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    Ok(Some(lengths))
+}
