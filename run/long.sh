@@ -23,7 +23,10 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
   power      the store opens with every answered commit after each of more than 3,000 simulated power cuts (2 min)
-  flips      none of 1,000 flipped bits in the store's pages gives wrong data, or deletes anything without a report
+  flips      none of 1,000 flipped bits in the store's pages gives wrong data, deletes anything without a report, or stops a checkpoint;
+             as many in its segments and one in each byte of its log are reported or harmless
+  cost       a lone commit has one sync and writes at most 16 KiB, also beside 5 GiB; large messages are written and stored at most
+             1.2 times; their space returns while the broker runs (needs 6 GiB in TMPDIR)
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
@@ -37,12 +40,12 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
 
-'release', 'clients', 'join' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name binaries
-to use instead.
+'release', 'clients', 'join', 'cost' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
+binaries to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover join turns power flips kills timing modes matrix models soak differential)
+PARTS=(release clients upgrade failover join turns power flips cost kills timing modes matrix models soak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -152,6 +155,11 @@ part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- -
 
 # shellcheck disable=SC2329
 part_flips() { GLOCAL_FLIPS=1000 cargo test -p glocal-store --lib no_flipped_bit -- --nocapture; }
+
+# shellcheck disable=SC2329
+part_cost() {
+    prepare && MESH_BIN=$MESH_BIN GLOCAL_STORE_MIB=5120 cargo test --workspace --test it stream_store::cost -- --nocapture
+}
 
 # shellcheck disable=SC2329
 part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture; }

@@ -33,7 +33,8 @@ const REFUSALS_SHOWN: usize = 5;
 
 /// Next step for a store that does not open.
 const STORE_ADVICE: &str = "next step: if streams.redb is from a later release, run that release. Otherwise check its owner and \
-    mode. If it is damaged, stop the broker, move it away, start the broker, and restore backups with 'glocal stream import'";
+    mode. If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
+    backups with 'glocal stream import'";
 
 /// Arguments that name a broker on this machine.
 #[derive(Debug, clap::Args)]

@@ -2,6 +2,7 @@
 
 mod at_rest;
 mod commands;
+mod cost;
 mod crashes;
 mod damage;
 mod failures;

@@ -335,14 +335,22 @@ class Tenant:
         return self.findings.get(kind)
 
 
+def file_bytes(path):
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 async def report_progress(tenants, mesh):
+    state = mesh / "nodes/global-broker/state"
     pid = (mesh / "run/global-broker.pid").read_text().strip()
     for minute in itertools.count(1):
         await asyncio.sleep(60)
         resident = int(pathlib.Path(f"/proc/{pid}/status").read_text().split("VmRSS:")[1].split()[0]) >> 10
-        file = (mesh / "nodes/global-broker/state/streams.redb").stat().st_size >> 20
+        file = sum(map(file_bytes, [state / "streams.redb", *state.glob("streams.values/*")])) >> 20
         answered, findings = sum(t.counts["answered"] for t in tenants), sum(len(t.findings) for t in tenants)
-        print(f"minute {minute}: {answered} answered, {findings} findings; home: {resident} MiB memory, {file} MiB file")
+        print(f"minute {minute}: {answered} answered, {findings} findings; home: {resident} MiB memory, {file} MiB files")
 
 
 def report(tenants):

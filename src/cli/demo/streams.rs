@@ -98,12 +98,16 @@ async fn dead_letter(streams: &Streams) -> anyhow::Result<String> {
     Ok(format!("'{BAD_JOB}': {}", headers.value("Glocal-Dead-Reason").context("the letter has no reason")?))
 }
 
-/// Searches the home's database while it holds the dead letter. Tenant ids are not encrypted, so the search must find one.
+/// Searches the home's store while it holds the dead letter. Tenant ids are not encrypted, so the search must find one.
 fn search(mesh: &Mesh) -> anyhow::Result<String> {
-    let file = mesh.ready(GLOBAL)?.socket.with_file_name("streams.redb");
-    let bytes = std::fs::read(&file).with_context(|| format!("cannot read '{}'", file.display()))?;
+    let socket = &mesh.ready(GLOBAL)?.socket;
+    let mut bytes = Vec::new();
+    // The jobs are too small for a segment.
+    for file in ["streams.redb", "streams.log"].map(|name| socket.with_file_name(name)) {
+        bytes.extend(std::fs::read(&file).with_context(|| format!("cannot read '{}'", file.display()))?);
+    }
     let text = String::from_utf8_lossy(&bytes);
-    ensure!(text.contains(ALICE.tenant), "'{}' has no rows of {}", file.display(), ALICE.tenant);
-    ensure!(!text.contains("invoice"), "FOUND in '{}'", file.display());
-    Ok(format!("not in the {} KiB of streams.redb: jobs and names are encrypted", bytes.len() / 1024))
+    ensure!(text.contains(ALICE.tenant), "the store beside '{}' has no rows of {}", socket.display(), ALICE.tenant);
+    ensure!(!text.contains("invoice"), "FOUND in the store beside '{}'", socket.display());
+    Ok(format!("not in the {} KiB of the store: jobs and names are encrypted", bytes.len() / 1024))
 }

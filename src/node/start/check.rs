@@ -123,7 +123,8 @@ fn check_stream_key(config: &Config) -> Result<(), String> {
 /// Checks that the database of streams, if there is one, is a file with contents that the broker may read and write. The
 /// contents are not read, because a running broker changes them.
 fn check_store(config: &Config) -> Result<(), String> {
-    const RESTORE: &str = "put a copy in its place, or move it away and restore backups with 'glocal stream import'";
+    const RESTORE: &str =
+        "move it away with streams.log and streams.values, and restore backups with 'glocal stream import'";
     let file = config.state_dir.join(state::STORE_FILE);
     let name = file.display();
     match file.metadata() {

@@ -1,5 +1,6 @@
 //! Segments: their counts, the return of their space, and damage.
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
 
 use glocal_stream::store::{KeyRange, TenantChanges, Term};
@@ -70,6 +71,21 @@ fn with_one_survivor_in_ten_the_space_returns_without_a_restart() {
     assert!(site.recorder().written_bytes.load(Ordering::SeqCst) - written < 4_000_000, "dead values are not copied");
     site.recount();
     assert!(site.restart().rows("a") == rows);
+}
+
+#[test]
+fn messages_of_4_kib_in_commits_of_128_kib_are_written_and_stored_about_once() {
+    let site = Site::new();
+    site.fill("a", 0);
+    let before = site.recorder().written_bytes.load(Ordering::SeqCst);
+    for first in (0..2048).step_by(32) {
+        let rows: Vec<_> = (first..first + 32).map(|number| row(number, vec![1; 4096])).collect();
+        site.commit(writes("a", Term(0), &rows)).unwrap();
+    }
+    site.settle();
+    let written = site.recorder().written_bytes.load(Ordering::SeqCst) - before;
+    let stored = stored_bytes(&site) + site.path("streams.redb").metadata().unwrap().blocks() * 512;
+    assert!(written.max(stored) < 2048 * 4096 * 12 / 10, "{written} bytes written, {stored} stored");
 }
 
 #[test]

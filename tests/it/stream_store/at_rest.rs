@@ -37,7 +37,12 @@ async fn no_written_byte_shows_a_payload_header_subject_or_name() {
         assert_eq!(alice.drain().await.len(), 20);
         alice.put(20).await.unwrap();
         node.kill();
-        assert!(written.metadata().unwrap().len() > 500_000, "the writes were recorded");
+        // A start replays the log, and moves its large values to a segment.
+        let mut node = start_with_faults(&fabric, off);
+        Queue::connect(&fabric, &node, "alice").await.put(21).await.unwrap();
+        node.kill();
+        let recorded = fs::read(&written).unwrap();
+        assert!(recorded.iter().filter(|byte| **byte != 0).count() > 500_000, "the writes were recorded");
         for path in [&written, &fabric.path().join("backup"), &state_dir(&fabric), fabric.path()] {
             assert_eq!(secrets_in(path), if off.is_empty() { &[][..] } else { &SECRETS }, "{}", path.display());
         }

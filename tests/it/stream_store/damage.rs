@@ -1,26 +1,28 @@
 //! A flipped bit in the store of a broker, as its operator and its workers see it. And a worker that outlasts a restart.
 
+use std::path::Path;
 use std::process::Stdio;
 
 use glocal_client::Publish;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, as_alice, code, operate, printed, readiness, single, state_dir};
-use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, metric};
 use crate::support::soon;
 
-/// Flips one bit at `offset` behind each place in the stopped broker's store that has these bytes. Free pages have old copies.
-fn flip(fabric: &Fabric, pattern: &[u8], offset: usize) {
-    let path = state_dir(fabric).join("streams.redb");
-    let mut file = std::fs::read(&path).unwrap();
-    let places: Vec<_> = file.windows(pattern.len()).enumerate().filter(|(_, bytes)| *bytes == pattern).collect();
-    let places: Vec<_> = places.into_iter().map(|(at, _)| at + offset).collect();
-    assert!(!places.is_empty());
-    for at in places {
-        file[at] ^= 1;
+/// Flips one bit at `offset` behind each place in a file or directory of a stopped broker that has these bytes. There are old copies.
+fn flip(path: &Path, pattern: &[u8], offset: usize) -> usize {
+    if let Ok(files) = std::fs::read_dir(path) {
+        return files.map(|file| flip(&file.unwrap().path(), pattern, offset)).sum();
+    }
+    let mut file = std::fs::read(path).unwrap();
+    let places = file.windows(pattern.len()).enumerate().filter(|(_, bytes)| *bytes == pattern);
+    let places: Vec<_> = places.map(|(at, _)| at + offset).collect();
+    for at in &places {
+        file[*at] ^= 1;
     }
     std::fs::write(path, file).unwrap();
+    places.len()
 }
 
 fn stop(mut node: Process) {
@@ -38,11 +40,12 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     operate(&fabric, REGION_A, "check").await.unwrap();
     operate(&fabric, REGION_A, "export tenantB b.streams").await.unwrap();
     stop(node);
-    // This is the address of message 4 in the first space. Its value of 30 kB has a page of its own, and follows it.
-    let address = [&1_u64.to_be_bytes()[..], &[10], &1_u32.to_be_bytes(), &4_u64.to_be_bytes(), &[0; 8], &[1]].concat();
-    flip(&fabric, &address, 1000);
+    // This is the address of message 4 in the first space. Its value of 30 kB follows it in a segment.
+    let address = [&1_u64.to_be_bytes()[..], &[10], &1_u32.to_be_bytes(), &4_u64.to_be_bytes(), &[0; 8]].concat();
+    assert!(flip(&state_dir(&fabric).join("streams.values"), &address, 1000) > 0);
     // In the table of heads, the first value follows the last name.
-    flip(&fabric, &[&b"tenantAtenantB"[..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat(), 13);
+    let heads = [&b"tenantAtenantB"[..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
+    assert!(flip(&state_dir(&fabric).join("streams.redb"), &heads, 13) > 0);
 
     let node = start();
     let alice = Queue::connect(&fabric, &node, "alice").await;
@@ -78,6 +81,11 @@ async fn status_and_check_report_a_store_that_cannot_be_used() {
     Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
     assert!(printed(&fabric, check).await.contains("no damage"));
     assert!(!printed(&fabric, "status --state-dir state").await.contains("not available"));
+    stop(node);
+    // A broker that stops leaves nothing that only the log has.
+    std::fs::write(state_dir(&fabric).join("streams.log"), vec![0; 4 << 20]).unwrap();
+    let node = start();
+    assert_eq!(Queue::connect(&fabric, &node, "alice").await.served().await["messages"], 4);
     stop(node);
     let path = state_dir(&fabric).join("streams.redb");
     let sound = std::fs::read(&path).unwrap();

@@ -140,7 +140,7 @@ async fn a_failed_sync_is_never_confirmed_and_the_home_recovers() {
     unstored_traffic_continues(&fabric, &node).await;
     fs::remove_file(&fail).unwrap();
     assert_eq!(eventually("recovery", async || alice.put(4).await.ok()).await, 5);
-    // Answers keep their order. A refusal is right if the sync was part of enlarging the file, before the commit.
+    // Answers keep their order. A refusal is right if the sync came before the commit, as that of a segment does.
     if let Ok(answer) = tokio::time::timeout(Duration::ZERO, doubtful.stored()).await {
         assert_eq!(code(answer), UNAVAILABLE);
     }
