@@ -191,7 +191,7 @@ part_models() {
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
         GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
-        PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
+        GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
 
 # shellcheck disable=SC2329

@@ -22,6 +22,7 @@ Parts; without --part, all of them:
   fairness   eleven tenants alone, and while a twelfth publishes 200 times as much as each of them
   long       a tenant's work queue alone, and during long work on another of its streams: METRICS, new consumers, an export, a purge,
              and a slow replay
+  searches   METRICS, a new consumer and the last message of a subject, in three large logs with gaps and after a restart
   idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
 
@@ -31,7 +32,7 @@ Parts; without --part, all of them:
   --seconds N     length of a measurement (default 4); half of it in each round of fairness
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
   --rounds N      fairness: rounds (default 10). Rates have three
-  --messages N    long: messages in the other stream (default 2000000)
+  --messages N    long: messages in the other stream (default 2000000); searches: in each log (default 1000000)
   --tenants N     idle: tenants, each with a stream (default 100000)
   --subjects N    idle: subjects, each with a message (default 1000000)
   --streams N     memory: streams in each of three steps (default 50000); below 25000 the store's cache distorts the result
@@ -41,10 +42,10 @@ by default /var/tmp; KEEP=1 keeps them and the logs. With two processors, the se
 END
 }
 
-PARTS=() SERVERS=() LOADS=() BASELINE='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES=2000000 TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+PARTS=() SERVERS=() LOADS=() BASELINE='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES='' TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
-        --part=rates | --part=speed | --part=fairness | --part=long | --part=idle | --part=memory) PARTS+=("$2") ;;
+        --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
         --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
@@ -60,7 +61,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long idle memory)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
@@ -316,6 +317,7 @@ repeat() {
 export_streams() { "$MESH_BIN" stream export tenant000000 "$WORK/export" --state-dir "$NODE/state" >/dev/null; }
 
 part_long() {
+    local MESSAGES=${MESSAGES:-2000000}
     new_fabric 1
     serve_glocal
     load glocal fill background fill --count "$MESSAGES"
@@ -329,6 +331,29 @@ part_long() {
     load glocal fill.large background fill --count 2000 --size 65536
     beside replay repeat replay
     judge long.lost "$(metric $HOME_NODE glocal_stream_lost_total)" most 0
+}
+
+part_searches() {
+    local logs=(few many long) count=${MESSAGES:-1000000} tenant round run
+    new_fabric ${#logs[@]}
+    serve_glocal
+    for tenant in "${!logs[@]}"; do
+        load glocal "fill.${logs[tenant]}" searches "${logs[tenant]}" --first-tenant "$tenant" --count "$count" --fill
+    done
+    for ((round = 0; round < 3; round++)); do
+        stop_broker glocal
+        serve_glocal
+        for tenant in "${!logs[@]}"; do
+            load glocal "searches.${logs[tenant]}" searches "${logs[tenant]}" --first-tenant "$tenant" --count "$count"
+        done
+    done
+    say "$count messages in each log; the slowest of two literal and two wildcard filters; medians of 3 restarts"
+    for run in "${logs[@]/#/searches.}"; do
+        say "$run: METRICS $(result "$run" metrics_ms) ms, new consumer $(result "$run" consumer_ms) ms, last message $(result "$run" last_ms) ms"
+        judge "$run.metrics_ms" "$(result "$run" metrics_ms)" most 200
+        judge "$run.consumer_ms" "$(result "$run" consumer_ms)" most 30
+        judge "$run.last_ms" "$(result "$run" last_ms)" most 30
+    done
 }
 
 resident() { awk '/^RssAnon:/ { printf "%.0f", $2 * 1024 }' "/proc/${PID[glocal]}/status"; }

@@ -56,5 +56,6 @@ fn run(options: Options) -> anyhow::Result<()> {
         Mode::Rates(options) => queue::block_on(queue::rates(options)),
         Mode::CreateStreams(options) => queue::block_on(queue::create_streams(options)),
         Mode::Background(options) => queue::block_on(queue::background(options)),
+        Mode::Searches(options) => queue::block_on(queue::searches(options)),
     }
 }

@@ -8,7 +8,7 @@ use glocal_load::cpu::named_process;
 use glocal_load::report::Measured;
 use glocal_load::victim::Trickle;
 
-use crate::queue::{Background, CreateStreams, Queue, Rates};
+use crate::queue::{Background, CreateStreams, Queue, Rates, Searches};
 use crate::wire::Protocol;
 
 /// Raw load for measuring brokers.
@@ -47,6 +47,8 @@ pub(crate) enum Mode {
     CreateStreams(CreateStreams),
     /// Long work on a large stream.
     Background(Background),
+    /// Searches in a large log.
+    Searches(Searches),
 }
 
 /// Broker, and identity of the client.

@@ -8,6 +8,7 @@ mod jetstream;
 mod link;
 mod postgres;
 mod rates;
+mod searches;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -24,6 +25,7 @@ use glocal_load::report::Measured;
 pub(crate) use jetstream::{CreateStreams, create_streams};
 use link::Tenants;
 pub(crate) use rates::{Rates, rates};
+pub(crate) use searches::{Searches, searches};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, LocalSet};
 

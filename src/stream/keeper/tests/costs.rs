@@ -198,7 +198,7 @@ fn a_publish_writes_one_row_for_64_matching_consumers() {
 #[test]
 fn a_bucket_touches_no_summary_for_a_put_and_skips_spans_for_a_watcher() {
     let mut home = stream(json!({ "max_msgs_per_subject": 1, "allow_direct": true }));
-    let keys = log_messages();
+    let keys = log_messages().min(100_000);
     let key = |number| format!("s.{}.{}", number / 10, number % 10);
     fill(&mut home, (0..keys).map(key));
     let (_, meter) = measure_cold(&mut home, |home| fill(home, (0..keys / 7).map(|number| key(number * 7))));
