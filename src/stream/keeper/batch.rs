@@ -200,7 +200,7 @@ impl Keeper {
     /// Returns the sequences of the last messages in order, or `None` if there are too many.
     fn find_latest(&mut self, batch: &Batch) -> Result<Progress<Option<Vec<u64>>>, StepError> {
         let stream = batch.stream;
-        let is_frequent = self.catalog.stream(stream)?.row.config.allow_direct && !self.is_full;
+        let is_frequent = self.has_frequent_gets(stream)? && !self.is_full;
         if is_frequent && self.job().latest.is_none() && are_literal(&batch.filters) {
             done!(self.record_next(stream)?);
         }

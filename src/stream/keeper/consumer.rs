@@ -23,7 +23,7 @@ pub(super) struct Consumer {
     pub(super) position: PositionRow,
     /// Lower bound for the sequence of the first pending message. It is unknown if it is not above the position.
     pub(super) next_match: u64,
-    /// True while a search raises `next_match`.
+    /// True while `next_match` awaits the end of a search.
     pub(super) is_seeking: bool,
     pub(super) chosen: Chosen,
     open: BTreeMap<u64, Open>,

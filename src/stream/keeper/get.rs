@@ -152,8 +152,7 @@ impl Keeper {
         let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
             (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
             (0, None, last, "") => {
-                // Key-value buckets allow direct reads, and read by subject all the time.
-                let is_frequent = self.catalog.stream(stream)?.row.config.allow_direct;
+                let is_frequent = self.has_frequent_gets(stream)?;
                 done!(self.last_of(stream, last, is_frequent)?)
             }
             (seq, None, "", next) => done!(self.find_first(stream, seq, &optional_filter(next)?, 0)?),

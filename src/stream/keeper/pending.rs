@@ -12,6 +12,9 @@ use crate::key::Key;
 use crate::rows::{Entry, PENDING_BLOCK, Pending, decode_pending, encode_pending};
 use crate::summary::SPAN;
 
+/// Time after which a consumer looks for its next match if that was deleted. A limit may delete many more meanwhile.
+const LOOK_AHEAD_DELAY_MS: u64 = 1000;
+
 impl Keeper {
     /// Counts a new message at the consumers that it matches, and wakes those with pulls.
     pub(super) fn announce(&mut self, stream: StreamId, seq: u64, subject: &str) {
@@ -40,6 +43,10 @@ impl Keeper {
             self.cache.visit(2);
             if is_match && entry.seq > consumer.position.looked {
                 consumer.remove_pending(&mut self.cache);
+                if entry.seq == consumer.next_match && consumer.position.pending > 0 && !consumer.filters.is_empty() {
+                    consumer.is_seeking = true;
+                    self.agenda.wake(Owner::Consumer(id), self.now.plus_millis(LOOK_AHEAD_DELAY_MS));
+                }
             } else if consumer.open().contains_key(&entry.seq) || consumer.has_chosen(entry.seq) {
                 consumer.set(entry.seq, None, &mut self.cache);
                 self.agenda.wake(Owner::Consumer(id), self.now);
@@ -96,7 +103,7 @@ impl Keeper {
         result
     }
 
-    /// Finds the next match of a consumer that has moved. Otherwise `METRICS` might have to search for all consumers at once.
+    /// Finds the next match of a consumer that has passed or lost it. Otherwise `METRICS` might have to search for all consumers at once.
     pub(super) fn look_ahead(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let consumer = self.catalog.consumer(id)?;
         let has_moved = consumer.next_match <= consumer.position.looked;

@@ -17,7 +17,7 @@ use crate::rows::{Entry, Summarized};
 use crate::summary::{self, Census, SPAN, Summary};
 
 /// Number of messages up to which a stream writes no summaries: a scan is fast, and a queue would delete them at once.
-const UNSUMMARIZED_MESSAGES_MAX: u64 = 16_384;
+pub(super) const UNSUMMARIZED_MESSAGES_MAX: u64 = 16_384;
 /// Fewest messages in a span with a summary.
 const SPAN_MESSAGES_MIN: usize = 64;
 /// Work for one token of a new summary, in visits.

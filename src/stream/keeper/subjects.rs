@@ -5,6 +5,7 @@
 
 use glocal_core::name::RawFilter;
 
+use super::spans::UNSUMMARIZED_MESSAGES_MAX;
 use super::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::config::{limit, literal};
 use crate::error::ApiError;
@@ -92,6 +93,15 @@ impl Keeper {
         row.newest.retain(|seq| *seq != entry.seq);
         self.put_subject(stream, &entry.subject, &row);
         Ok(())
+    }
+
+    /// Returns true if gets by subject should use rows of subjects. Programs that allow direct gets make them all the time.
+    ///
+    /// A large stream without these rows does not get them: that would take seconds, and its summaries make searches short.
+    pub(super) fn has_frequent_gets(&self, id: StreamId) -> Result<bool, ApiError> {
+        let stream = self.catalog.stream(id)?;
+        let is_cheap = stream.state.unrecorded != 0 || stream.state.messages <= UNSUMMARIZED_MESSAGES_MAX;
+        Ok(stream.row.config.allow_direct && is_cheap)
     }
 
     /// Returns the last message that matches a filter. With `is_frequent`, a stream without rows of subjects gets them.

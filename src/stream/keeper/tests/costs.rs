@@ -71,8 +71,8 @@ fn assert_short(what: &str, meter: &Meter) {
 }
 
 /// Checks a new consumer and the last message for each filter, in a log with gaps. It begins with one message on `s.first`.
-fn search_log(subject: fn(u64) -> String, filters: &[&str]) -> Home {
-    let mut home = stream(json!({}));
+fn search_log(subject: fn(u64) -> String, filters: &[&str]) {
+    let mut home = stream(json!({ "allow_direct": true }));
     let mut subjects: Vec<_> = (0..log_messages()).map(|number| Some(subject(number))).collect();
     subjects[0] = Some("s.first".to_owned());
     fill(&mut home, subjects.iter().flatten().cloned());
@@ -95,7 +95,6 @@ fn search_log(subject: fn(u64) -> String, filters: &[&str]) -> Home {
         assert_eq!(answer["message"]["seq"].as_u64(), matching.last().copied(), "{filter}");
         assert_short(&format!("last of {filter}"), &meter);
     }
-    home
 }
 
 #[test]
@@ -117,7 +116,7 @@ fn searches_among_many_long_tokens_scan_few_spans() {
 }
 
 #[test]
-fn metrics_search_for_no_consumer_also_after_deliveries_and_a_restart() {
+fn metrics_search_for_no_consumer_also_after_deliveries_deletions_and_a_restart() {
     let mut home = stream(json!({}));
     let rare = || (0..100).map(|number| format!("s.rare.{number}"));
     for (number, filter) in rare().enumerate().take(50) {
@@ -128,12 +127,13 @@ fn metrics_search_for_no_consumer_also_after_deliveries_and_a_restart() {
     for (number, filter) in rare().enumerate().skip(50) {
         consume(&mut home, number, &filter);
     }
-    for number in (0..100).step_by(10) {
+    for number in (0..100).step_by(20) {
         let first = home.pull("S", &number.to_string(), 1).remove(0);
         assert!(home.ack(&first, ""));
     }
+    home.ask("STREAM.PURGE.S", &json!({ "seq": 11 }));
 
-    home.millis += 5000;
+    home.pass(5000);
     let (answer, meter) = measure_cold(&mut home, |home| home.ask("METRICS", &json!({})));
     println!("METRICS: {meter:?}");
     let consumers = &answer["metrics"].as_array().unwrap()[1..];
