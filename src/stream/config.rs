@@ -39,6 +39,12 @@ pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError>
     T::deserialize(without_nulls(value)).map_err(|error| invalid_json(&error))
 }
 
+/// Same as [`read_json`] for a frequent request whose fields are no objects. A body without nulls needs no tree of values.
+pub(crate) fn read_flat_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    let direct = if body.len() <= STREAM_REQUEST_BYTES_MAX { serde_json::from_slice(body).ok() } else { None };
+    direct.map_or_else(|| read_json(body), Ok)
+}
+
 fn invalid_json(error: &serde_json::Error) -> ApiError {
     ApiError::new(400, 10025, format!("invalid JSON: {error}"))
 }

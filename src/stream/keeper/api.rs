@@ -27,10 +27,8 @@ impl Keeper {
         if !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
         }
-        // The fifth token keeps its dots, because it can be the filter of a new consumer.
-        let tokens: Vec<&str> = request.splitn(5, '.').collect();
         // Pulls and direct reads are answered with messages and statuses, not with JSON.
-        if let ["CONSUMER", "MSG", "NEXT", stream, name] = *tokens {
+        if let Some((stream, name)) = request.strip_prefix("CONSUMER.MSG.NEXT.").and_then(|rest| rest.split_once('.')) {
             self.pull_by_name(stream, name, operation)?;
             return Ok(Progress::Done(()));
         }
@@ -39,6 +37,8 @@ impl Keeper {
             return self.get_directly(request, operation);
         }
 
+        // The fifth token keeps its dots, because it can be the filter of a new consumer.
+        let tokens: Vec<&str> = request.splitn(5, '.').collect();
         let content = done!(self.carry_out(&tokens, operation)?);
         let Some(to) = operation.reply.clone() else {
             // The answer was made all the same, so the tenant pays for it.

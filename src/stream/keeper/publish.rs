@@ -1,7 +1,9 @@
 //! Publishes to streams, with the conditions in their headers.
 
+use std::io::Cursor;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::name::RawName;
 use serde::Serialize;
@@ -37,6 +39,18 @@ struct Confirmation<'s> {
     seq: u64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     duplicate: bool,
+}
+
+impl Confirmation<'_> {
+    /// Returns the JSON. A vector with spare room would take a second allocation to become [`Bytes`].
+    fn encode(&self) -> Bytes {
+        let mut buffer = Cursor::new([0; 128]);
+        let written = serde_json::to_writer(&mut buffer, self).ok().and(usize::try_from(buffer.position()).ok());
+        match written.and_then(|length| buffer.get_ref().get(..length)) {
+            Some(json) => Bytes::copy_from_slice(json),
+            None => serde_json::to_vec(self).unwrap_or_default().into(),
+        }
+    }
 }
 
 /// Earlier messages that a publish replaces, from the header `Nats-Rollup`.
@@ -142,8 +156,8 @@ impl Keeper {
         if !config.no_ack
             && let Some(to) = operation.reply.clone()
         {
-            let answer = serde_json::to_vec(&Confirmation { stream: &config.name, seq, duplicate });
-            self.output.answers.push(Answer::plain(to, answer.unwrap_or_default()));
+            let confirmation = Confirmation { stream: &config.name, seq, duplicate };
+            self.output.answers.push(Answer::plain(to, confirmation.encode()));
         }
         Ok(())
     }

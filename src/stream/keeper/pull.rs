@@ -15,7 +15,7 @@ use super::push::Pace;
 use super::search::check_filters;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
-use crate::config::{ConsumerConfig, read_json};
+use crate::config::{ConsumerConfig, read_flat_json};
 use crate::error::ApiError;
 use crate::rows::PositionRow;
 
@@ -187,7 +187,7 @@ impl Request {
         let number = std::str::from_utf8(body.trim_ascii()).ok().and_then(|text| text.parse().ok());
         let request = match number {
             Some(batch) => Self { batch, ..Self::default() },
-            None => read_json(body).map_err(|_| "400 Bad Request")?,
+            None => read_flat_json(body).map_err(|_| "400 Bad Request")?,
         };
         if request.idle_heartbeat > request.expires.max(0) / 2 {
             return Err("400 Bad Request - heartbeat value too large".to_owned());

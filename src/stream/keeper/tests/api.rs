@@ -221,3 +221,13 @@ fn a_tenant_stays_within_its_quota() {
     home.keeper.quota.streams = 1;
     assert_eq!(home.ask("STREAM.CREATE.Z", &json!({ "name": "Z" }))["error"]["err_code"], 10027);
 }
+
+#[test]
+fn a_publish_is_confirmed_whatever_the_length_of_the_name() {
+    for length in [107, 108, 109, 255] {
+        let mut home = Home::new();
+        let name = "S".repeat(length);
+        home.create(&name, json!({ "subjects": ["s"] }));
+        assert_eq!(home.publish_with("s", "", ""), json!({ "stream": name, "seq": 1 }));
+    }
+}
