@@ -245,11 +245,13 @@ fn a_deletion_needs_no_sound_summary() {
 #[test]
 fn counts_that_a_limit_for_subjects_has_outdated_stay_unused_without_the_limit() {
     let mut home = log();
-    let limited = answers::merged(config(), json!({ "max_msgs_per_subject": 300 }));
+    // The last span loses two messages of its burst, and so keeps its summary.
+    let limited = answers::merged(config(), json!({ "max_msgs_per_subject": 129 }));
     home.ask("STREAM.UPDATE.S", &limited);
     home.ask("STREAM.UPDATE.S", &config());
     home.restart();
-    assert_eq!(pending(&mut home, "c", "s.*"), 300);
+    assert!(summaries(&home).contains(&16));
+    assert_eq!(pending(&mut home, "c", "s.>"), home.count("S"));
 }
 
 #[test]
