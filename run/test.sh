@@ -114,7 +114,7 @@ start_linters_and_downloads() {
     start_if_possible 'git node' tests/lint/run.sh javascript
     is_missing python || start_job tests/clients/install.sh python
     if $QUICK || is_missing python || is_missing node; then return 0; fi
-    start_job tests/clients/install.sh javascript
+    start_job tests/clients/install.sh javascript python-programs
     start_job run/bench/peers/install.sh nats-2.15
     is_missing node_20 || start_job tests/clients/browser/install.sh --no-chromium
 }
@@ -150,7 +150,7 @@ declare -A NEEDS=(
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
-    [lifetimes_test]='openssl jq faketime'
+    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl'
 )
 
 scripts() {

@@ -6,15 +6,17 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 usage() {
     cat <<'END'
-usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server]
+usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs]
 
 Without names: everything.
   python       nats-py into python/.venv, from PyPI
-  javascript   @nats-io/transport-node and @nats-io/jetstream into javascript/node_modules, from npm
+  javascript   nats.js with streams, buckets and objects into javascript/node_modules, from npm
   rust         async-nats, built into rust/target, from the crate registry
   c            nats.c: Debian's package, unpacked into c/.build
   go           nats.go and the compiler: Debian's packages, unpacked into go/.build
   nats-server  Debian's package, unpacked into .nats-server unless the machine has a nats-server; nothing is started
+  python-programs       FastStream and taskiq into programs/.venv, from PyPI
+  javascript-programs   Moleculer and NestJS into programs/node_modules, from npm
 --check only says what is missing.
 END
 }
@@ -24,12 +26,12 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --check) CHECK=true ;;
-        python | javascript | rust | c | go | nats-server) WANTED+=("$argument") ;;
+        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs) WANTED+=("$argument") ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
-[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server)
+[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs)
 
 LACKS=()
 lacks() { LACKS+=("$1: $2"); }
@@ -58,6 +60,13 @@ look_javascript() {
     has npm || lacks npm 'apt-get install npm'
 }
 
+look_python_programs() { look_python; }
+
+look_javascript_programs() {
+    look_javascript
+    ! has node || node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || lacks 'node 20 or newer' 'NestJS needs it'
+}
+
 look_rust() {
     has cargo || lacks cargo 'install Rust: https://rustup.rs'
     has cc || has gcc || lacks 'a C compiler' 'apt-get install gcc'
@@ -82,26 +91,37 @@ stale() {
     [ ! -e "$stamp" ] || ! cat "$@" | cmp -s - "$stamp"
 }
 
-install_python() {
-    local stamp=python/.venv/installed
-    if stale "$stamp" python/requirements.txt || ! python/.venv/bin/python -c 'import nats' 2>/dev/null; then
-        rm -rf python/.venv
-        python3 -m venv python/.venv
-        python/.venv/bin/python -m pip install --quiet --disable-pip-version-check --requirement python/requirements.txt
-        cp python/requirements.txt "$stamp"
+# from_pypi FOLDER PACKAGE…: installs the folder's requirements, and prints the versions of these packages.
+from_pypi() {
+    local folder=$1 stamp=$1/.venv/installed package
+    if stale "$stamp" "$folder/requirements.txt" || ! "$folder/.venv/bin/python" -c 'import nats' 2>/dev/null; then
+        rm -rf "$folder/.venv"
+        python3 -m venv "$folder/.venv"
+        "$folder/.venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$folder/requirements.txt"
+        cp "$folder/requirements.txt" "$stamp"
     fi
-    printf 'python       %s\n' "$(python/.venv/bin/python -m pip list --disable-pip-version-check --format freeze | grep nats-py)"
+    for package in "${@:2}"; do printf 'python       %s\n' "$(grep "^$package==" "$stamp")"; done
 }
 
-install_javascript() {
-    local stamp=javascript/node_modules/.installed
-    if stale "$stamp" javascript/package-lock.json; then
-        (cd javascript && npm ci --silent --ignore-scripts)
-        cp javascript/package-lock.json "$stamp"
+# from_npm FOLDER PACKAGE…: the same for the folder's lock file.
+from_npm() {
+    local folder=$1 stamp=$1/node_modules/.installed package
+    if stale "$stamp" "$folder/package-lock.json"; then
+        (cd "$folder" && npm ci --silent --ignore-scripts)
+        cp "$folder/package-lock.json" "$stamp"
     fi
-    printf 'javascript   @nats-io/transport-node %s\n' \
-        "$(node -p 'require("./javascript/node_modules/@nats-io/transport-node/package.json").version')"
+    for package in "${@:2}"; do
+        printf 'javascript   %s %s\n' "$package" "$(node -p "require('./$folder/node_modules/$package/package.json').version")"
+    done
 }
+
+install_python() { from_pypi python nats-py; }
+
+install_javascript() { from_npm javascript @nats-io/transport-node; }
+
+install_python_programs() { from_pypi programs faststream taskiq-nats; }
+
+install_javascript_programs() { from_npm programs @moleculer/channels @nestjs-plugins/nestjs-nats-jetstream-transport; }
 
 install_rust() {
     [ -x rust/target/debug/nats-client-rust ] || printf 'rust         the first build takes a few minutes\n'
