@@ -6,12 +6,16 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END_OF_USAGE'
-usage: run/tests/streams_differential_test.sh [--seeds SEED|FIRST..END] [--minutes N] [--steps N,N…] [--patience SECONDS]
+usage: run/tests/streams_differential_test.sh [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N] [--steps N,N…]
+                                              [--patience SECONDS]
 
-Each seed gives a sequence of about 40 steps. Answers, states and stored messages must be equal on both servers, except for the
-differences in docs/STREAMS.md. Any other difference is shrunk to a few steps, and printed with the command that repeats it.
+Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
+servers, except for the differences in docs/STREAMS.md. Any other difference is shrunk to a few steps, and printed with the command
+that repeats it.
 
   --seeds     the seeds to run, without END (default: 0..3)
+  --family    pull: limits, schedules, pulls and acknowledgements, with the client at the home
+              push: push consumers, buckets, time to live and batched gets, with the client in another region (default: both)
   --minutes   begin no seed after this time
   --steps     run only these steps of each seed, and do not shrink
   --patience  time for a missing answer or an unequal state, until it counts as a difference (default: 20)
@@ -34,14 +38,27 @@ fabric = "differential"
 operator = "operator"
 [[region]]
 name = "global"
+[[region]]
+name = "far"
 [[node]]
 name = "global/broker"
 role = "global"
 hosts = ["127.0.0.1"]
 nats_port = 0
+[[node]]
+name = "far/broker"
+role = "region"
+hosts = ["127.0.0.1"]
+nats_port = 0
+[[edge]]
+name = "global-far"
+dial = "far/broker"
+accept = "global/broker"
+tenants = ["*"]
 [[tenant]]
 id = "tenantA"
-regions = ["global"]
+regions = ["global", "far"]
+home = "global/broker"
 [[agent]]
 name = "alice"
 region = "global"
@@ -49,10 +66,12 @@ tenant = "tenantA"
 END_OF_PLAN
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
+start_node far-broker
+await_node far-broker
 
 if python3 -B "$REPO/tests/differential" --glocal "$MESH_BIN" --node "$MESH_DIR/nodes/global-broker/node.toml" \
     --url "tls://127.0.0.1:$(node_key global-broker nats_port)" --agent "$MESH_DIR/agents/tenantA/alice@global" \
-    --nats-server "$NATS_SERVER" --directory "$MESH_DIR" "$@"; then
+    --far-url "tls://127.0.0.1:$(node_key far-broker nats_port)" --nats-server "$NATS_SERVER" --directory "$MESH_DIR" "$@"; then
     pass 'streams behave as those of nats-server'
 else
     fail 'streams behave as those of nats-server'

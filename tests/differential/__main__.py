@@ -4,6 +4,7 @@ Start it with run/tests/streams_differential_test.sh, which provides both server
 """
 
 import argparse
+import functools
 import json
 import pathlib
 import re
@@ -15,25 +16,39 @@ CLIENTS = pathlib.Path(__file__).resolve().parents[1] / "clients"
 sys.path += [str(CLIENTS), str(CLIENTS / "raw")]
 
 import documented  # noqa: E402
+import generate  # noqa: E402
+import generate_push  # noqa: E402
 import servers  # noqa: E402
-from connection import Connection  # noqa: E402
-from generate import sequence  # noqa: E402
-from lockstep import MAX_PAYLOAD, Difference, Run, await_streams  # noqa: E402
+from lockstep import MAX_PAYLOAD, Difference, Run  # noqa: E402
+from push import PushRun  # noqa: E402
 
 SCRIPT = "run/tests/streams_differential_test.sh"
 # Shrinking only chooses an example of a known difference, so it may be less patient than a verdict.
 SHRINK_PATIENCE_S = 1
+# For each family of sequences: its generator, and the class that runs its steps.
+FAMILIES = {"pull": (generate.sequence, Run), "push": (generate_push.sequence, PushRun)}
 
 
 def read_options():
     parser = argparse.ArgumentParser(prog=SCRIPT, description=__doc__.splitlines()[0])
     parser.add_argument("--seeds", default="0..3", help="a seed, or FIRST..END without END (default: %(default)s)")
+    parser.add_argument("--family", choices=FAMILIES, help="run only this family of sequences")
     parser.add_argument("--minutes", type=float, help="begin no seed after this time, for example 20")
     parser.add_argument("--steps", help="run only these steps of each seed, for example 0,1,17")
     parser.add_argument("--patience", type=float, default=20, help="seconds until a state must be equal (default: 20)")
-    for name in ("--glocal", "--node", "--url", "--agent", "--nats-server", "--directory"):
+    for name in ("--glocal", "--node", "--url", "--far-url", "--agent", "--nats-server", "--directory"):
         parser.add_argument(name, required=True, help=argparse.SUPPRESS)
     return parser.parse_args()
+
+
+class FarBroker:
+    """A broker in another region than the home's. Clients connect to it, and a restart applies to the home."""
+
+    def __init__(self, url, home):
+        self.url = url
+        self.identity = home.identity
+        self.start = home.start
+        self.stop = home.stop
 
 
 def describe_servers(options):
@@ -45,9 +60,9 @@ def describe_servers(options):
     return [glocal, servers.reference(options.nats_server, directory / "reference", MAX_PAYLOAD, streams=True)]
 
 
-def first_difference(pair, steps, chosen, patience_s):
+def first_difference(begin_run, steps, chosen, patience_s):
     """Runs the chosen steps. Returns the first difference and the steps that ran until then, or None."""
-    run = Run(pair, steps[0]["name_bytes"], patience_s)
+    run = begin_run(steps[0], patience_s)
     done = []
     try:
         for index in chosen:
@@ -61,13 +76,13 @@ def first_difference(pair, steps, chosen, patience_s):
     return None
 
 
-def shrink(pair, steps, difference, chosen):
+def shrink(begin_run, steps, difference, chosen):
     """Leaves out ever smaller parts, as long as a difference of the same kind remains. The first step makes the stream."""
     size = len(chosen) // 2
     while size:
         start = 1
         while start < len(chosen):
-            found = first_difference(pair, steps, chosen[:start] + chosen[start + size :], SHRINK_PATIENCE_S)
+            found = first_difference(begin_run, steps, chosen[:start] + chosen[start + size :], SHRINK_PATIENCE_S)
             if found and found[0].about == difference.about:
                 difference, chosen = found
             else:
@@ -81,11 +96,24 @@ def shortened(text):
     return re.sub(r"(\w)\1{20,}", r"\1\1\1…", text)
 
 
-def report(seed, steps, difference, chosen):
-    print(shortened(f"FAIL  seed {seed}: {difference}"))
+def report(family, seed, steps, difference, chosen):
+    print(shortened(f"FAIL  {family}, seed {seed}: {difference}"))
     for index in chosen:
         print(shortened(f"      {index:2} {json.dumps(steps[index], ensure_ascii=False)}"))
-    print(f"      repeat: {SCRIPT} --seeds {seed} --steps {','.join(map(str, chosen))}", flush=True)
+    print(f"      repeat: {SCRIPT} --family {family} --seeds {seed} --steps {','.join(map(str, chosen))}", flush=True)
+
+
+def passes(family, seed, pair, options):
+    sequence, run_class = FAMILIES[family]
+    if family == "push":
+        pair = [FarBroker(options.far_url, pair[0]), pair[1]]
+    begin_run = functools.partial(run_class, pair)
+    steps = sequence(seed)
+    chosen = [int(index) for index in options.steps.split(",")] if options.steps else range(len(steps))
+    found = first_difference(begin_run, steps, chosen, options.patience)
+    if found:
+        report(family, seed, steps, *(found if options.steps else shrink(begin_run, steps, *found)))
+    return not found
 
 
 def run_seeds(pair, options):
@@ -96,16 +124,12 @@ def run_seeds(pair, options):
     for seed in range(int(first), int(end or int(first) + 1)):
         if options.minutes and time.monotonic() - began > 60 * options.minutes:
             break
-        steps = sequence(seed)
-        chosen = [int(index) for index in options.steps.split(",")] if options.steps else range(len(steps))
-        found = first_difference(pair, steps, chosen, options.patience)
-        ran += 1
-        if found:
-            failed += 1
-            report(seed, steps, *(found if options.steps else shrink(pair, steps, *found)))
+        for family in [options.family] if options.family else FAMILIES:
+            ran += 1
+            failed += not passes(family, seed, pair, options)
     for row, count in sorted(documented.USES.items()):
         print(f"      documented, {count} times: {row}")
-    print(f"{ran} seeds in {time.monotonic() - began:.0f} s, {failed} with an undocumented difference")
+    print(f"{ran} sequences in {time.monotonic() - began:.0f} s, {failed} with an undocumented difference")
     return ran > 0 and failed == 0
 
 
@@ -117,9 +141,6 @@ def main():
     try:
         for server in pair:
             server.start()
-            connection = Connection(server)
-            await_streams(connection)
-            connection.close()
         return 0 if run_seeds(pair, options) else 1
     finally:
         for server in pair:

@@ -24,15 +24,28 @@ class Connection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.sendall(f"CONNECT {json.dumps(LOGIN)}\r\n".encode())
         self.inboxes = []
+        self.pongs = []
 
     def close(self):
         self.socket.close()
 
-    def subscribe(self, subject):
+    def subscribe(self, subject, group=""):
         """Returns the list to which `wait` appends the messages of a subject."""
-        self.socket.sendall(f"SUB {subject} {len(self.inboxes)}\r\n".encode())
+        self.socket.sendall(f"SUB {subject} {group} {len(self.inboxes)}\r\n".encode())
         self.inboxes.append([])
         return self.inboxes[-1]
+
+    def unsubscribe(self, inbox):
+        sid = next(sid for sid, other in enumerate(self.inboxes) if other is inbox)
+        self.socket.sendall(f"UNSUB {sid}\r\n".encode())
+
+    def flush(self):
+        """Reads all messages that the server has queued until now."""
+        self.socket.sendall(b"PING\r\n")
+        self.wait(self.pongs, len(self.pongs) + 1)
+
+    def publish(self, subject):
+        self.socket.sendall(f"PUB {subject} 0\r\n\r\n".encode())
 
     def send(self, subject, payload=b"", headers=b""):
         """Publishes a message, and returns the inbox for its answers."""
@@ -75,6 +88,8 @@ class Connection:
         kind, *words = self.lines.line().split()
         if kind == "PING":
             self.socket.sendall(b"PONG\r\n")
+        elif kind == "PONG":
+            self.pongs.append(kind)
         elif kind == "-ERR":
             raise RuntimeError(" ".join(words))
         elif kind in ("MSG", "HMSG"):

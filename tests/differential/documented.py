@@ -181,6 +181,28 @@ def avoid_answer(run, delivery, word):
         avoid("`+ACK` of a redelivery below other open messages, with `ack_policy: all`", overtakes)
 
 
+def avoid_time_to_live(run, headers):
+    pass
+
+
+def avoid_listener(run, name):
+    if run.listeners(name) and "deliver_group" not in run.consumers[name]:
+        raise Avoided()
+
+
+def avoid_full_listener(run):
+    waits = any(one.get("push_bound") and one.get("num_pending") for one in run.state["consumers"].values())
+    avoid("purge or roll-up of a subject with open messages", waits)
+
+
+def avoid_restart(run, name):
+    pass
+
+
+def ends_with_home(run, config):
+    return "durable_name" not in config
+
+
 def avoid_consumer(run, name, config):
     loses_filter = "filter_subjects" in run.consumers.get(name, {}) and "filter_subjects" not in config
     starts_later = config.get("opt_start_seq", 0) > run.state.get("last_seq", 0) + 1

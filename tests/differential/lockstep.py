@@ -13,7 +13,7 @@ import uuid
 
 import documented
 from generate import HOUR_NS
-from side import GLANCE_NS, SECOND_NS, Side, delivery, outcome, picked, status
+from side import GLANCE_NS, SECOND_NS, Side, delivery, outcome, picked
 
 MAX_PAYLOAD = 1 << 20
 SHORT_NS = 100_000_000
@@ -55,9 +55,12 @@ def configured(answer, keys):
 
 
 class Run:
-    def __init__(self, servers, name_bytes, patience_s):
-        self.token = "s" + uuid.uuid4().hex[:9]
-        self.stream = self.token.ljust(name_bytes, "x")
+    stream_config = STREAM_CONFIG
+
+    def __init__(self, servers, first_step, patience_s):
+        name = "s" + uuid.uuid4().hex[:9]
+        self.token = first_step.get("prefix", "") + name
+        self.stream = name.ljust(first_step["name_bytes"], "x")
         self.patience_s = patience_s
         self.sides = [Side(server, self.stream) for server in servers]
         self.glocal, self.nats = self.sides
@@ -87,6 +90,9 @@ class Run:
         arguments = json.loads(json.dumps(step, ensure_ascii=False).replace("§", self.token))
         with contextlib.suppress(documented.Avoided):
             getattr(self, arguments.pop("do"))(**arguments)
+        self.settle()
+
+    def settle(self):
         self.state = self.eventually("state", self.state_of)
 
     def compare_contents(self):
@@ -128,12 +134,12 @@ class Run:
     def configure(self, action, changes):
         config = {**self.config, **changes}
         request = f"STREAM.{action}.{self.stream}"
-        answer = self.same(action.lower(), lambda side: configured(side.api(request, config), STREAM_CONFIG))
+        answer = self.same(action.lower(), lambda side: configured(side.api(request, config), self.stream_config))
         if "error" not in answer:
             self.config = config | (SEALED if config.get("sealed") else {})
         return "error" not in answer
 
-    def create(self, config, name_bytes):
+    def create(self, config, **_names):
         if not self.configure("CREATE", config):
             self.configure("CREATE", {"retention": config["retention"]})
 
@@ -168,7 +174,6 @@ class Run:
             side.server.stop()
             side.server.start()
             side.connect()
-            await_streams(side.connection)
         for one in self.deliveries:
             one.precedes_restart = True
         self.forgotten_ids |= {name for name, seq in self.ids.items() if not self.has(seq)}
@@ -333,15 +338,3 @@ class Run:
                 return len(set(side.consumer_names(name)))
 
         self.same("consumers", fill_and_list)
-
-
-def await_streams(connection):
-    """Waits until a server that has just started serves streams."""
-    deadline = time.monotonic() + 60
-    while True:
-        answer = connection.request("$JS.API.INFO")
-        if not status(answer) and "error" not in json.loads(answer.payload):
-            return
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"the server has no streams: {answer}")
-        time.sleep(0.02)

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import hashlib
 import json
+import time
 
 from connection import Connection
 
@@ -29,6 +30,12 @@ def status(message):
     return message.headers.split(b"\r\n")[0].removeprefix(b"NATS/1.0").strip()[:3].decode()
 
 
+def header(message, name):
+    """Returns the value of a header, or None."""
+    lines = (line.partition(":") for line in message.headers.decode("latin-1").split("\r\n"))
+    return next((value.strip() for key, _, value in lines if key == name), None)
+
+
 def content(subject, headers, payload):
     """Servers add their headers in different places, so the order does not count."""
     first, *lines = headers.decode("latin-1").split("\r\n")
@@ -51,6 +58,7 @@ class Side:
 
     def connect(self):
         self.connection = Connection(self.server)
+        await_streams(self.connection)
         self.api = self.connection.api
         prefix = "$JS.EVENT.ADVISORY.CONSUMER"
         self.advisory_inboxes = [self.connection.subscribe(f"{prefix}.{kind}.{self.stream}.*") for kind in ADVISORIES]
@@ -132,3 +140,15 @@ class Side:
         while page := self.api(f"CONSUMER.LIST.{stream}", {"offset": len(names)})["consumers"]:
             names += [consumer["name"] for consumer in page]
         return names
+
+
+def await_streams(connection):
+    """Waits until a server that has just started serves streams."""
+    deadline = time.monotonic() + 60
+    while True:
+        answer = connection.request_within(1, "$JS.API.INFO", b"")
+        if answer and not status(answer) and "error" not in json.loads(answer.payload):
+            return
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the server has no streams: {answer}")
+        time.sleep(0.02)
