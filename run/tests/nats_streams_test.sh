@@ -12,6 +12,14 @@ temporary_mesh stream-clients
 
 plan_with_free_ports "$REPO/mesh-configs/two-region/fabric.toml" |
     sed -e '/^home *=/d' -e '/^id = "tenantA"/a home = "region-a/broker-a"' >"$MESH_DIR/fabric.toml"
+cat >>"$MESH_DIR/fabric.toml" <<'END'
+
+[[rule]]
+tenant = "tenantA"
+effect = "deny"
+access = "read"
+filter = "denied.>"
+END
 make_fabric
 mapfile -t NODES < <(nodes)
 for node in "${NODES[@]}"; do start_node "$node"; done

@@ -1,8 +1,9 @@
-// A work queue with nats.js. tests/clients/README.md lists the steps, which are the same for all libraries.
+// Streams with nats.js. tests/clients/README.md lists the steps of the work queue, which are the same for all libraries.
 
 import { jetstreamManager } from "@nats-io/jetstream";
 import { nanos } from "@nats-io/nats-core";
-import { parse, runScenario, watchdog } from "./harness.js";
+import * as buckets from "./buckets.js";
+import { parse, runScenario, SLACK, watchdog } from "./harness.js";
 
 const BURST = 4000;
 const timeout = 30_000;
@@ -65,4 +66,10 @@ async function workQueue(s) {
 
 const options = parse();
 watchdog(options.watchdog);
-process.exit((await runScenario(options, "work_queue", workQueue, 2 * timeout)) ? 0 : 1);
+let fine = true;
+// The work queue counts the streams of the account, so it comes first.
+for (const [name, body] of Object.entries({ work_queue: workQueue, ...buckets.SCENARIOS })) {
+  if (options.scenario !== "all" && !options.scenario.split(",").includes(name)) continue;
+  fine = (await runScenario(options, name, body, 2 * timeout * SLACK)) && fine;
+}
+process.exit(fine ? 0 : 1);

@@ -1,4 +1,4 @@
-"""A work queue with nats-py. tests/clients/README.md lists the steps, which are the same for all libraries."""
+"""Streams with nats-py. tests/clients/README.md lists the steps of the work queue, which are the same for all libraries."""
 
 import asyncio
 import sys
@@ -7,7 +7,9 @@ import time
 from nats.js.api import ConsumerConfig, RetentionPolicy
 from nats.js.errors import NotFoundError
 
-from harness import arguments, run_scenario, watchdog
+import buckets
+import pushes
+from harness import SLACK, arguments, run_scenario, watchdog
 
 BURST = 4000
 WAIT_S = 30
@@ -56,6 +58,13 @@ async def work_queue(s):
     s.expect("deleted", isinstance(error, NotFoundError), True)
 
 
+async def run(options):
+    # The work queue counts the streams of the account, so it comes first.
+    scenarios = [work_queue, *pushes.SCENARIOS, *buckets.SCENARIOS]
+    chosen = [one for one in scenarios if options.scenario == "all" or one.__name__ in options.scenario.split(",")]
+    return all([await run_scenario(options, one.__name__, one, 2 * WAIT_S * SLACK) for one in chosen])
+
+
 options = arguments()
 watchdog(options.watchdog)
-sys.exit(not asyncio.run(run_scenario(options, "work_queue", work_queue, 2 * WAIT_S)))
+sys.exit(not asyncio.run(run(options)))
