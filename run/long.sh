@@ -12,8 +12,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
 
   release    all bounds on latency, speed and memory hold, and the mesh scripts pass in full with the release build
              (run/tests/*.sh, the demo, run/bench/{hop,smoke}.sh, and the workspace's tests with bounds; needs root and a quiet machine)
-  clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium
-             (run/tests/nats_*.sh)
+  clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium, and programs
+             of FastStream, taskiq, Moleculer and NestJS (run/tests/nats_*.sh)
   upgrade    builds each released commit, upgrades its brokers under traffic, and compares flags, keys, fields, metrics and
              the client's API (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
