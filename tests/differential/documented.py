@@ -15,6 +15,7 @@ USES = collections.Counter()
 SUCCESS = ("", "+ACK", "+OK", "+NXT")
 ENDS_LOWER = "`+TERM` or deletion of an open message with `ack_policy: all`"
 TOO_LARGE = "`STREAM.MSG.GET` or direct get whose answer would exceed `max_payload`"
+STRICT_SCHEDULES = "schedules with `discard: new`; schedules or markers with `deny_purge`"
 LIMIT_ORDER = "two rules that delete at once"
 
 
@@ -89,7 +90,7 @@ def has_schedule(run):
 def is_wanted(run, subject):
     filters = [text for config in run.consumers.values() for text in config.get("filter_subjects", [">"])]
     return any(
-        re.fullmatch(text.replace(".", r"\.").replace("*", "[^.]+").replace(">", ".+"), subject) for text in filters
+        re.fullmatch(re.escape(text).replace(r"\*", "[^.]+").replace(">", ".+"), subject) for text in filters
     )
 
 
@@ -123,7 +124,7 @@ def avoid_purge(run, request):
 def avoid_update(run, changes):
     config = {**run.config, **changes}
     is_strict = config.get("discard") == "new" or config.get("deny_purge") or config.get("sealed")
-    avoid("schedules with `discard: new`; with `deny_purge`", config.get("allow_msg_schedules") and is_strict)
+    avoid(STRICT_SCHEDULES, config.get("allow_msg_schedules") and is_strict)
     avoid("waiting schedules", deletes_schedules(config) and has_schedule(run))
     gains_interest = run.config["retention"] == "limits" and config["retention"] == "interest"
     avoid("update to retention by interest", gains_interest and "messages" in run.state)
@@ -181,26 +182,14 @@ def avoid_answer(run, delivery, word):
         avoid("`+ACK` of a redelivery below other open messages, with `ack_policy: all`", overtakes)
 
 
-def avoid_time_to_live(run, headers):
-    pass
-
-
-def avoid_listener(run, name):
-    if run.listeners(name) and "deliver_group" not in run.consumers[name]:
-        raise Avoided()
-
-
 def avoid_full_listener(run):
     waits = any(one.get("push_bound") and one.get("num_pending") for one in run.state["consumers"].values())
     avoid("purge or roll-up of a subject with open messages", waits)
 
 
-def avoid_restart(run, name):
-    pass
-
-
-def ends_with_home(run, config):
-    return "durable_name" not in config
+def ends_with_home(config):
+    is_ordered = config["ack_policy"] == "none" and "idle_heartbeat" in config and "durable_name" not in config
+    return applies("ephemeral consumer with heartbeats and without acknowledgements", is_ordered)
 
 
 def avoid_consumer(run, name, config):

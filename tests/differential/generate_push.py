@@ -9,7 +9,7 @@ CONSUMERS = ["C", "C", "D", "E"]
 # The stream that the libraries make for a key-value bucket.
 BUCKET = {"retention": "limits", "discard": "new", "allow_rollup_hdrs": True, "deny_delete": True}
 # The consumer that the libraries make for a watcher. Only the step `idle` waits for a heartbeat.
-ORDERED = {"ack_policy": "none", "max_deliver": 1, "flow_control": True, "idle_heartbeat": HOUR_NS, "mem_storage": True}
+ORDERED = {"ack_policy": "none", "max_deliver": 1, "flow_control": True, "idle_heartbeat": HOUR_NS}
 TIMES_TO_LIVE = ["1h", "1h", "1h", "7200", "1h30m", "0", "500ms", "-5", "soon", "never"]
 
 
@@ -63,7 +63,7 @@ def reading(chance):
 
 def push(chance):
     if chance.random() < 0.4:
-        config = dict(ORDERED)
+        config = {**ORDERED, "mem_storage": True}
     else:
         config = {"ack_policy": chance.choice(["explicit", "explicit", "explicit", "all", "none"])}
         config |= some(chance, deliver_group=(0.4, ["workers"]), max_deliver=(0.3, [2]), max_ack_pending=(0.3, [2, 4]))
@@ -73,7 +73,7 @@ def push(chance):
         "do": "push",
         "name": chance.choice(CONSUMERS),
         "config": config | reading(chance),
-        "is_durable": config["ack_policy"] != "none" or chance.random() < 0.3,
+        "is_durable": "mem_storage" not in config and chance.random() < 0.8,
         "deliver_prefix": chance.choice(["_INBOX", "deliver"]),
         "listens": chance.choice(["before", "before", "after", "later"]),
     }

@@ -161,9 +161,11 @@ class PushRun(Run):
             self.audiences[name][side].listeners.append(listener)
 
     def listen(self, consumer):
-        if self.consumers:
-            name = list(self.consumers)[consumer % len(self.consumers)]
-            documented.avoid_listener(self, name)
+        if not self.consumers:
+            return
+        name = list(self.consumers)[consumer % len(self.consumers)]
+        # A server does not tell when it has noticed a second listener. Only in a group does this not matter.
+        if "deliver_group" in self.consumers[name] or not self.listeners(name):
             self.add_listener(name)
 
     def leave(self, consumer, closes):
@@ -210,8 +212,7 @@ class PushRun(Run):
     def restart(self):
         """Restarts nats-server and Glocal's home. Glocal's listeners keep their connections."""
         for name, config in list(self.consumers.items()):
-            documented.avoid_restart(self, name)
-            if documented.ends_with_home(self, config):
+            if documented.ends_with_home(config):
                 self.delete_consumer(name)
         counts = {name: self.listeners(name) for name in self.consumers}
         for audiences in self.audiences.values():
@@ -274,7 +275,6 @@ class PushRun(Run):
     # ── Messages
 
     def publish(self, subject, size, headers, status=""):
-        documented.avoid_time_to_live(self, headers)
         answer = super().publish(subject, size, headers, status)
         self.settle()
         return answer
