@@ -63,6 +63,7 @@ OTHER_ERRORS = {
     # These requests have two mistakes, and the servers check them in different orders.
     ("purge", 10110, 10003),
     ("purge", 10109, 10003),
+    ("publish", 10165, 10071),
     *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in CONSUMER_ERRORS),
     *(("publish", error, 10054) for error in (10060, 10070, 10071, 10111, 10188, 10189, 10190, 10212)),
 }
@@ -77,6 +78,12 @@ def is_extra_advisory(run, advisory):
 def is_unused_with_first(run, state):
     is_unused = run.config["retention"] == "interest" and state.get("first_seq") == 1 and "last_seq" not in state
     return applies("deletion of a consumer before the first message, with retention by interest", is_unused)
+
+
+def counts_late(run, name):
+    """Returns true if storing a message can delete an open one of a full consumer, which then gets the next."""
+    has_limit = max(run.config.get("max_msgs", 0), run.config.get("max_msgs_per_subject", 0)) > 0
+    return applies("`num_pending`", has_limit and "max_ack_pending" in run.consumers[name])
 
 
 def deletes_schedules(config):

@@ -104,6 +104,9 @@ class PushRun(Run):
         audience = self.audiences[name][side]
         audience.collect()
         state["received"] = [delivery(message) for message in audience.received[self.noted[name] :]]
+        if state["received"] and documented.counts_late(self, name):
+            for facts in state["received"]:
+                del facts["pending"]
         if side is self.nats and is_moving(info, audience):
             state["is moving"] = True
         return state
