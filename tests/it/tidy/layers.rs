@@ -74,7 +74,11 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
         "core, wire, engine, stream and sim know no runtime",
     ),
     ("quinn", &["glocal-client", "glocal-node", "glocal"], "sockets belong to node and client"),
-    ("rustls", &["glocal-client", "glocal-enroll", "glocal-node", "glocal"], "TLS belongs to node and clients"),
+    (
+        "rustls",
+        &["glocal-client", "glocal-enroll", "glocal-node", "glocal-pki", "glocal"],
+        "TLS belongs to node and clients; pki uses only HPKE",
+    ),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
     ("redb", &["glocal-store"], "databases belong to one crate"),
     ("rand", &[], "seeds are arguments"),
@@ -102,6 +106,8 @@ const IO_MODULES: &[&str] = &["fs", "net", "env", "thread", "process"];
 /// Exceptions, as a file or `file: word`, with the reason.
 const IO_ALLOWED: &[(&str, &str)] = &[
     ("src/core/build.rs", "runs when the crate is compiled"),
+    ("src/pki/wrap.rs: rustls", "has HPKE, which aws-lc-rs lacks"),
+    ("src/pki/wrap.rs: rand", "secret keys must not come from a seed"),
     ("src/sim/build.rs", "runs when the crate is compiled"),
     ("src/sim/measure.rs", "the command's clock and gauge of memory: what the world is given as arguments"),
     ("src/sim/main.rs", "the command: reads arguments, prints verdicts, and times how fast seeds are tried"),
