@@ -36,6 +36,8 @@ mod request;
 mod revoke;
 mod routes;
 mod run;
+mod seal;
+mod sealing;
 mod site;
 mod status;
 mod stream;
@@ -108,6 +110,10 @@ enum Command {
     Request(request::Args),
     /// Answers requests.
     Reply(reply::Args),
+    /// Signs a file, and encrypts it for its recipients.
+    Seal(seal::SealArgs),
+    /// Decrypts a sealed file, and verifies its sender.
+    Open(seal::OpenArgs),
     /// Stores messages and runs work queues.
     Stream(stream::Args),
     /// Shows and changes the rules of your tenant, if you are its administrator.
@@ -175,6 +181,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Sub(args) => subscribe::run(args),
         Command::Request(args) => request::run(args),
         Command::Reply(args) => reply::run(args),
+        Command::Seal(args) => seal::seal(&args),
+        Command::Open(args) => seal::open(&args),
         Command::Stream(args) => stream::run(args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),
@@ -240,6 +248,8 @@ mod tests {
             "sub",
             "request",
             "reply",
+            "seal",
+            "open",
             "tenant",
             "whoami",
             "context",
@@ -272,6 +282,11 @@ mod tests {
             "glocal reply a.b pong --queue q --count 1",
             "glocal reply a.b --echo",
             "glocal reply a.b --command cat",
+            "glocal pub a.b hello --to lab/anna --to bob.pem",
+            "glocal sub a.b --open --from anna.pem --signed-by ca.pem",
+            "glocal stream get s --from 7 --open --signed-by anna.pem",
+            "glocal seal a.b --to lab/anna",
+            "glocal open a.b --from anna.pem --json",
             "glocal whoami --json --server tls://h:1,quic://h:2 --root r --cert c --key k",
             "glocal context add dev --server h:1 --root r --cert c --key k --use",
             "glocal context validate --connect",
@@ -308,6 +323,10 @@ mod tests {
             "glocal sub a --timeout -1",
             "glocal reply a",
             "glocal reply a x --echo",
+            "glocal sub a --from anna.pem",
+            "glocal stream get s --signed-by anna.pem",
+            "glocal stream get s --open --from anna.pem",
+            "glocal seal a",
             "glocal whoami --cert c",
             "glocal stream info a.b",
             "glocal stream put a b --in 1s --every 1s",

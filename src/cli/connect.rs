@@ -48,6 +48,16 @@ impl ConnectArgs {
 
     /// Combines flags, environment and context.
     pub(crate) fn options(&self) -> anyhow::Result<ConnectOptions> {
+        self.over(self.base(!self.server.is_empty() && self.root.is_some())?)
+    }
+
+    /// Works as [`Self::options`] for a command that needs no broker.
+    pub(crate) fn credentials(&self) -> anyhow::Result<ConnectOptions> {
+        self.apply(self.base(self.cert.is_some() && self.root.is_some())?)
+    }
+
+    /// Returns the options of the context. `complete` is true if the flags are sufficient.
+    fn base(&self, complete: bool) -> anyhow::Result<Option<ConnectOptions>> {
         if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::access::pem::looks_like_key) {
             return Err(usage(
                 "--key or GLOCAL_KEY holds a key instead of a path",
@@ -56,20 +66,14 @@ impl ConnectArgs {
         }
         let store = Store::open();
         // The current context is only a default. It is not read if the flags are sufficient.
-        let complete = !self.server.is_empty() && self.root.is_some();
         let name = match (&self.context, &store) {
             (Some(name), _) => Some(name.clone()),
             (None, Ok(store)) if !complete => store.current()?,
             (None, _) => None,
         };
-        let base = match name {
-            Some(name) => {
-                let saved = store?.load(&name)?;
-                Some(saved_options(&name, saved)?)
-            }
-            None => None,
-        };
-        self.over(base)
+        let Some(name) = name else { return Ok(None) };
+        let saved = store?.load(&name)?;
+        saved_options(&name, saved).map(Some)
     }
 
     fn over(&self, base: Option<ConnectOptions>) -> anyhow::Result<ConnectOptions> {
@@ -79,6 +83,10 @@ impl ConnectArgs {
                 "run 'glocal init' or 'glocal join TOKEN'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
             ));
         }
+        self.apply(base)
+    }
+
+    fn apply(&self, base: Option<ConnectOptions>) -> anyhow::Result<ConnectOptions> {
         let mut options = match (base, &self.root) {
             (Some(base), None) => base,
             (Some(base), Some(root)) => ConnectOptions { root: PemSource::File(root.clone()), ..base },

@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_client::{Headers, Message, Publish};
+use glocal_client::{Headers, Message, Opened, Publish, Sealer};
 use glocal_core::name::Class;
 use glocal_fabric::pki::base64;
 use serde_json::{Value, json};
 
 use super::output::{Out, escape};
+use super::sealing::{self, warn_refused};
 use super::units::seconds;
 
 /// Flags of a message to send.
@@ -63,32 +64,81 @@ pub(crate) enum Form {
     Json,
 }
 
-/// Prints one message.
-pub(crate) fn print(out: &mut Out, message: &Message, form: Form) -> anyhow::Result<()> {
-    match form {
-        Form::Line => {
-            out.bytes(escape(message.subject().as_bytes()).as_bytes())?;
-            out.bytes(b" ")?;
-            out.line(&escape(message.payload()))
+/// A received message, with its contents if it was sealed.
+pub(crate) struct Received {
+    pub(crate) message: Message,
+    pub(crate) opened: Option<Opened>,
+    /// True if the signer is of another tenant.
+    is_foreign: bool,
+}
+
+impl Received {
+    /// Returns a message as it has arrived.
+    pub(crate) const fn clear(message: Message) -> Self {
+        Self { message, opened: None, is_foreign: false }
+    }
+
+    /// Returns a message that `sealer` has opened.
+    pub(crate) fn opened(message: Message, opened: Opened, sealer: &Sealer) -> Self {
+        let is_foreign = opened.sender().tenant() != sealer.agent().tenant();
+        Self { message, opened: Some(opened), is_foreign }
+    }
+
+    /// Opens a message if there is a sealer. Warns and returns `None` if it is refused.
+    pub(crate) fn accept(message: Message, sealer: Option<&Sealer>) -> Option<Self> {
+        let Some(sealer) = sealer else { return Some(Self::clear(message)) };
+        match sealer.open(message.subject(), message.payload()) {
+            Ok(opened) => Some(Self::opened(message, opened, sealer)),
+            Err(error) => {
+                warn_refused(sealer, &format!("a message on '{}'", message.subject()), &error);
+                None
+            }
         }
-        Form::Payload => out.line(&escape(message.payload())),
-        Form::Raw => {
-            out.raw(message.payload())?;
-            out.bytes(b"\n")
+    }
+
+    /// Returns the clear payload.
+    pub(crate) fn payload(&self) -> &[u8] {
+        self.opened.as_ref().map_or(self.message.payload(), Opened::payload)
+    }
+
+    /// Works as [`Message::sender`]. For a sealed message it returns the signer, because a broker can put any sender on it.
+    pub(crate) fn sender(&self) -> Option<&str> {
+        match self.opened.as_ref().map(Opened::sender) {
+            None => self.message.sender(),
+            Some(signer) if self.is_foreign => Some(signer.tenant()),
+            Some(signer) => signer.name(),
         }
-        Form::Json => out.json(&members(message)),
     }
 }
 
-fn members(message: &Message) -> Value {
+/// Prints one message.
+pub(crate) fn print(out: &mut Out, received: &Received, form: Form) -> anyhow::Result<()> {
+    match form {
+        Form::Line => {
+            out.bytes(escape(received.message.subject().as_bytes()).as_bytes())?;
+            out.bytes(b" ")?;
+            out.line(&escape(received.payload()))
+        }
+        Form::Payload => out.line(&escape(received.payload())),
+        Form::Raw => {
+            out.raw(received.payload())?;
+            out.bytes(b"\n")
+        }
+        Form::Json => out.json(&members(received)),
+    }
+}
+
+fn members(received: &Received) -> Value {
+    let message = &received.message;
     let facts = [
         ("class", message.class().as_str().into()),
-        ("sender", message.sender().into()),
+        ("sender", received.sender().into()),
         ("reply", message.reply().into()),
         ("seq", message.seq().into()),
         ("redelivered", message.is_redelivered().then_some(true).into()),
     ];
-    object(message.subject(), &message.headers(), message.payload(), facts)
+    let signed = received.opened.iter().flat_map(sealing::facts);
+    object(message.subject(), &message.headers(), received.payload(), facts.into_iter().chain(signed))
 }
 
 /// Returns a message and further facts as an object, without the members that it does not have.

@@ -15,6 +15,7 @@ use super::failure::{outcome_unknown, with_hint};
 use super::lines::Lines;
 use super::message::MessageArgs;
 use super::output::{Out, escape, note, stderr_is_terminal};
+use super::sealing::ToArgs;
 
 // clap interprets `{n}` as a line break. An empty style inside prevents this.
 const EXAMPLES: &str = "\
@@ -26,6 +27,7 @@ Examples:
   glocal pub images.new --file cat.png --class bulk --ack
   glocal pub load.test 'message {{\x1b[0mn}}' --count 100000 --rate 20000/s
   glocal pub orders.new hi -H trace=42 --reply orders.answers
+  glocal pub orders.new hi --to lab/anna             only anna can read it, with 'sub --open'
 
 '{{\x1b[0mn}}' in subject and payload is the message's number when --count is given. The command waits
 until the broker has accepted all messages. If it refuses one, the exit code is 1.";
@@ -71,6 +73,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     message: MessageArgs,
     #[command(flatten)]
+    to: ToArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -90,14 +94,18 @@ async fn publish_all(
     args: &Args,
     events: &mut broadcast::Receiver<Event>,
 ) -> anyhow::Result<ExitCode> {
+    let sealing = args.to.sealing(client.options()).await?;
     let mut source = Source::open(args, client.whoami().max_payload as usize).await?;
     let progress = progress(args);
     let mut out = Out::new();
     let start = Instant::now();
     let mut sent = 0u64;
-    while let Some(publish) = source.next(args).await? {
+    while let Some(mut publish) = source.next(args).await? {
         pace(start, sent, args.rate).await;
         let subject = publish.subject.clone();
+        if let Some(sealing) = &sealing {
+            publish.payload = sealing.seal_for(client, &subject, &publish.payload).await?.envelope();
+        }
         match client.publish_with(publish).await {
             Ok(published) if args.ack && !args.json => out.line(&acknowledgement(&subject, published))?,
             Ok(_) => {}

@@ -4,14 +4,16 @@ use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 
 use anyhow::Context as _;
-use glocal_client::{Client, Message};
+use bytes::Bytes;
+use glocal_client::{Client, Sealer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::WithHint as _;
 use super::connect::{ConnectArgs, block_on, interrupted, narrate};
 use super::failure::{new_path, outcome_unknown};
-use super::message::{Form, print, report_ready};
+use super::message::{Form, Received, print, report_ready};
 use super::output::{Out, complain};
+use super::sealing::{OpenArgs, check_size};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,6 +22,7 @@ Examples:
   glocal reply time.now --command date          a command's output; the request is its input
   glocal reply jobs done --queue workers        one of the group answers
   glocal reply once hi --count 1                exits after one answer
+  glocal reply door opened --open               only sealed requests; the answers are sealed, too
 
 Commands run by 'sh -c' with GLOCAL_SUBJECT and GLOCAL_SENDER set. Requests are printed as they
 are answered. A line 'subscribed' on standard error says that the broker has confirmed.";
@@ -52,6 +55,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PATH", value_parser = new_path)]
     ready_file: Option<PathBuf>,
     #[command(flatten)]
+    open: OpenArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -69,6 +74,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+    let sealer = args.open.opener(client.options())?;
     let subscription = client.subscribe(&args.subject, args.queue.as_deref()).await;
     let mut requests = subscription.hint("'glocal whoami' shows the identity that the broker sees")?;
     report_ready(args.ready_file.as_deref())?;
@@ -76,22 +82,26 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     let mut answered = 0;
     while args.count.is_none_or(|count| answered < count) {
+        // Opening can be slower than messages arrive. Signals must still be seen.
+        tokio::task::coop::consume_budget().await;
         let Some(request) = requests.next().await else {
             return Err(match requests.denied() {
                 Some(denied) => denied.into(),
                 None => anyhow::anyhow!("the connection is closed"),
             });
         };
+        let Some(request) = Received::accept(request, sealer.as_ref()) else { continue };
         if !args.quiet {
             print(&mut out, &request, Form::Line)?;
             out.flush()?;
         }
-        if request.reply().is_none() {
+        if request.message.reply().is_none() {
             continue;
         }
         let max = client.whoami().max_payload as usize;
-        match answer(args, &request, max).await {
-            Ok(payload) => request.respond(payload).await.context("cannot answer")?,
+        let payload = answer(args, &request, max).await;
+        match payload.and_then(|payload| seal_if_asked(client, sealer.as_ref(), &request, payload)) {
+            Ok(payload) => request.message.respond(payload).await.context("cannot answer")?,
             // A bad request must not end the service.
             Err(error) => {
                 complain("warning", &format!("{error:#}"));
@@ -105,7 +115,20 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn answer(args: &Args, request: &Message, max: usize) -> anyhow::Result<Vec<u8>> {
+/// Seals the answer to a sealed request.
+fn seal_if_asked(
+    client: &Client,
+    sealer: Option<&Sealer>,
+    request: &Received,
+    payload: Vec<u8>,
+) -> anyhow::Result<Bytes> {
+    let Some((sealer, opened)) = sealer.zip(request.opened.as_ref()) else { return Ok(payload.into()) };
+    let envelope = sealer.seal_reply(opened, &payload).context("no answer was sent")?;
+    check_size(client, &payload, &envelope).context("no answer was sent")?;
+    Ok(envelope)
+}
+
+async fn answer(args: &Args, request: &Received, max: usize) -> anyhow::Result<Vec<u8>> {
     match (&args.payload, &args.command) {
         (Some(payload), _) => Ok(payload.clone().into_bytes()),
         (None, Some(command)) => run_command(command, request, max).await,
@@ -113,10 +136,10 @@ async fn answer(args: &Args, request: &Message, max: usize) -> anyhow::Result<Ve
     }
 }
 
-async fn run_command(command: &str, request: &Message, max: usize) -> anyhow::Result<Vec<u8>> {
+async fn run_command(command: &str, request: &Received, max: usize) -> anyhow::Result<Vec<u8>> {
     let mut child = tokio::process::Command::new("sh")
         .args(["-c", command])
-        .env("GLOCAL_SUBJECT", request.subject())
+        .env("GLOCAL_SUBJECT", request.message.subject())
         .env("GLOCAL_SENDER", request.sender().unwrap_or_default())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use glocal_client::{Client, RequestError};
+use glocal_client::{Client, Replies, RequestError, Sealed, Sealer};
 
 use super::connect::{ConnectArgs, block_on};
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
-use super::message::{Form, MessageArgs, print};
+use super::message::{Form, MessageArgs, Received, print};
 use super::output::{self, Out};
+use super::sealing::{Sealing, ToArgs, require_opening_key, warn_refused};
 use super::units::seconds;
 
 const EXAMPLES: &str = "\
@@ -16,7 +17,8 @@ Examples:
   glocal request time.now                       prints the first reply
   glocal request time.now '' --timeout 0.5      exit code 1 without a reply within 0.5 s
   glocal request jobs.status all --replies 5    prints up to five replies
-  glocal request echo ping --repeat 1000        prints how long replies took";
+  glocal request echo ping --repeat 1000        prints how long replies took
+  glocal request door open --to lab/anna        sealed; only anna's sealed reply counts";
 
 /// Arguments of `glocal request`.
 #[derive(Debug, clap::Args)]
@@ -45,6 +47,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     message: MessageArgs,
     #[command(flatten)]
+    to: ToArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -52,28 +56,75 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(false).await?;
-        let result = match args.repeat {
-            Some(count) => measure(&client, &args, count).await,
-            None => ask(&client, &args).await,
-        };
+        let result = ask_or_measure(&client, &args).await;
         client.close().await;
         result
     })
 }
 
-async fn ask(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+async fn ask_or_measure(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+    let sealing = args.to.sealing(client.options()).await?;
+    if let Some(sealing) = &sealing {
+        require_opening_key(&sealing.sealer)?;
+    }
+    match args.repeat {
+        Some(count) => measure(client, args, sealing.as_ref(), count).await,
+        None => ask(client, args, sealing.as_ref()).await,
+    }
+}
+
+/// A request that waits for its replies.
+struct Request<'s> {
+    replies: Replies,
+    sealed: Option<(&'s Sealer, Sealed)>,
+    sent: Instant,
+    timeout: Duration,
+}
+
+impl<'s> Request<'s> {
+    async fn send(client: &Client, args: &Args, sealing: Option<&'s Sealing>) -> anyhow::Result<Self> {
+        let mut publish = args.message.publish(&args.subject, args.payload.clone().into_bytes())?;
+        let mut replies_max = usize::try_from(args.replies).unwrap_or(usize::MAX);
+        let mut sealed = None;
+        if let Some(sealing) = sealing {
+            let request = sealing.seal_for(client, &args.subject, &publish.payload).await?;
+            publish.payload = request.envelope();
+            // A refused reply must not take the place of the true one.
+            replies_max = usize::MAX;
+            sealed = Some((&sealing.sealer, request));
+        }
+        let replies = client.request_many(publish, replies_max, args.timeout).await.map_err(advised)?;
+        Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
+    }
+
+    /// Waits for the next reply that is not refused.
+    async fn next(&mut self) -> Result<Received, RequestError> {
+        loop {
+            let message = self.replies.next().await?;
+            let Some((sealer, request)) = &self.sealed else { return Ok(Received::clear(message)) };
+            match sealer.open_reply(request, message.payload()) {
+                Ok(opened) => return Ok(Received::opened(message, opened, sealer)),
+                Err(error) => warn_refused(sealer, "a reply", &error),
+            }
+            // `replies` times out only when it is empty, and a flood of false replies keeps it full.
+            if self.sent.elapsed() > self.timeout {
+                return Err(RequestError::Timeout);
+            }
+        }
+    }
+}
+
+async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow::Result<ExitCode> {
     let form = match (args.json, args.raw) {
         (true, _) => Form::Json,
         (_, true) => Form::Raw,
         _ => Form::Payload,
     };
-    let publish = args.message.publish(&args.subject, args.payload.clone().into_bytes())?;
-    let wanted = usize::try_from(args.replies).unwrap_or(usize::MAX);
-    let mut replies = client.request_many(publish, wanted, args.timeout).await.map_err(advised)?;
+    let mut request = Request::send(client, args, sealing).await?;
     let mut out = Out::new();
-    for seen in 0..wanted {
-        match replies.next().await {
-            Ok(message) => print(&mut out, &message, form)?,
+    for seen in 0..args.replies {
+        match request.next().await {
+            Ok(reply) => print(&mut out, &reply, form)?,
             // After a timeout, fewer replies than requested are a success, but none is a failure.
             Err(RequestError::Timeout) if seen > 0 => break,
             Err(error) => {
@@ -99,12 +150,11 @@ fn advised(error: RequestError) -> anyhow::Error {
     with_hint(error.into(), hint)
 }
 
-async fn measure(client: &Client, args: &Args, count: u64) -> anyhow::Result<ExitCode> {
-    let publish = args.message.publish(&args.subject, args.payload.clone().into_bytes())?;
+async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count: u64) -> anyhow::Result<ExitCode> {
     let mut times: Vec<Duration> = Vec::new();
     for _ in 0..count {
         let start = Instant::now();
-        client.request_with(publish.clone(), args.timeout).await.map_err(advised)?;
+        Request::send(client, args, sealing).await?.next().await.map_err(advised)?;
         times.push(start.elapsed());
     }
     times.sort_unstable();

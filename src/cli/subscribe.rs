@@ -4,15 +4,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{Client, Message, Subscription};
+use glocal_client::{Client, Message, Sealer, Subscription};
 use glocal_core::limits::COMMAND_MERGE_MAX;
 use tokio::sync::mpsc;
 
 use super::WithHint as _;
 use super::connect::{ConnectArgs, block_on, interrupted, narrate};
 use super::failure::new_path;
-use super::message::{Form, print, report_ready};
+use super::message::{Form, Received, print, report_ready};
 use super::output::Out;
+use super::sealing::OpenArgs;
 use super::units::seconds;
 
 const EXAMPLES: &str = "\
@@ -22,6 +23,7 @@ Examples:
   glocal sub jobs --queue workers               each message goes to one of the group
   glocal sub 'orders.>' --json | jq -r .payload
   glocal sub alarms --count 1 --timeout 5       exit code 1 without a message within 5 s
+  glocal sub 'orders.>' --open                  only messages that are sealed for you
 
 A line 'subscribed' on standard error says that the broker has confirmed: a message published
 from then on is printed.";
@@ -52,6 +54,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PATH", value_parser = new_path)]
     ready_file: Option<PathBuf>,
     #[command(flatten)]
+    open: OpenArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -66,6 +70,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+    let sealer = args.open.opener(client.options())?;
     let (sender, mut messages) = mpsc::channel(COMMAND_MERGE_MAX);
     for filter in &args.filters {
         let subscription = client.subscribe(filter, args.queue.as_deref()).await;
@@ -82,7 +87,7 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         _ => Form::Line,
     };
     let mut seen = 0;
-    let printed = print_until(&mut messages, args.count, form, &mut seen);
+    let printed = print_until(&mut messages, sealer.as_ref(), args.count, form, &mut seen);
     let what = tokio::select! {
         result = printed => return result,
         () = interrupted() => "interrupted",
@@ -110,12 +115,15 @@ async fn forward(mut subscription: Subscription, sender: mpsc::Sender<anyhow::Re
 
 async fn print_until(
     messages: &mut mpsc::Receiver<anyhow::Result<Message>>,
+    sealer: Option<&Sealer>,
     count: Option<u64>,
     form: Form,
     seen: &mut u64,
 ) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     while count.is_none_or(|count| *seen < count) {
+        // Opening can be slower than messages arrive. Signals and the time-out must still be seen.
+        tokio::task::coop::consume_budget().await;
         let message = match messages.try_recv() {
             Ok(message) => message,
             Err(_) => {
@@ -127,7 +135,8 @@ async fn print_until(
                 }
             }
         };
-        print(&mut out, &message?, form)?;
+        let Some(received) = Received::accept(message?, sealer) else { continue };
+        print(&mut out, &received, form)?;
         *seen += 1;
     }
     out.finish()

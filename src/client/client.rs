@@ -61,6 +61,12 @@ impl Client {
         Arc::clone(&lock(&self.inner().state).session)
     }
 
+    /// Returns the options with which this client has connected.
+    #[must_use]
+    pub fn options(&self) -> &ConnectOptions {
+        &self.inner().options
+    }
+
     /// Returns the counters of this client.
     #[must_use]
     pub fn statistics(&self) -> Statistics {

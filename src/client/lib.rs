@@ -4,6 +4,8 @@
 //! mutual. Programs and the command line use it to publish, subscribe and send requests. [`Streams`] stores
 //! messages and reads them.
 //!
+//! A [`Sealer`] encrypts payloads so that only their recipients can read them.
+//!
 //! The client guarantees:
 //! - It talks only to brokers of the fabric of the given root certificate.
 //! - Messages of one publisher and class are sent in order.
@@ -53,6 +55,7 @@ mod outbox;
 mod publish;
 mod race;
 mod request;
+mod seal;
 mod state;
 mod streams;
 mod subscription;
@@ -72,6 +75,7 @@ pub use options::{
     PemSource, Reconnect, Scheme, Timeouts,
 };
 pub use request::Replies;
+pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};
 pub use streams::{Acknowledgement, Pull, Pulled, Stored, Storing, Streams};
 pub use subscription::{Subscribe, Subscription};

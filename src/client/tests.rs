@@ -10,7 +10,7 @@ use tokio::sync::broadcast;
 use crate::*;
 
 pub(crate) mod broker;
-mod pki;
+pub(crate) mod pki;
 
 use broker::{Broker, MAX_PAYLOAD};
 use pki::Pki;

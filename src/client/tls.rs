@@ -102,7 +102,7 @@ pub(crate) fn chain(identity: &Identity) -> Result<Vec<Vec<u8>>, ConnectError> {
     Ok(leaf_first(identity)?.iter().map(|der| der.to_vec()).collect())
 }
 
-fn leaf_first(identity: &Identity) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
+pub(crate) fn leaf_first(identity: &Identity) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
     // TLS wants the leaf first, but a file may have its certificates in another order.
     let mut chain = certificates("certificate", &identity.certificate)?;
     put_leaf_first(&mut chain);
@@ -111,20 +111,26 @@ fn leaf_first(identity: &Identity) -> Result<Vec<CertificateDer<'static>>, Conne
 
 /// Signs bytes with the private key of an identity.
 pub(crate) fn sign(identity: &Identity, bytes: &[u8]) -> Result<Vec<u8>, ConnectError> {
+    signer(identity)?.sign(bytes).map_err(ConnectError::Tls)
+}
+
+pub(crate) fn signer(identity: &Identity) -> Result<Box<dyn rustls::sign::Signer>, ConnectError> {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     let key = provider.key_provider.load_private_key(key(&identity.key)?).map_err(ConnectError::Tls)?;
     let signer = key.choose_scheme(&provider.signature_verification_algorithms.supported_schemes());
-    let signer = signer.ok_or_else(|| pem_error("key", &identity.key, "cannot sign"))?;
-    signer.sign(bytes).map_err(ConnectError::Tls)
+    signer.ok_or_else(|| pem_error("key", &identity.key, "cannot sign"))
 }
 
-fn roots(source: &PemSource) -> Result<Roots, ConnectError> {
+pub(crate) fn roots(source: &PemSource) -> Result<Roots, ConnectError> {
     let what = "root certificate";
     Roots::new(&certificates(what, source)?)
         .map_err(|reason| pem_error(what, source, &format!("is refused: {}", reason.template())))
 }
 
-fn certificates(what: &'static str, source: &PemSource) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
+pub(crate) fn certificates(
+    what: &'static str,
+    source: &PemSource,
+) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
     let text = read(what, source)?;
     let text = pem::certificates(&text).map_err(|error| pem_error(what, source, &error.to_string()))?;
     CertificateDer::pem_slice_iter(text.as_bytes())
@@ -132,7 +138,7 @@ fn certificates(what: &'static str, source: &PemSource) -> Result<Vec<Certificat
         .map_err(|error| pem_error(what, source, &format!("is damaged: {error}")))
 }
 
-fn key(source: &PemSource) -> Result<PrivateKeyDer<'static>, ConnectError> {
+pub(crate) fn key(source: &PemSource) -> Result<PrivateKeyDer<'static>, ConnectError> {
     let text = read("key", source)?;
     let text = pem::private_key(&text).map_err(|error| pem_error("key", source, &error.to_string()))?;
     PrivateKeyDer::from_pem_slice(text.as_bytes())

@@ -4,6 +4,7 @@
 //! certificate leaves that the bundle would refuse.
 
 mod enrol;
+mod lookup;
 mod refusal;
 mod tokens;
 
@@ -89,6 +90,7 @@ impl Issuer<'_> {
         // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
         let start = name.not_before.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
         let chain = self.sign(&ca, &self.request(&holder)?, key, start)?;
+        self.note(&chain);
         Ok((holder, chain))
     }
 

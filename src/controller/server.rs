@@ -4,6 +4,7 @@
 //! handshakes, and has the time of a handshake.
 
 mod administrators;
+mod agents;
 mod brokers;
 mod call;
 mod est;
@@ -217,7 +218,9 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
     let method = request.method().clone();
     let call = Call { controller: Arc::clone(&controller), peer: Arc::clone(&peer), request };
     let token_id = path.strip_prefix(api::TOKENS).and_then(|rest| rest.strip_prefix('/'));
+    let agent = path.strip_prefix(api::AGENTS).and_then(|rest| rest.strip_prefix('/'));
     let result = match (method, path.as_str(), token_id) {
+        (Method::GET, ..) if agent.is_some() => agents::certificates(call, agent.unwrap_or_default()).await,
         (Method::GET, api::TOKEN, _) => est::purpose(call).await,
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
         (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
@@ -233,6 +236,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
+                _ if agent.is_some() => "lookup",
                 _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
                 _ => "enrolment",
             };

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod changes;
+mod lookups;
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{Label, NodeId, TenantId};

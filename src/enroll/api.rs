@@ -12,6 +12,8 @@ pub const TOKEN: &str = "/glocal/v1/token";
 pub const NODE: &str = "/glocal/v1/node";
 /// Route of the brokers that an agent should dial.
 pub const BROKERS: &str = "/glocal/v1/brokers";
+/// Route of the certificates of an agent. `/<region>/<name>` follows it.
+pub const AGENTS: &str = "/glocal/v1/agents";
 /// Route of the tokens of an administrator's tenant.
 pub const TOKENS: &str = "/glocal/v1/tokens";
 /// Route of signed requests about a tenant's section.
@@ -71,6 +73,13 @@ pub struct Brokers {
     pub servers: Vec<String>,
     /// Addresses for NATS clients.
     pub nats: Vec<String>,
+}
+
+/// Answer of [`AGENTS`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificates {
+    /// One valid leaf in PEM form for each key of the agent.
+    pub certificates: Vec<String>,
 }
 
 /// Request for a new token, to [`TOKENS`].

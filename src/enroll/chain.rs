@@ -75,6 +75,11 @@ impl Chain {
     pub fn to_pem(&self) -> String {
         self.certificates().iter().map(|der| to_pem(der)).collect()
     }
+
+    /// Returns only the leaf in PEM form.
+    pub fn leaf_to_pem(&self) -> String {
+        to_pem(&self.leaf)
+    }
 }
 
 fn renewal_time(leaf: &LeafName) -> UnixTime {

@@ -54,6 +54,9 @@ pub enum EnrollError {
     /// The certificate names no controller, or is not in a file.
     #[error("the certificate cannot be renewed: {0}")]
     NotRenewable(&'static str),
+    /// The recipient of a sealed message cannot be looked up, or has a key of the wrong kind.
+    #[error("{0}")]
+    Recipient(String),
     /// The own certificate, key or root cannot be used.
     #[error(transparent)]
     Credentials(Box<glocal_client::ConnectError>),

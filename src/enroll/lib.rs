@@ -14,7 +14,9 @@
 //! ```
 //!
 //! The client reads its files for every connection, so it uses a renewed certificate from the next one on.
+//! An [`AddressBook`] finds the recipients of sealed messages by name.
 
+mod address_book;
 #[doc(hidden)]
 pub mod api;
 mod chain;
@@ -27,6 +29,7 @@ mod pin;
 mod renew;
 mod token;
 
+pub use address_book::AddressBook;
 pub use chain::Chain;
 pub use controller::Controller;
 pub use error::EnrollError;

@@ -162,6 +162,7 @@ fn usages(certificate: &X509Certificate<'_>) -> Vec<String> {
         let usage = usage.value;
         let pairs = [
             (usage.digital_signature(), "digitalSignature"),
+            (usage.key_agreement(), "keyAgreement"),
             (usage.key_cert_sign(), "keyCertSign"),
             (usage.crl_sign(), "cRLSign"),
         ];

@@ -351,7 +351,9 @@ pub fn issue(
     key: &KeyPair,
     now: UnixTime,
 ) -> Result<CertificateDer<'static>, PkiError> {
-    Ok(leaf_params(request, now)?.signed_by(key, ca.issuer())?.into())
+    let mut params = leaf_params(request, now)?;
+    allow_key_agreement(&mut params, request, key);
+    Ok(params.signed_by(key, ca.issuer())?.into())
 }
 
 /// Issues a leaf that is valid from `start`, for a public key. A leaf with a `controller` can be renewed there.
@@ -367,12 +369,20 @@ pub fn issue_from(
     controller: Option<&HostPort>,
 ) -> Result<CertificateDer<'static>, PkiError> {
     let mut params = leaf_params(request, now)?;
+    allow_key_agreement(&mut params, request, key);
     params.not_before = OffsetDateTime::from_unix_timestamp(start.0).map_err(|_| PkiError::Date)?;
     if let Some(address) = controller {
         let contents = controller::extension(address, &request.region);
         params.custom_extensions.push(CustomExtension::from_oid_content(&controller::EXTENSION, contents));
     }
     Ok(params.signed_by(key, ca.issuer())?.into())
+}
+
+/// Marks the key of an agent as one for which messages can be sealed. RFC 8410 and RFC 3279 forbid this for Ed25519 and RSA.
+fn allow_key_agreement(params: &mut CertificateParams, request: &LeafRequest, key: &impl PublicKeyData) {
+    if request.kind == LeafKind::Agent && glocal_pki::wrap::WrappingKey::from_point(key.der_bytes()).is_some() {
+        params.key_usages.push(KeyUsagePurpose::KeyAgreement);
+    }
 }
 
 /// Returns the unsigned parameters of a leaf. [`crate::testing`] modifies them.

@@ -4,24 +4,27 @@ use std::process::ExitCode;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use glocal_client::{Headers, StreamError};
+use glocal_client::{Headers, OpenError, Sealer, StreamError};
 use serde_json::{Value, json};
 
 use super::damage;
 use super::home::{Home, NO_MESSAGE, at, is_damage, name, number};
 use crate::cli::message::object;
-use crate::cli::output::{Out, escape};
+use crate::cli::output::{Out, counted, escape};
+use crate::cli::sealing::{OpenArgs, facts, refused, warn_refused};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal stream get events                                prints 'sequence subject payload' lines
   glocal stream get events --from 100 --count 10
   glocal stream get events --last --subject events.door   the newest message of a subject
-  glocal stream get images 7 --raw > cat.png";
+  glocal stream get images 7 --raw > cat.png
+  glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
 /// Arguments of `glocal stream get`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+// Here, `--from` is a sequence.
+#[command(after_help = EXAMPLES, mut_arg("signed_by", |flag| flag.long("signed-by").visible_alias(None)))]
 pub(super) struct Args {
     /// Name of the stream.
     #[arg(value_parser = name)]
@@ -44,10 +47,13 @@ pub(super) struct Args {
     /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
+    #[command(flatten)]
+    open: OpenArgs,
 }
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let sealer = args.open.opener(home.client.options())?;
     let mut out = Out::new();
     let only = match args.sequence {
         Some(seq) => Some(json!({ "seq": seq })),
@@ -55,7 +61,10 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         None => None,
     };
     if let Some(which) = only {
-        let entry = Entry::read(home, &args.stream, which).await?;
+        let mut entry = Entry::read(home, &args.stream, which).await?;
+        if let Some(sealer) = &sealer {
+            entry.open(sealer).map_err(|error| refused(&format!("message {}", entry.seq), &error))?;
+        }
         entry.print(&mut out, home.json, args.raw.then_some(""))?;
         return out.finish();
     }
@@ -64,9 +73,18 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut from = args.from;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         let Some(entry) = Entry::next(home, &args.stream, &args.subject, &mut from).await? else { break };
+        let Some(entry) = entry.accept(sealer.as_ref()) else { continue };
         entry.print(&mut out, home.json, args.raw.then_some(raw_end))?;
     }
+    none_refused(sealer.as_ref())?;
     out.finish()
+}
+
+/// Fails if a message was skipped, because the output is then incomplete.
+pub(super) fn none_refused(sealer: Option<&Sealer>) -> anyhow::Result<()> {
+    let count = sealer.map_or(0, Sealer::refused);
+    anyhow::ensure!(count == 0, "{} could not be opened", counted(count, "message"));
+    Ok(())
 }
 
 /// A stored message, ready to print.
@@ -128,6 +146,26 @@ impl Entry {
         }
         let facts = vec![("time", text(&answer, "time").into())];
         Ok(Self { seq, subject: text(&answer, "subject"), headers: Headers::decode(&headers), payload, facts })
+    }
+
+    /// Replaces subject and payload by the signed ones.
+    fn open(&mut self, sealer: &Sealer) -> Result<(), OpenError> {
+        let opened = sealer.open_stored(None, &self.payload)?;
+        self.subject = opened.subject().to_owned();
+        self.payload = opened.payload().to_vec();
+        self.facts.extend(facts(&opened));
+        Ok(())
+    }
+
+    /// Opens the message if there is a sealer. Warns and returns `None` if it is refused.
+    pub(super) fn accept(mut self, sealer: Option<&Sealer>) -> Option<Self> {
+        if let Some(sealer) = sealer
+            && let Err(error) = self.open(sealer)
+        {
+            warn_refused(sealer, &format!("message {}", self.seq), &error);
+            return None;
+        }
+        Some(self)
     }
 
     /// Returns the message as a JSON object.

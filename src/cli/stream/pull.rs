@@ -15,13 +15,14 @@ use glocal_core::text::shell_word;
 use tokio::sync::mpsc;
 
 use super::consumer::{Choice, Consumer, state};
-use super::get::Entry;
+use super::get::{Entry, none_refused};
 use super::home::{Home, at, number};
 use super::pipe::Pipe;
 use super::units::{duration, show_duration};
 use super::worker::Worker;
 use crate::cli::failure::with_hint;
 use crate::cli::output::{Out, PipeClosed, complain, stderr_is_terminal};
+use crate::cli::sealing::OpenArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -33,6 +34,7 @@ Examples:
 
 Without --ack, --nak or --term, the message is delivered again when its lease is over, and the
 delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.
+With --open, a message that cannot be opened gets no answer, and the exit code is 1, too.
 
 Leases last while the output waits for a slow reader. Feed a worker with --follow: it answers a
 message only when the reader of a pipe has taken it, and gives back the rest when the pipe closes.
@@ -71,6 +73,8 @@ pub(super) struct Args {
     /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
+    #[command(flatten)]
+    open: OpenArgs,
 }
 
 impl Args {
@@ -94,6 +98,7 @@ impl Args {
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let sealer = args.open.opener(home.client.options())?;
     let consumer = args.choice.find(home).await?;
     let worker = Worker::new(home, &consumer, args.follow);
     let has_leases = at(&consumer.info, "/config/ack_policy") != "none";
@@ -115,9 +120,12 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             return Err(PipeClosed.into());
         }
         let batch = worker.take(size.min(wanted - taken), Duration::from_nanos(args.wait)).await?;
-        let printed = process(&worker, &batch, form, answer).await?;
+        // A refused message gets no answer. It returns after its lease, and another worker may have its key.
+        let accept = |pulled: &Pulled| Some((pulled.clone(), entry(pulled).accept(sealer.as_ref())?));
+        let (accepted, entries): (Vec<_>, Vec<_>) = batch.iter().filter_map(accept).unzip();
+        let printed = process(&worker, &accepted, entries, form, answer).await?;
         if has_leases {
-            worker.give_back(batch.get(printed.count..).unwrap_or_default()).await;
+            worker.give_back(accepted.get(printed.count..).unwrap_or_default()).await;
         }
         printed.result?;
         taken += batch.len();
@@ -130,6 +138,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
     }
 
+    none_refused(sealer.as_ref())?;
     if taken == 0 {
         return Err(nothing(&consumer, args.wait));
     }
@@ -161,11 +170,11 @@ struct Printed {
 async fn process(
     worker: &Worker<'_>,
     batch: &[Pulled],
+    entries: Vec<Entry>,
     form: Form,
     answer: Option<Acknowledgement<'_>>,
 ) -> anyhow::Result<Printed> {
     // A slow reader blocks the output, so another thread prints.
-    let entries: Vec<_> = batch.iter().map(entry).collect();
     let (progress, mut results) = mpsc::channel(COMMAND_BATCH_MAX);
     let printer = tokio::task::spawn_blocking(move || print(&entries, form, &progress));
     let Some(answer) = answer else { return Ok(printer.await?) };

@@ -18,11 +18,13 @@ use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::lines::Lines;
 use crate::cli::message::header;
 use crate::cli::publish::read_payload;
+use crate::cli::sealing::ToArgs;
 
 const EXAMPLES: &str = "\
 Examples:
   glocal stream put orders.new 'one coffee'
   glocal stream put orders.new 'one coffee' --id 4711     a repetition is not stored again
+  glocal stream put orders.new tea --to lab/anna          only anna can read it
   glocal stream put orders.new --lines < orders.txt       one message per line
   glocal stream put orders.new --lines --raw < log        also empty lines, and every byte
   glocal stream put orders.remind 'table 4' --in 10m      is delivered in ten minutes
@@ -66,6 +68,8 @@ pub(super) struct Args {
     /// Subject under which the schedule waits, and replaces an earlier one. The default is a new subject.
     #[arg(long, value_name = "SUBJECT", requires = "when")]
     schedule: Option<String>,
+    #[command(flatten)]
+    to: ToArgs,
 }
 
 /// Returns the first token of the subjects under which the scheduled messages of a stream wait.
@@ -129,6 +133,7 @@ struct Sent {
 
 /// Sends the messages in order, and passes each to `sent`.
 async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow::Result<()> {
+    let sealing = args.to.sealing(home.client.options()).await?;
     let at = args.delay.map(from_now).transpose()?.or_else(|| args.at.clone());
     let when = at.map(|at| format!("@at {at}")).or(args.every.map(|ns| format!("@every {}ms", ns / 1_000_000)));
     let schedules = match (&when, &args.schedule) {
@@ -143,6 +148,10 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
         let own = [("Nats-Msg-Id", id.as_ref()), ("Nats-Schedule", when.as_ref()), ("Nats-Schedule-Target", target)];
         let own = own.into_iter().filter_map(|(name, value)| Some((name, value?)));
         let mut publish = Publish::new(&subject, payload);
+        if let Some(sealing) = &sealing {
+            // A scheduled message is sealed for the subject on which it will appear.
+            publish.payload = sealing.seal_for(&home.client, &args.subject, &publish.payload).await?.envelope();
+        }
         for (name, value) in own.chain(args.header.iter().map(|(name, value)| (name.as_str(), value))) {
             publish.headers.add(name, value).with_context(|| format!("header '{name}'"))?;
         }

@@ -98,7 +98,10 @@ impl Pki {
     }
 
     pub(crate) fn leaf(&self, params: &CertificateParams) -> Leaf {
-        let key = KeyPair::generate().unwrap();
+        self.leaf_for(params, KeyPair::generate().unwrap())
+    }
+
+    pub(crate) fn leaf_for(&self, params: &CertificateParams, key: KeyPair) -> Leaf {
         let leaf = params.signed_by(&key, &self.region).unwrap();
         Leaf { chain: vec![leaf.der().clone(), self.region_der.clone()], chain_pem: leaf.pem() + &self.region_pem, key }
     }

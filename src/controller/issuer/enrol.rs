@@ -46,6 +46,7 @@ impl Issuer<'_> {
         // An old use may have been revoked since. If it has only expired, its holder can renew it.
         let name = glocal_core::access::identity::LeafName { not_after: self.now, ..chain.name().clone() };
         self.admit(&name, issuer)?;
+        self.note(&chain);
         Ok((used.name, chain))
     }
 

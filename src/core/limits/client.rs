@@ -27,6 +27,17 @@ pub const CLIENT_EVENTS_MAX: usize = 256;
 pub const COMMAND_MERGE_MAX: usize = 1_024;
 /// Maximum number of messages that `glocal stream put` and `pull` have in flight. These messages share one commit.
 pub const COMMAND_BATCH_MAX: usize = 128;
+/// Maximum number of recipients of a sealed message. Each costs the sender a key agreement, and 145 bytes.
+pub const SEALED_RECIPIENTS_MAX: usize = 64;
+/// Largest difference between the signed time of a sealed message and its recipient's clock, in seconds. Certificates allow
+/// clocks to differ as much.
+pub const SEALED_AGE_SECONDS_MAX: i64 = 300;
+/// Maximum number of ids of sealed messages that a recipient remembers: those of five minutes at 6,990 messages/s, in about 130 MB.
+pub const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
+/// Largest input of `glocal seal`, in bytes. The command holds three copies in memory.
+pub const SEALED_PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Largest input of `glocal open`, in bytes. It leaves room for all recipients and the longest chain.
+pub const SEALED_FILE_BYTES_MAX: usize = SEALED_PAYLOAD_BYTES_MAX + 1024 * 1024;
 /// Maximum number of messages in one flow of a measurement: each is a bit in memory, so 12.5 MB.
 pub const BENCH_FLOW_MESSAGES_MAX: u32 = 100_000_000;
 /// Messages that a subscription of a measurement buffers: dropped ones would be mistaken for losses in the mesh.

@@ -38,3 +38,9 @@ pub const RENEWAL_PAUSE_SECONDS_MAX: i64 = 3_600;
 pub const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 /// Longest pause of a broker after a failed call to its controller, in seconds. Commands wait ten seconds for brokers.
 pub const FETCH_PAUSE_SECONDS_MAX: u64 = 8;
+/// Maximum number of keys of one agent that the controller gives to senders of sealed messages. Each use of a token adds one.
+pub const AGENT_KEYS_MAX: usize = 8;
+/// Time for which a sender uses the controller's answer about a recipient, in seconds. A revoked key gets messages for this long.
+pub const ADDRESS_BOOK_SECONDS: i64 = 300;
+/// Maximum number of these answers that a sender keeps. For further names it asks each time.
+pub const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;

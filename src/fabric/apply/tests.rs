@@ -175,7 +175,7 @@ fn certificates_have_the_fields_of_the_design() {
     let chain = fabric.chain("agents/tenantA/alice@region-a.pem");
     assert_eq!(chain.len(), 2, "leaf and region CA");
     let agent = inspect::inspect(&chain[0]).unwrap();
-    assert_eq!(agent.usages, ["digitalSignature", "clientAuth"]);
+    assert_eq!(agent.usages, ["digitalSignature", "keyAgreement", "clientAuth"]);
     assert!(agent.names.is_empty(), "agents have no names to serve under");
     assert_eq!(agent.serial.len(), 32, "128 bits");
     assert_eq!(agent.not_after.0 - agent.not_before.0, 90 * 86_400 + 300);

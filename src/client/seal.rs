@@ -1,0 +1,434 @@
+//! Messages that only their recipients can read. `docs/SEALING.md` describes their use.
+//!
+//! The envelope is an ordinary payload, so brokers take no part. Nothing here returns a payload that was not sealed, and nothing
+//! trusts a name that a broker has given.
+
+mod agents;
+mod envelope;
+mod error;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use glocal_core::access::identity::certificate_facts;
+use glocal_core::limits::{CHAIN_CERTIFICATES_MAX, SEALED_RECIPIENTS_MAX};
+use glocal_core::name::{Class, RawName, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_pki::wrap::{UnwrappingKey, WrappingKey};
+use rustls_pki_types::CertificateDer;
+
+use self::agents::Senders;
+pub use self::agents::{Agent, Recipient};
+use self::envelope::{Contents, Id};
+pub use self::error::{OpenError, SealError};
+use self::replay::Replays;
+use crate::options::{ConnectOptions, Identity, PemSource};
+use crate::sync::lock;
+use crate::tls;
+
+/// Seals and opens messages with the key of one agent. It needs no connection.
+///
+/// Share one value among all subscriptions of a program, because it remembers the messages that it has opened. It follows
+/// renewals of its certificate. After a change of the key, make a new one.
+///
+/// ```no_run
+/// # async fn example(client: glocal_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use glocal_client::{PemSource, Recipient, Sealer};
+/// use std::time::Duration;
+///
+/// let sealer = Sealer::new(client.options())?;
+///
+/// // A requester.
+/// let anna = Recipient::read(&PemSource::File("anna.pem".into()))?;
+/// let request = sealer.seal("orders.new", b"one coffee", &anna)?;
+/// let reply = client.request("orders.new", request.envelope(), Duration::from_secs(2)).await?;
+/// let reply = sealer.open_reply(&request, reply.payload())?;
+///
+/// // The service.
+/// let mut orders = client.subscribe("orders.>", None).await?;
+/// while let Some(message) = orders.next().await {
+///     match sealer.open(message.subject(), message.payload()) {
+///         Ok(order) => message.respond(sealer.seal_reply(&order, b"ready")?).await?,
+///         Err(error) => eprintln!("refused: {error}"),
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+pub struct Sealer {
+    identity: Identity,
+    own: Agent,
+    chain: Mutex<Arc<OwnChain>>,
+    signer: Box<dyn rustls::sign::Signer>,
+    /// `None` for a key that can only sign.
+    key: Option<UnwrappingKey>,
+    senders: Senders,
+    replays: Mutex<Replays>,
+    refused: AtomicU64,
+}
+
+/// A sealed message, as its sender keeps it to open the replies.
+#[derive(Clone)]
+pub struct Sealed {
+    envelope: Bytes,
+    id: Id,
+    recipients: Vec<Recipient>,
+}
+
+/// A message whose signature and sender are verified.
+#[derive(Clone)]
+pub struct Opened {
+    payload: Bytes,
+    subject: Subject,
+    /// The subject in the form of [`Opened::subject`].
+    shown: String,
+    sender: Agent,
+    /// `None` if the sender's key can only sign.
+    reply_key: Option<WrappingKey>,
+    time: UnixTime,
+    id: Id,
+}
+
+impl Sealer {
+    /// Reads certificate, key and root. The result accepts senders of the own tenant under the root.
+    ///
+    /// # Errors
+    /// [`SealError`] with the file's name.
+    pub fn new(options: &ConnectOptions) -> Result<Self, SealError> {
+        let identity = options.identity.clone().ok_or(SealError::NoIdentity)?;
+        options.check()?;
+        let (own, chain) = OwnChain::read(&identity)?;
+        Ok(Self {
+            own,
+            chain: Mutex::new(Arc::new(chain)),
+            signer: tls::signer(&identity)?,
+            key: UnwrappingKey::new(&tls::key(&identity.key)?),
+            senders: Senders::under(tls::roots(&options.root)?),
+            replays: Mutex::default(),
+            refused: AtomicU64::new(0),
+            identity,
+        })
+    }
+
+    /// Accepts only the senders in these files, instead of those under the root.
+    ///
+    /// A file with leaves stands for their keys, in any tenant and without an end; its CAs are ignored. A file with only CAs
+    /// stands for their agents of the own tenant.
+    ///
+    /// # Errors
+    /// [`SealError`] with the file's name.
+    pub fn accepting(self, files: &[PemSource]) -> Result<Self, SealError> {
+        Ok(Self { senders: Senders::read(files)?, ..self })
+    }
+
+    /// Returns the agent whose key this is.
+    #[must_use]
+    pub const fn agent(&self) -> &Agent {
+        &self.own
+    }
+
+    /// Returns false if the own key is not of P-256. Such a key can seal, but cannot open messages or replies.
+    #[must_use]
+    pub const fn can_open(&self) -> bool {
+        self.key.is_some()
+    }
+
+    /// Returns the number of envelopes that were refused.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Signs a payload for a subject, and encrypts it for 1 to 64 recipients. The sender can open it only if it is one of them.
+    ///
+    /// # Errors
+    /// [`SealError`].
+    pub fn seal(&self, subject: &str, payload: &[u8], recipients: &[Recipient]) -> Result<Sealed, SealError> {
+        self.seal_at(subject, payload, recipients, now())
+    }
+
+    /// Seals the reply to a request for its sender. Returns the envelope.
+    ///
+    /// # Errors
+    /// [`SealError`].
+    pub fn seal_reply(&self, request: &Opened, payload: &[u8]) -> Result<Bytes, SealError> {
+        let key = request.reply_key.ok_or_else(|| SealError::KeyKind(request.sender.to_string()))?;
+        let (_, envelope) = self.envelope(&request.subject, Some(request.id), payload, &[key], now())?;
+        Ok(envelope)
+    }
+
+    /// Opens the payload of a message that has just arrived on `subject`. Refuses repeats, and messages older than five minutes.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open(&self, subject: &str, envelope: &[u8]) -> Result<Opened, OpenError> {
+        self.count(self.open_at(subject, envelope, now()))
+    }
+
+    /// Opens a stored message or a file, however old, and any number of times. Compare [`Opened::id`] to find repeats.
+    ///
+    /// Schedules and dead letters are stored under other subjects than they were sealed for. For them, pass no `subject`, and use
+    /// [`Opened::subject`].
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open_stored(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
+        self.count(self.open_message(subject, envelope))
+    }
+
+    /// Opens a reply. It must be for this request, and from one of its recipients.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open_reply(&self, request: &Sealed, envelope: &[u8]) -> Result<Opened, OpenError> {
+        let responder = |contents: &Contents<'_>| {
+            if contents.answers != Some(request.id) {
+                return Err(OpenError::NotTheReply);
+            }
+            let key = contents.chain.first().and_then(WrappingKey::of);
+            let recipient = request.recipients.iter().find(|recipient| Some(recipient.key) == key);
+            recipient.map(|recipient| recipient.agent().clone()).ok_or(OpenError::OtherResponder)
+        };
+        self.count(self.unseal(envelope, responder).and_then(|reply| self.once(reply, now())))
+    }
+
+    fn seal_at(
+        &self,
+        subject: &str,
+        payload: &[u8],
+        recipients: &[Recipient],
+        now: UnixTime,
+    ) -> Result<Sealed, SealError> {
+        let parsed = Subject::parse(&self.own.tenant, subject).ok_or_else(|| SealError::Subject(subject.to_owned()))?;
+        let mut keys: Vec<WrappingKey> = recipients.iter().map(|recipient| recipient.key).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        if !(1..=SEALED_RECIPIENTS_MAX).contains(&keys.len()) {
+            return Err(SealError::Recipients(keys.len()));
+        }
+        let (id, envelope) = self.envelope(&parsed, None, payload, &keys, now)?;
+        Ok(Sealed { envelope, id, recipients: recipients.to_vec() })
+    }
+
+    fn envelope(
+        &self,
+        subject: &Subject,
+        answers: Option<Id>,
+        payload: &[u8],
+        keys: &[WrappingKey],
+        now: UnixTime,
+    ) -> Result<(Id, Bytes), SealError> {
+        let chain = self.chain_at(now)?;
+        let contents = Contents {
+            time: now,
+            id: envelope::new_id()?,
+            answers,
+            tenant: subject.tenant.as_str(),
+            subject: &subject.raw,
+            chain: chain.certificates.iter().map(|der| CertificateDer::from(der.as_ref())).collect(),
+            payload,
+        };
+        Ok((contents.id, envelope::seal(&contents, keys, self.signer.as_ref())?.into()))
+    }
+
+    /// Returns a chain that is valid now. With any other, a stored message could never be opened.
+    fn chain_at(&self, now: UnixTime) -> Result<Arc<OwnChain>, SealError> {
+        let mut chain = lock(&self.chain);
+        if !chain.is_valid_at(now) {
+            let (agent, renewed) = OwnChain::read(&self.identity)?;
+            if agent != self.own {
+                return Err(SealError::Replaced);
+            }
+            *chain = Arc::new(renewed);
+        }
+        if !chain.is_valid_at(now) {
+            return Err(SealError::NotValid { from: chain.not_before.to_string(), to: chain.not_after.to_string() });
+        }
+        Ok(Arc::clone(&chain))
+    }
+
+    fn open_at(&self, subject: &str, envelope: &[u8], now: UnixTime) -> Result<Opened, OpenError> {
+        self.once(self.open_message(Some(subject), envelope)?, now)
+    }
+
+    fn open_message(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
+        let opened = self.unseal(envelope, |contents| match contents.answers {
+            // Otherwise a broker could turn a reply into a command to the requester.
+            Some(_) => Err(OpenError::Reply),
+            None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time),
+        })?;
+        if let Some(subject) = subject
+            && Subject::parse(&self.own.tenant, subject).as_ref() != Some(&opened.subject)
+        {
+            return Err(OpenError::Subject(opened.shown));
+        }
+        Ok(opened)
+    }
+
+    /// Decrypts an envelope and verifies its signature. `identify` decides if the owner of the signing key is accepted.
+    fn unseal(
+        &self,
+        envelope: &[u8],
+        identify: impl FnOnce(&Contents<'_>) -> Result<Agent, OpenError>,
+    ) -> Result<Opened, OpenError> {
+        let decrypted = envelope::decrypt(envelope, self.key.as_ref().ok_or(OpenError::KeyKind)?)?;
+        let contents = decrypted.verify()?;
+        let sender = identify(&contents)?;
+        let subject = Subject::new(contents.tenant, contents.subject).ok_or(OpenError::Damaged)?;
+        Ok(Opened {
+            payload: decrypted.share(contents.payload),
+            shown: subject.shown_to(&self.own.tenant),
+            subject,
+            sender,
+            reply_key: contents.chain.first().and_then(WrappingKey::of),
+            time: contents.time,
+            id: contents.id,
+        })
+    }
+
+    /// This is the last check, so that a refused copy does not use up the id of the true message.
+    fn once(&self, opened: Opened, now: UnixTime) -> Result<Opened, OpenError> {
+        lock(&self.replays).admit(opened.sender.key, opened.id, opened.time, now)?;
+        Ok(opened)
+    }
+
+    fn count(&self, result: Result<Opened, OpenError>) -> Result<Opened, OpenError> {
+        self.refused.fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
+        result
+    }
+}
+
+impl Sealed {
+    /// Returns the payload to publish.
+    #[must_use]
+    pub fn envelope(&self) -> Bytes {
+        self.envelope.clone()
+    }
+
+    /// Returns the id that the recipients see.
+    #[must_use]
+    pub const fn id(&self) -> [u8; 16] {
+        self.id
+    }
+}
+
+impl Opened {
+    /// Returns the clear payload.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        &self.payload
+    }
+
+    /// Returns the signed subject: a raw name of the own tenant, or `T.<tenant>.<raw>`. A reply has that of its request.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        &self.shown
+    }
+
+    /// Returns the agent that has signed the message.
+    #[must_use]
+    pub const fn sender(&self) -> &Agent {
+        &self.sender
+    }
+
+    /// Returns the time of the sender's clock when it sealed the message, in whole seconds.
+    #[must_use]
+    pub fn time(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(self.time.0).unwrap_or_default())
+    }
+
+    /// Returns the random id that the sender has chosen. It identifies a message together with the sender.
+    #[must_use]
+    pub const fn id(&self) -> [u8; 16] {
+        self.id
+    }
+}
+
+impl fmt::Debug for Sealer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealer").field("agent", &self.own).finish()
+    }
+}
+
+impl fmt::Debug for Sealed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealed").field("recipients", &self.recipients).field("bytes", &self.envelope.len()).finish()
+    }
+}
+
+impl fmt::Debug for Opened {
+    /// Omits the payload: payloads are never logged.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opened")
+            .field("subject", &self.shown)
+            .field("sender", &self.sender)
+            .field("payload_bytes", &self.payload.len())
+            .finish()
+    }
+}
+
+/// A subject with its tenant. It has no class, because a home changes the class of its copy.
+#[derive(Clone, PartialEq, Eq)]
+struct Subject {
+    tenant: TenantId,
+    raw: String,
+}
+
+impl Subject {
+    fn new(tenant: &str, raw: &str) -> Option<Self> {
+        RawName::parse(raw.as_bytes()).ok()?;
+        Some(Self { tenant: TenantId::parse_namespace(tenant).ok()?, raw: raw.to_owned() })
+    }
+
+    /// Reads a raw name of the tenant `own`, or a qualified name with or without its class.
+    fn parse(own: &TenantId, text: &str) -> Option<Self> {
+        let Some(qualified) = text.strip_prefix("T.") else { return Self::new(own.as_str(), text) };
+        let (tenant, rest) = qualified.split_once('.')?;
+        match rest.split_once('.') {
+            Some((class, raw)) if Class::from_name(class).is_some() => Self::new(tenant, raw),
+            _ => Self::new(tenant, rest),
+        }
+    }
+
+    fn shown_to(&self, own: &TenantId) -> String {
+        if self.tenant == *own { self.raw.clone() } else { format!("T.{}.{}", self.tenant, self.raw) }
+    }
+}
+
+/// The own certificates, leaf first, with the time in which all of them are valid.
+struct OwnChain {
+    certificates: Vec<CertificateDer<'static>>,
+    not_before: UnixTime,
+    not_after: UnixTime,
+}
+
+impl OwnChain {
+    fn read(identity: &Identity) -> Result<(Agent, Self), SealError> {
+        let unusable = |reason: &str| SealError::certificate(&identity.certificate, reason);
+        let certificates = tls::leaf_first(identity)?;
+        let leaf = certificates.first().filter(|_| certificates.len() <= CHAIN_CERTIFICATES_MAX);
+        let agent = Agent::of(leaf.ok_or_else(|| unusable("its chain is too long"))?).map_err(unusable)?;
+        let mut not_before = UnixTime(i64::MIN);
+        let mut not_after = UnixTime(i64::MAX);
+        for certificate in &certificates {
+            let facts = certificate_facts(certificate).map_err(|reason| unusable(reason.template()))?;
+            not_before = not_before.max(facts.not_before);
+            not_after = not_after.min(facts.not_after);
+        }
+        Ok((agent, Self { certificates, not_before, not_after }))
+    }
+
+    fn is_valid_at(&self, now: UnixTime) -> bool {
+        (self.not_before..=self.not_after).contains(&now)
+    }
+}
+
+fn now() -> UnixTime {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    UnixTime(i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
+}

@@ -1,0 +1,161 @@
+//! Recipients and accepted senders. Both are agents: the certificate of a broker is never one.
+
+use std::fmt;
+
+use glocal_core::access::identity::{KeyId, certificate_facts, leaf_name};
+use glocal_core::deny::Deny;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_pki::wrap::WrappingKey;
+use glocal_pki::{Roots, Usage, refusal_text};
+use rustls_pki_types::CertificateDer;
+
+use super::error::{OpenError, SealError};
+use crate::options::PemSource;
+use crate::tls;
+
+/// The owner of a key. It is shown as `<tenant>/<region>/<agent>`, or as its tenant if it has no name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Agent {
+    pub(super) tenant: TenantId,
+    name: Option<String>,
+    pub(super) key: KeyId,
+}
+
+impl Agent {
+    /// Reads the names in a leaf without verifying it. The error is a reason in words.
+    pub(super) fn of(leaf: &CertificateDer<'_>) -> Result<Self, &'static str> {
+        let names = leaf_name(leaf).map_err(refusal_text)?;
+        if names.node.is_some() {
+            return Err("it is the certificate of a broker");
+        }
+        let key = glocal_pki::key_of(leaf).ok_or(refusal_text(Deny::CertMalformed))?;
+        let name = names.region.zip(names.agent).map(|(region, agent)| NodeId::new(region, agent).to_string());
+        Ok(Self { tenant: names.tenant, name, key })
+    }
+
+    /// Returns the tenant.
+    #[must_use]
+    pub fn tenant(&self) -> &str {
+        self.tenant.as_str()
+    }
+
+    /// Returns `<region>/<agent>`, if the certificate has both.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+}
+
+impl fmt::Display for Agent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "{}/{name}", self.tenant),
+            None => self.tenant.fmt(f),
+        }
+    }
+}
+
+/// An agent for whose key messages can be sealed. `glocal_enroll::AddressBook` finds it by its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipient {
+    agent: Agent,
+    pub(super) key: WrappingKey,
+}
+
+impl Recipient {
+    /// Returns a recipient for each leaf in a file. The file itself is trusted, so issuers and dates do not matter.
+    ///
+    /// # Errors
+    /// [`SealError`] with the file's name.
+    pub fn read(file: &PemSource) -> Result<Vec<Self>, SealError> {
+        let mut certificates = tls::certificates("certificate of a recipient", file)?;
+        certificates.retain(|certificate| !is_authority(certificate));
+        if certificates.is_empty() {
+            return Err(SealError::certificate(file, "it is that of a CA; a recipient must be an agent"));
+        }
+        certificates.iter().map(|leaf| Self::of(leaf, file)).collect()
+    }
+
+    /// Returns the owner of a leaf in DER form, which the caller trusts.
+    ///
+    /// # Errors
+    /// [`SealError`] if it is not an agent's, or its key is not of P-256.
+    pub fn from_der(leaf: &[u8]) -> Result<Self, SealError> {
+        Self::of(&leaf.into(), &"of a recipient")
+    }
+
+    fn of(leaf: &CertificateDer<'_>, source: &dyn fmt::Display) -> Result<Self, SealError> {
+        let agent = Agent::of(leaf).map_err(|reason| SealError::certificate(source, reason))?;
+        let key = WrappingKey::of(leaf).ok_or_else(|| SealError::KeyKind(agent.to_string()))?;
+        Ok(Self { agent, key })
+    }
+
+    /// Returns the agent.
+    #[must_use]
+    pub const fn agent(&self) -> &Agent {
+        &self.agent
+    }
+}
+
+/// The senders that a recipient accepts.
+pub(super) struct Senders {
+    /// CAs whose agents of the own tenant are accepted.
+    authorities: Option<Roots>,
+    /// Agents that are accepted by their keys, because a renewal changes the rest of a certificate.
+    pinned: Vec<Agent>,
+}
+
+impl Senders {
+    pub(super) const fn under(roots: Roots) -> Self {
+        Self { authorities: Some(roots), pinned: Vec::new() }
+    }
+
+    pub(super) fn read(files: &[PemSource]) -> Result<Self, SealError> {
+        let mut authorities = Vec::new();
+        let mut pinned = Vec::new();
+        for file in files {
+            let certificates = tls::certificates("certificate of a sender", file)?;
+            let (cas, leaves): (Vec<_>, Vec<_>) = certificates.into_iter().partition(is_authority);
+            // An agent's file also has its region's CA. Whoever names the agent does not mean the whole region.
+            if leaves.is_empty() {
+                Roots::new(&cas).map_err(|reason| SealError::certificate(file, refusal_text(reason)))?;
+                authorities.extend(cas);
+            }
+            for leaf in &leaves {
+                pinned.push(Agent::of(leaf).map_err(|reason| SealError::certificate(file, reason))?);
+            }
+        }
+        Ok(Self { authorities: Roots::new(&authorities).ok(), pinned })
+    }
+
+    /// Returns the agent that had this chain at `time`, if it is accepted. The caller has verified a signature of the leaf's key.
+    pub(super) fn identify(
+        &self,
+        own: &TenantId,
+        chain: &[CertificateDer<'_>],
+        time: UnixTime,
+    ) -> Result<Agent, OpenError> {
+        let claimed = Agent::of(chain.first().ok_or(OpenError::Damaged)?).map_err(OpenError::Sender)?;
+        // The names come from the file. Nobody has verified those in the envelope.
+        if let Some(pinned) = self.pinned.iter().find(|pinned| pinned.key == claimed.key) {
+            return Ok(pinned.clone());
+        }
+        let authorities = self.authorities.as_ref().ok_or(OpenError::Sender("its key is not an accepted one"))?;
+        glocal_pki::verify(authorities, chain, Usage::Client, time).map_err(|reason| {
+            OpenError::Sender(match reason {
+                Deny::CertUntrusted => "no accepted CA has issued its certificate",
+                Deny::CertExpired | Deny::CertNotYetValid => "its certificate was not valid when it signed",
+                other => refusal_text(other),
+            })
+        })?;
+        if claimed.tenant != *own {
+            return Err(OpenError::Sender("it is of another tenant"));
+        }
+        Ok(claimed)
+    }
+}
+
+fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+    certificate_facts(certificate).is_ok_and(|facts| facts.authority)
+}

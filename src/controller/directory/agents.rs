@@ -1,0 +1,49 @@
+//! The newest certificates of each agent, in `recipients/<tenant>/<region>/<name>.pem`. Senders of sealed messages ask for them.
+//!
+//! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
+
+use std::path::{Path, PathBuf};
+
+use glocal_core::limits::{AGENT_KEYS_MAX, PEM_BYTES_MAX};
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::Chain;
+use glocal_fabric::{FileError, files, pki};
+
+use super::{Directory, lock, write};
+
+const RECIPIENTS: &str = "recipients";
+/// Least gain of validity for which a leaf is replaced, in seconds. An agent that renews in a loop must not keep the disk busy.
+const GAIN_SECONDS: i64 = 60;
+
+/// Returns the leaves of an agent, without their CAs: those that it has got here, and the one that a plan has made.
+pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, FileError> {
+    let planned = directory.path(format!("agents/{tenant}/{}@{}.pem", agent.agent(), agent.region()));
+    Ok([read(&path(directory, tenant, agent))?, read(&planned)?].concat())
+}
+
+/// Notes a certificate. If the agent has too many keys, the one whose certificate ends first is left out.
+pub(crate) fn note(directory: &Directory, tenant: &TenantId, agent: &NodeId, new: &Chain) -> Result<(), FileError> {
+    let _turn = lock(&directory.path(RECIPIENTS), ".lock")?;
+    let path = path(directory, tenant, agent);
+    // A damaged file is replaced, so a renewal repairs it.
+    let mut leaves = read(&path).unwrap_or_default();
+    let is_as_good = |old: &Chain| new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS;
+    if leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
+        return Ok(());
+    }
+    leaves.retain(|old| old.key() != new.key());
+    leaves.sort_by_key(|old| std::cmp::Reverse(old.name().not_after));
+    leaves.truncate(AGENT_KEYS_MAX - 1);
+    let text: String = std::iter::once(new).chain(&leaves).map(Chain::leaf_to_pem).collect();
+    write(&path, text.as_bytes())
+}
+
+fn path(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> PathBuf {
+    directory.path(format!("{RECIPIENTS}/{tenant}/{agent}.pem"))
+}
+
+fn read(path: &Path) -> Result<Vec<Chain>, FileError> {
+    let Some(text) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(Vec::new()) };
+    let certificates = pki::certificates(&text).map_err(FileError::at(path))?;
+    Ok(certificates.into_iter().filter_map(|der| Chain::new(vec![der])).collect())
+}

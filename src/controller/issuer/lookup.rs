@@ -1,0 +1,56 @@
+//! The certificates of an agent, for senders of sealed messages.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::AGENT_KEYS_MAX;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::Chain;
+use glocal_fabric::issue::{read_certificates, read_roots};
+use glocal_pki::Usage;
+
+use super::{Issuer, Refusal};
+use crate::directory::agents;
+
+impl Issuer<'_> {
+    /// Returns a leaf for each key with which brokers would admit this agent now.
+    ///
+    /// # Errors
+    /// [`Refusal::NotFound`] if there is none.
+    pub fn certificates_of(&self, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, Refusal> {
+        self.known_region(agent.region())?;
+        let roots = read_roots(&self.directory.path("root/root.pem"))?;
+        let authority = read_certificates(&self.directory.path(format!("regions/{}/ca.pem", agent.region())))?;
+        let mut keys = BTreeSet::new();
+        let mut valid = Vec::new();
+        for leaf in agents::leaves(self.directory, tenant, agent)? {
+            let chain = [leaf.certificates(), authority.clone()].concat();
+            let Ok(verified) = glocal_pki::verify(&roots, &chain, Usage::Client, self.now) else { continue };
+            let name = &verified.leaf;
+            // A file system may ignore the case of names.
+            let is_this_agent = name.tenant == *tenant
+                && name.region.as_ref() == Some(agent.region())
+                && name.agent.as_ref() == Some(agent.agent())
+                && name.node.is_none();
+            match self.admit(name, verified.issuer) {
+                Ok(()) if is_this_agent && keys.insert(leaf.key()) => valid.push(leaf),
+                Err(refusal @ Refusal::NotReady(_)) => return Err(refusal),
+                _ => {}
+            }
+        }
+        if valid.is_empty() {
+            return Err(Refusal::NotFound(format!("it knows no valid certificate of {agent} in '{tenant}'")));
+        }
+        valid.truncate(AGENT_KEYS_MAX);
+        Ok(valid)
+    }
+
+    /// Notes an agent's certificate for lookups. A full disk must not keep an agent from its renewal, so a failure is only logged.
+    pub(super) fn note(&self, chain: &Chain) {
+        let name = chain.name();
+        let (Some(region), Some(agent), None) = (&name.region, &name.agent, &name.node) else { return };
+        let agent = NodeId::new(region.clone(), agent.clone());
+        if let Err(error) = agents::note(self.directory, &name.tenant, &agent, chain) {
+            tracing::warn!("senders of sealed messages may not find {agent} until its next renewal: {error}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Recipients of sealed messages by name.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use glocal_client::{ConnectOptions, Recipient};
+use glocal_core::limits::{ADDRESS_BOOK_NAMES_MAX, ADDRESS_BOOK_SECONDS, AGENT_KEYS_MAX};
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use crate::{Chain, Controller, EnrollError, api};
+
+/// Asks the controller for the keys of agents of the own tenant, and keeps each answer for five minutes.
+///
+/// It trusts the controller, which holds the CAs of all regions in any case. Look a name up for every message, so that a revoked
+/// key gets no further ones.
+#[derive(Debug)]
+pub struct AddressBook {
+    options: ConnectOptions,
+    known: Mutex<BTreeMap<NodeId, Known>>,
+}
+
+#[derive(Debug)]
+struct Known {
+    /// A time of the wall clock, which also runs while the machine sleeps.
+    asked: UnixTime,
+    recipients: Vec<Recipient>,
+}
+
+impl Known {
+    fn is_fresh(&self, now: UnixTime) -> bool {
+        (0..ADDRESS_BOOK_SECONDS).contains(&now.0.saturating_sub(self.asked.0))
+    }
+}
+
+impl AddressBook {
+    /// Makes an empty book for the controller that the own certificate names.
+    #[must_use]
+    pub const fn new(options: ConnectOptions) -> Self {
+        Self { options, known: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Returns a recipient for each valid key of the agent `<region>/<agent>`. There is at least one.
+    ///
+    /// # Errors
+    /// [`EnrollError`]. An outdated answer is never used instead.
+    pub async fn find(&self, name: &str) -> Result<Vec<Recipient>, EnrollError> {
+        let agent = NodeId::parse(name)
+            .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<agent>", name.escape_debug())))?;
+        let now = crate::now();
+        if let Some(known) = self.known().get(&agent).filter(|known| known.is_fresh(now)) {
+            return Ok(known.recipients.clone());
+        }
+        let recipients = self.ask(&agent).await?;
+        let mut known = self.known();
+        if known.len() >= ADDRESS_BOOK_NAMES_MAX {
+            known.retain(|_, known| known.is_fresh(now));
+        }
+        if known.len() < ADDRESS_BOOK_NAMES_MAX {
+            known.insert(agent, Known { asked: now, recipients: recipients.clone() });
+        }
+        Ok(recipients)
+    }
+
+    async fn ask(&self, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
+        // The files are read for each call, because the own certificate may have been renewed.
+        let own = Chain::of(&self.options)?;
+        let address = own.controller().ok_or_else(|| {
+            EnrollError::Recipient(format!("the own certificate names no controller that could know {agent}"))
+        })?;
+        let answer = Controller::at(address, &self.options)?.get(&format!("{}/{agent}", api::AGENTS)).await?;
+        recipients(&answer, &own.name().tenant, agent)
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn recipients(answer: &api::Certificates, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
+    let bad_answer = |text: &str| EnrollError::BadAnswer(text.to_owned());
+    if !(1..=AGENT_KEYS_MAX).contains(&answer.certificates.len()) {
+        return Err(bad_answer("it has no certificate, or too many"));
+    }
+    let wanted = format!("{tenant}/{agent}");
+    let recipient = |pem: &String| {
+        let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad_answer("it is not PEM"))?;
+        let recipient = Recipient::from_der(&leaf).map_err(|error| EnrollError::Recipient(error.to_string()))?;
+        if recipient.agent().to_string() == wanted { Ok(recipient) } else { Err(bad_answer("it is for another agent")) }
+    };
+    answer.certificates.iter().map(recipient).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_lasts_five_minutes_and_ends_if_the_clock_is_set_back() {
+        let known = Known { asked: UnixTime(1_000), recipients: Vec::new() };
+        assert_eq!([999, 1_000, 1_299, 1_300].map(|now| known.is_fresh(UnixTime(now))), [false, true, true, false]);
+    }
+}
