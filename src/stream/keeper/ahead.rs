@@ -9,9 +9,10 @@ use glocal_core::limits::ROWS_AHEAD_MAX;
 
 use super::cache::block_key;
 use super::subjects::subject_key;
-use super::{Keeper, Operation};
+use super::{Keeper, Operation, StepError, StreamId};
 use crate::config::limit;
 use crate::key::{Key, Kind};
+use crate::rows::{Entry, SubjectRow};
 use crate::store::{KeyRange, Row, Rows};
 
 /// Part of the cache for each block of the index that is read ahead, in bytes. A block takes a quarter of it.
@@ -38,6 +39,18 @@ impl Keeper {
         self.ahead = keys.into_iter().filter(|key| !missing.contains(key)).collect();
         let single_rows = self.ahead.iter().map(|key| KeyRange::new(*key, key.next()));
         std::iter::once(missing).chain(single_rows).collect()
+    }
+
+    /// Returns the row of a message's subject. If it is missing, those of the next messages in its block are read with it,
+    /// because purges and expiry go through a stream in sequence.
+    pub(super) fn subject_in_sequence(&mut self, stream: StreamId, entry: &Entry) -> Result<SubjectRow, StepError> {
+        let result = self.subject(stream, &entry.subject);
+        if matches!(result, Err(StepError::Missing(_))) {
+            let later = self.cache.block(stream, entry.seq)?.iter().filter(|other| other.seq > entry.seq);
+            let keys: Vec<_> = later.map(|other| subject_key(&self.catalog, stream, &other.subject)).collect();
+            self.cache.want(keys.into_iter());
+        }
+        result
     }
 
     fn add_rows_of_publishes<'o>(&mut self, keys: &mut BTreeSet<Key>, waiting: impl Iterator<Item = &'o Operation>) {

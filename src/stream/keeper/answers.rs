@@ -81,6 +81,10 @@ impl Keeper {
             return Some(Answer::typed(to, request, json!({ "error": error })));
         }
 
+        // With "not found", clients would take a missing bucket for a missing key.
+        if *error == ApiError::stream_not_found() {
+            return Some(Answer::no_responders(to, &operation.subject));
+        }
         // Clients would take the body of this answer for the stored message, so the error is a status.
         let status = match (error.code, error.err_code) {
             (400, 10003 | 10025) => "408 Bad Request",

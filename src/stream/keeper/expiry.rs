@@ -197,7 +197,7 @@ impl Keeper {
 
     /// Returns true for the only message of a subject, unless it says itself that the subject is empty.
     fn needs_marker(&mut self, stream: StreamId, entry: &Entry) -> Result<bool, StepError> {
-        if self.subject(stream, &entry.subject)?.messages != 1 {
+        if self.subject_in_sequence(stream, entry)?.messages != 1 {
             return Ok(false);
         }
         let headers = match self.message(stream, entry.seq, READ_AHEAD) {

@@ -110,17 +110,17 @@ impl Keeper {
     }
 
     /// Reads all rows that [`Self::remove`] needs. A step calls this first if it makes other changes before the removal.
-    pub(super) fn prepare_removal(&self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError> {
+    pub(super) fn prepare_removal(&mut self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError> {
         let state = self.state(stream)?;
-        let Some(entry) = self.entry(stream, seq)? else { return Ok(None) };
+        let Some(entry) = self.entry(stream, seq)?.cloned() else { return Ok(None) };
         if seq == state.first {
             self.entries(stream, seq + 1)?;
         }
         if seq < state.unrecorded {
-            self.subject(stream, &entry.subject)?;
+            self.subject_in_sequence(stream, &entry)?;
         }
         self.prepare_uncount(stream, seq)?;
-        Ok(Some(entry.clone()))
+        Ok(Some(entry))
     }
 
     /// Deletes a message, for all consumers too. Returns false if there is no such message.

@@ -36,7 +36,7 @@ impl Keeper {
             return Ok(Progress::Done(()));
         };
 
-        let mut row = self.subject(stream, &entry.subject)?;
+        let mut row = self.subject_in_sequence(stream, &entry)?;
         let max =
             if entry.is_rollup { Some(1) } else { limit(self.catalog.stream(stream)?.row.config.max_msgs_per_subject) };
         // The message is added only when it fits. So the next step finds it again, and deletes more if necessary.

@@ -353,6 +353,7 @@ def read_several(d):
         ("two kinds", 1, {"multi_last": ["§.a"], "next_by_subj": "§.a"}),
     ):
         d.send(step, "$JS.API.DIRECT.GET.§", request, answers=answers)
+    d.send("no stream", "$JS.API.DIRECT.GET.§other.§.a")
     d.send("no headers", "$JS.API.DIRECT.GET.§.§.a", {"no_hdr": True})
 
 

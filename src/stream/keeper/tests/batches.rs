@@ -54,6 +54,7 @@ fn batches_and_last_messages_follow_their_bounds() {
             assert_eq!(summary(&get(&mut home, &request)), expected, "{request}");
         }
         assert_eq!(summary(&home.send("$JS.API.DIRECT.GET.B.k.a", "", r#"{"multi_last":["k.*"]}"#)), "408");
+        assert_eq!(summary(&home.send("$JS.API.DIRECT.GET.OTHER.k.a", "", "")), "503");
         assert_eq!(home.ask("STREAM.MSG.GET.B", &json!({ "seq": 1, "batch": 2 }))["error"]["err_code"], 10003);
     }
 }

@@ -198,3 +198,11 @@ fn waiting_puts_share_their_reads_and_pay_for_their_subjects() {
     put_all(&mut home, 0..200);
     assert_eq!(home.count("B"), 1200);
 }
+
+#[test]
+fn a_purge_reads_the_subjects_of_a_block_together() {
+    let mut home = bucket(640, 1);
+    let reads_before = home.reads;
+    assert_eq!(home.ask("STREAM.PURGE.B", &json!({}))["purged"], 640);
+    assert!(home.reads - reads_before < 20, "{} reads", home.reads - reads_before);
+}
