@@ -14,6 +14,8 @@ use crate::support::node::{GLOBAL, Local, Mesh, Mode, Process, REGION_A, REGION_
 use crate::support::peer::{Heard, NATIVE, Peer, tls_of};
 use crate::support::{PATIENCE, arrived, eventually, message};
 
+mod push;
+
 const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.jobs.workers";
 
 /// Returns a fabric in which tenantA and tenantB have this home. `more` ends the plan.

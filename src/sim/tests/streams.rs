@@ -21,6 +21,7 @@ use crate::random::Random;
 
 mod cycles;
 mod guarantees;
+mod watchers;
 
 const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20 };
 
