@@ -10,6 +10,7 @@ use crate::count::Drop;
 use crate::keys::TenantKey;
 use crate::limits::SUBJECT_LISTENERS_MAX;
 use crate::name::{Class, RawFilter};
+use crate::queue::listeners::Listener;
 use crate::queue::session::Subscription;
 use crate::table::Table;
 use crate::tenant::Tenant;
@@ -29,14 +30,18 @@ impl Subject {
         }
         let session = sub.session();
         self.subs.insert((session.id(), sub.sid()), Arc::clone(sub));
-        session.open_pulls(tenant.memory()).lock().listeners.add(sub);
+        session.open_pulls(tenant.memory()).lock().listeners.add(listener(sub));
         session.retry();
     }
 }
 
+fn listener(sub: &Subscription) -> Listener {
+    Listener { subject: sub.raw().clone(), group: sub.queue().cloned() }
+}
+
 fn release(sub: &Subscription) {
     if let Some(pulls) = sub.session().pulls() {
-        pulls.lock().listeners.remove(sub);
+        pulls.lock().listeners.remove(listener(sub));
         sub.session().retry();
     }
 }

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::name::{QueueGroup, RawFilter};
-use crate::queue::session::Subscription;
 
 /// Subscriptions of a session with one deliver subject and queue group. The home sees them as one listener.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,12 +13,6 @@ pub struct Listener {
     pub subject: RawFilter,
     /// Queue group.
     pub group: Option<QueueGroup>,
-}
-
-impl Listener {
-    fn of(sub: &Subscription) -> Self {
-        Self { subject: sub.raw().clone(), group: sub.queue().cloned() }
-    }
 }
 
 /// Message for the home about a listener.
@@ -48,15 +41,13 @@ pub struct SessionListeners {
 
 impl SessionListeners {
     /// Adds a subscription to a deliver subject.
-    pub(crate) fn add(&mut self, sub: &Subscription) {
-        let listener = Listener::of(sub);
+    pub(crate) fn add(&mut self, listener: Listener) {
         self.states.entry(listener.clone()).or_default().subscriptions += 1;
         self.untold.insert(listener);
     }
 
     /// Removes a subscription that was added.
-    pub(crate) fn remove(&mut self, sub: &Subscription) {
-        let listener = Listener::of(sub);
+    pub(crate) fn remove(&mut self, listener: Listener) {
         let Some(state) = self.states.get_mut(&listener) else { return };
         state.subscriptions = state.subscriptions.saturating_sub(1);
         if state.subscriptions > 0 {

@@ -14,6 +14,9 @@ use crate::config::{ConsumerConfig, Discard, limit};
 use crate::error::ApiError;
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
+/// Numbers of consumers without rows. Stored streams and consumers have lower ones.
+const TRANSIENT_NUMBERS: RangeInclusive<u32> = 0xff00_0000..=u32::MAX;
+
 /// Keyed hash of a text, with 128 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Hash {
@@ -127,6 +130,8 @@ pub(super) struct Catalog {
     pub(super) chosen: usize,
     /// Number of times that a consumer was added or replaced.
     pub(super) consumer_changes: u64,
+    /// Number of the latest consumer without rows, or 0.
+    pub(super) transient_number: u32,
     /// Number of invalid acknowledgements since the catalog was read.
     pub(super) stale_acknowledgements: u64,
 }
@@ -161,8 +166,23 @@ impl Catalog {
 
     /// Returns a number that no stream or consumer has had.
     pub(super) fn next_number(&mut self) -> Result<u32, ApiError> {
-        self.tenant.number = self.tenant.number.checked_add(1).ok_or_else(ApiError::resource_limits)?;
+        if self.tenant.number >= *TRANSIENT_NUMBERS.start() - 1 {
+            return Err(ApiError::resource_limits());
+        }
+        self.tenant.number += 1;
         Ok(self.tenant.number)
+    }
+
+    /// Returns a number for a consumer without rows. Clients make one for each read of an object, so these numbers go round.
+    pub(super) fn next_transient_number(&mut self, stream: StreamId) -> u32 {
+        loop {
+            let next = self.transient_number.checked_add(1).filter(|number| TRANSIENT_NUMBERS.contains(number));
+            self.transient_number = next.unwrap_or(*TRANSIENT_NUMBERS.start());
+            // A stream has far fewer consumers than there are such numbers.
+            if !self.consumers.contains_key(&ConsumerId { stream, number: self.transient_number }) {
+                return self.transient_number;
+            }
+        }
     }
 
     pub(super) fn stream_id(&self, stream: &str) -> Result<StreamId, ApiError> {

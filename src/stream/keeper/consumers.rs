@@ -122,8 +122,8 @@ impl Keeper {
         rest: &[&str],
     ) -> Result<ConsumerConfig, ApiError> {
         // No subject has a space, so the name does not reveal the hash of one.
-        // The number alone could repeat after a restart, because a consumer without rows takes it without a commit.
-        let seed = format!(" {} {}", self.catalog.tenant.number, self.clock.ns);
+        // The numbers of consumers without rows repeat after a restart, but not at the same time.
+        let seed = format!(" {} {} {}", self.catalog.tenant.number, self.catalog.transient_number, self.clock.ns);
         let invented = format!("{:016x}", self.catalog.hash(seed).high);
         let stream = self.catalog.stream(stream)?;
         let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
@@ -232,9 +232,12 @@ impl Keeper {
         let looked = first.map_or(state.last, |seq| seq - 1);
         let pending = done!(self.count_after(stream, looked, &filters)?);
 
-        let id = ConsumerId { stream, number: self.catalog.next_number()? };
+        let is_transient = config.is_transient(&self.catalog.stream(stream)?.row.config);
+        let number =
+            if is_transient { self.catalog.next_transient_number(stream) } else { self.catalog.next_number()? };
+        let id = ConsumerId { stream, number };
         let mut consumer = Consumer::new(id, ConsumerRow { config, created_ns: self.clock.ns }, filters, self.now);
-        consumer.is_transient = consumer.row.config.is_transient(&self.catalog.stream(stream)?.row.config);
+        consumer.is_transient = is_transient;
         consumer.restart(looked, pending, &mut self.cache);
         if let Some(latest) = self.job().latest.take() {
             consumer.begin_with(latest);

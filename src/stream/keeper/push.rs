@@ -9,6 +9,7 @@ use glocal_core::home::FLOW_PREFIX;
 use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
 use glocal_core::time::Time;
 
+use super::cache::READ_BYTES_PER_COST;
 use super::consumer::Consumer;
 use super::flow::Flow;
 use super::search::check_subject;
@@ -92,7 +93,7 @@ impl Keeper {
                 self.note_unbound(id, &pull, true);
                 continue;
             }
-            self.cache.cost += bytes;
+            self.cache.cost += bytes / READ_BYTES_PER_COST;
             self.flow.send(&pull, bytes, self.now);
             let target = Target::Requester { to: pull.to.clone(), shown: Some(subject.clone()) };
             self.output.answers.push(Answer { target, ..delivery.clone() });

@@ -325,6 +325,19 @@ fn an_ordered_consumer_writes_no_rows_and_ends_with_the_home() {
 }
 
 #[test]
+fn ordered_consumers_never_use_up_the_numbers_of_their_tenant() {
+    let mut home = pushed(json!({ "mem_storage": true }));
+    let stored_number = home.keeper.catalog.tenant.number;
+    home.keeper.catalog.transient_number = u32::MAX - 1;
+    for _ in 0..3 {
+        home.ask("CONSUMER.CREATE.S", &json!({ "config": { "mem_storage": true } }));
+    }
+    assert_eq!(home.ask("CONSUMER.NAMES.S", &json!({}))["total"], 4);
+    assert_eq!(FIRST.got(&FIRST.listen(&mut home)), ["a", "b"]);
+    assert_eq!(home.keeper.catalog.tenant.number, stored_number);
+}
+
+#[test]
 fn other_push_consumers_continue_after_a_restart() {
     let heartbeats = json!({ "idle_heartbeat": SECOND_NS });
     for (retention, settings) in
