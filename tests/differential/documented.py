@@ -49,12 +49,16 @@ def explains(about, glocal, nats):
     if about in ("get", "contents"):
         is_too_large = glocal in ({"error": 10054}, {"status": "500"}) and nats.get("size", 0) > 750_000
         return applies(TOO_LARGE, is_too_large)
+    if about == "batch":
+        ends = [answer[0]["first line"] for answer in (glocal, nats)]
+        return applies("`multi_last` whose `seq` leaves out all messages", ends == EMPTY_BATCHES)
     errors = (
         (about, glocal.get("error"), nats.get("error")) if isinstance(glocal, dict) and isinstance(nats, dict) else None
     )
     return applies("numbers and texts of some errors", errors in OTHER_ERRORS)
 
 
+EMPTY_BATCHES = ["NATS/1.0 404 No Results", "NATS/1.0 204 EOB"]
 CONSUMER_ERRORS = (10012, 10026, 10084, 10099, 10100)
 # Kind of request, Glocal's error and that of nats-server.
 OTHER_ERRORS = {
@@ -64,6 +68,8 @@ OTHER_ERRORS = {
     ("purge", 10110, 10003),
     ("purge", 10109, 10003),
     ("publish", 10165, 10071),
+    ("publish", 10165, 10111),
+    ("consumer", 10108, 10094),
     *(("consumer", ours, theirs) for ours in (10098, 10101, 10116, 10121) for theirs in CONSUMER_ERRORS),
     *(("publish", error, 10054) for error in (10060, 10070, 10071, 10111, 10188, 10189, 10190, 10212)),
 }
@@ -80,10 +86,13 @@ def is_unused_with_first(run, state):
     return applies("deletion of a consumer before the first message, with retention by interest", is_unused)
 
 
+def has_count_limit(run):
+    return max(run.config.get("max_msgs", 0), run.config.get("max_msgs_per_subject", 0)) > 0
+
+
 def counts_late(run, name):
     """Returns true if storing a message can delete an open one of a full consumer, which then gets the next."""
-    has_limit = max(run.config.get("max_msgs", 0), run.config.get("max_msgs_per_subject", 0)) > 0
-    return applies("`num_pending`", has_limit and "max_ack_pending" in run.consumers[name])
+    return applies("`num_pending`", has_count_limit(run) and "max_ack_pending" in run.consumers[name])
 
 
 def deletes_schedules(config):
@@ -191,7 +200,14 @@ def avoid_answer(run, delivery, word):
 
 def avoid_full_listener(run):
     waits = any(one.get("push_bound") and one.get("num_pending") for one in run.state["consumers"].values())
-    avoid("purge or roll-up of a subject with open messages", waits)
+    avoid("purge of the open messages of a full push consumer", waits)
+
+
+def avoid_recount(run):
+    """Leaves out a step that deletes messages while a consumer has yet to pass over the older messages of a subject."""
+    names = [name for name, config in run.consumers.items() if config.get("deliver_policy") == "last_per_subject"]
+    is_behind = any(run.state["consumers"][name].get("num_pending") for name in names)
+    avoid("`num_pending`", is_behind and run.config.get("max_msgs_per_subject") != 1)
 
 
 def ends_with_home(config):

@@ -17,6 +17,7 @@ from lockstep import CONSUMER_CONFIG, SHORT_NS, STREAM_CONFIG, Delivery, Run, co
 from side import CONSUMER_STATE, STREAM_STATE, content, delivery, header, outcome, picked, status
 
 PUSH_CONFIG = (*CONSUMER_CONFIG, "deliver_subject", "deliver_group", "flow_control", "idle_heartbeat", "deliver_policy")
+IMPLIED_BY_MARKERS = {"allow_msg_ttl": True, "allow_rollup_hdrs": True}
 # More than both servers send without an answer to flow control.
 STALL_MESSAGES, STALL_BYTES = 40, 128 << 10
 
@@ -275,20 +276,39 @@ class PushRun(Run):
 
         self.same("flow control", read)
 
-    # ── Messages
+    # ── Streams and messages
+
+    def configure(self, action, changes):
+        is_accepted = super().configure(action, changes)
+        if self.config.get("subject_delete_marker_ttl"):
+            self.config |= IMPLIED_BY_MARKERS
+        return is_accepted
+
+    def update(self, changes):
+        documented.avoid_recount(self)
+        super().update(changes)
+
+    def delete(self, back):
+        documented.avoid_recount(self)
+        super().delete(back)
 
     def publish(self, subject, size, headers, status=""):
+        if "Nats-Rollup" in headers or documented.has_count_limit(self):
+            documented.avoid_recount(self)
         answer = super().publish(subject, size, headers, status)
         self.settle()
         return answer
 
     def purge(self, back=None, **request):
         documented.avoid_full_listener(self)
+        documented.avoid_recount(self)
         super().purge(back, **request)
 
     def lapse(self, subject):
         """Stores a message that lives for a second, and waits for its end."""
         documented.avoid_gap(self)
+        documented.avoid_recount(self)
+        self.configure("UPDATE", {"allow_msg_ttl": True})
         # A message lives at least as long as its marker, unless the marker replaces it.
         lasts = self.config.get("subject_delete_marker_ttl") and self.config.get("max_msgs_per_subject") != 1
         with self.without_listeners(), contextlib.suppress(documented.Avoided):
@@ -297,6 +317,7 @@ class PushRun(Run):
                 self.eventually("lapse", lambda side: side.get({"seq": answer["seq"]}), lambda found: "error" in found)
 
     def expire(self):
+        documented.avoid_recount(self)
         with self.without_listeners(), contextlib.suppress(documented.Avoided):
             super().expire()
 
