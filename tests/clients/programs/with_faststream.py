@@ -1,6 +1,7 @@
 """FastStream: a subscriber of a stream, and a watcher of a key-value bucket."""
 
 import asyncio
+import os
 import sys
 
 from faststream import FastStream
@@ -8,6 +9,9 @@ from faststream.nats import NatsBroker
 from faststream.security import BaseSecurity
 
 from settings import TLS, URL
+
+# By default, a publish waits only 0.5 s for its answer. A busy machine breaks this bound.
+PUBLISH_TIMEOUT_S = 60 if os.environ.get("CHECK_BOUNDS") == "0" else None
 
 broker = NatsBroker(URL, security=BaseSecurity(ssl_context=TLS))
 
@@ -34,7 +38,7 @@ async def send():
     async with broker:
         bucket = await broker.key_value("faststream")
         while job := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            await broker.publish(job, "faststream.jobs", stream="faststream")
+            await broker.publish(job, "faststream.jobs", stream="faststream", timeout=PUBLISH_TIMEOUT_S)
             await bucket.put(f"jobs.{job}", job.encode())
             print(f"> sent {job}")
 
