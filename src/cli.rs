@@ -11,6 +11,7 @@ use clap::{Parser, Subcommand};
 
 #[cfg(feature = "bench")]
 mod bench;
+mod bucket;
 mod check;
 mod completions;
 mod connect;
@@ -23,8 +24,10 @@ mod failure;
 mod init;
 mod input;
 mod join;
+mod kv;
 mod lines;
 mod message;
+mod object;
 mod output;
 mod owner;
 mod pki;
@@ -116,6 +119,10 @@ enum Command {
     Open(seal::OpenArgs),
     /// Stores messages and runs work queues.
     Stream(stream::Args),
+    /// Stores, reads and watches keys with values.
+    Kv(kv::Args),
+    /// Stores and reads files of any size.
+    Object(object::Args),
     /// Shows and changes the rules of your tenant, if you are its administrator.
     Tenant(tenant::Args),
     /// Shows the identity that the broker derives from this certificate.
@@ -184,6 +191,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Seal(args) => seal::seal(&args),
         Command::Open(args) => seal::open(&args),
         Command::Stream(args) => stream::run(args),
+        Command::Kv(args) => kv::run(args),
+        Command::Object(args) => object::run(args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
@@ -261,7 +270,9 @@ mod tests {
             let help = command.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             assert!(help.contains("Examples:"), "{name}: {help}");
         }
-        let groups = command.get_subcommands_mut().filter(|group| ["bench", "stream"].contains(&group.get_name()));
+        let groups = command
+            .get_subcommands_mut()
+            .filter(|group| ["bench", "stream", "kv", "object"].contains(&group.get_name()));
         for mode in groups.flat_map(|group| group.get_subcommands_mut()).filter(|mode| mode.get_name() != "help") {
             let help = mode.render_long_help().to_string();
             assert!(help.contains("Examples:"), "{help}");
@@ -336,6 +347,14 @@ mod tests {
             "glocal stream pull a --ack --delay 1s",
             "glocal stream purge a --before 0",
             "glocal stream purge a --subject=",
+            "glocal kv create a.b",
+            "glocal kv create a --history 65",
+            "glocal kv put a k v --create --revision 1",
+            "glocal kv delete a",
+            "glocal kv delete a k --bucket",
+            "glocal kv watch a --new --from 1",
+            "glocal object create a --history 2",
+            "glocal object delete a",
             "glocal bench",
             "glocal bench pub --size 15",
             "glocal bench flood-and-victim --flood a:../b",

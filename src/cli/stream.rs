@@ -22,7 +22,12 @@ mod report;
 mod units;
 mod worker;
 
-use home::Remote;
+// Buckets are streams, so their commands share these parts.
+pub(super) use delete::confirm;
+pub(super) use home::{Home, Remote, STREAM_FULL, TOO_LARGE, advice};
+pub(super) use paced::Paced;
+pub(super) use report::print_list;
+pub(super) use units::{duration, show_duration, show_size, show_time};
 
 const EXAMPLES: &str = "\
 Examples:

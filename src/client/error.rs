@@ -328,3 +328,19 @@ pub enum StreamError {
     #[error("the answer does not come from a stream")]
     Malformed,
 }
+
+impl StreamError {
+    /// Returns true for the errors that a restart of the home or of the client's own broker causes.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::Request(RequestError::NoResponders(_) | RequestError::Timeout | RequestError::Disconnected) => true,
+            Self::Request(RequestError::Publish(error)) => {
+                matches!(error, PublishError::Disconnected | PublishError::Timeout)
+            }
+            Self::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
+            Self::Status { code: 409, text } => text == "Leadership Change",
+            _ => false,
+        }
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! A [`Client`] has one session with one broker at a time, over TLS 1.3 with TCP or QUIC. With an identity, TLS is
 //! mutual. Programs and the command line use it to publish, subscribe and send requests. [`Streams`] stores
-//! messages and reads them.
+//! messages and reads them. It also opens buckets: a [`KeyValue`] or an [`ObjectStore`].
 //!
 //! A [`Sealer`] encrypts payloads so that only their recipients can read them.
 //!
@@ -44,6 +44,7 @@
 //! ```
 
 mod backlog;
+mod buckets;
 mod client;
 mod connection;
 mod error;
@@ -57,12 +58,17 @@ mod race;
 mod request;
 mod seal;
 mod state;
+mod stored;
 mod streams;
 mod subscription;
 mod sync;
 mod tls;
 mod transport;
 
+pub use buckets::{
+    BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, ObjectInfo,
+    ObjectLink, ObjectMeta, ObjectStore, Upload, Watch, WatchFrom, Watched,
+};
 pub use client::Client;
 pub use error::{
     ConnectError, Denied, FlushError, PublishError, RequestError, ServerError, StreamError, SubscribeError,
@@ -77,6 +83,7 @@ pub use options::{
 pub use request::Replies;
 pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};
+pub use stored::StoredMessage;
 pub use streams::{Acknowledgement, Pull, Pulled, Stored, Storing, Streams};
 pub use subscription::{Subscribe, Subscription};
 

@@ -169,7 +169,7 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
 }
 
 /// Returns 64 unpredictable bits as hex digits.
-fn token() -> String {
+pub(crate) fn token() -> String {
     let mut bytes = [0u8; 8];
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if provider.secure_random.fill(&mut bytes).is_err() {

@@ -34,8 +34,8 @@ use crate::{Client, Message, Publish, Replies};
 /// Access to the streams of the client's tenant.
 #[derive(Clone, Debug)]
 pub struct Streams {
-    client: Client,
-    timeout: Duration,
+    pub(crate) client: Client,
+    pub(crate) timeout: Duration,
 }
 
 /// Confirmation that a message is on stable storage.
@@ -184,6 +184,11 @@ impl Storing {
     /// After [`StreamError::Refused`], the message is not stored. After a timeout or a lost connection, the outcome is
     /// unknown: publish the message again with the same `Nats-Msg-Id`.
     pub async fn stored(mut self) -> Result<Stored, StreamError> {
+        self.answer().await
+    }
+
+    /// Waits as [`Self::stored`] does. The answer is not lost if the future is dropped.
+    pub(crate) async fn answer(&mut self) -> Result<Stored, StreamError> {
         Stored::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
     }
 }
@@ -214,11 +219,11 @@ impl Pull {
     }
 }
 
-fn control(subject: String, body: String) -> Publish {
+pub(crate) fn control(subject: String, body: String) -> Publish {
     Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) }
 }
 
-fn nanos(duration: Duration) -> i64 {
+pub(crate) fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 

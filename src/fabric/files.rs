@@ -100,9 +100,23 @@ pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 /// # Errors
 /// I/O error from the operating system.
 pub fn write(path: &Path, bytes: &[u8], mode: u32, replace: bool) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
+    let mut file =
+        tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory_of(path))?;
     file.write_all(bytes)?;
+    place(file, path, replace)
+}
+
+/// Returns the directory that contains a file.
+#[must_use]
+pub fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Syncs a temporary file and gives it its name. An existing file is an error, unless `replace` is set.
+///
+/// # Errors
+/// I/O error from the operating system.
+pub fn place(file: tempfile::NamedTempFile, path: &Path, replace: bool) -> io::Result<()> {
     file.as_file().sync_all()?;
     let placed = if replace { file.persist(path) } else { file.persist_noclobber(path) };
     placed.or_else(|failed| match failed.error.kind() {
@@ -112,5 +126,5 @@ pub fn write(path: &Path, bytes: &[u8], mode: u32, replace: bool) -> io::Result<
         }
         _ => Err(failed),
     })?;
-    File::open(directory)?.sync_all()
+    File::open(directory_of(path))?.sync_all()
 }

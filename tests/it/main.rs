@@ -21,6 +21,7 @@ mod isolation_matrix;
 mod mesh_addresses;
 mod mesh_attacks;
 mod mesh_bad_input;
+mod mesh_buckets;
 mod mesh_busy_poll;
 mod mesh_cases;
 mod mesh_certificates;

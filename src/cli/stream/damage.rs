@@ -5,7 +5,6 @@ use glocal_client::StreamError;
 use glocal_core::text::shell_word;
 use serde_json::{Value, json};
 
-use super::get::from_byte;
 use super::home::{Home, at, is_damage, number};
 use crate::cli::failure::with_hint;
 
@@ -42,6 +41,14 @@ async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
         from
     };
     is_damaged(seq).await.then_some(seq)
+}
+
+/// Asks for the part of a message that begins at a byte of its headers and payload.
+fn from_byte(mut which: Value, byte: usize) -> Value {
+    if let Some(keys) = which.as_object_mut() {
+        keys.insert("glocal_from_byte".to_owned(), byte.into());
+    }
+    which
 }
 
 /// Returns a number from `first` on for which `holds` is true, and false for the next one. It must be true for `first`.

@@ -80,7 +80,8 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     home.say(&answer, &format!("deleted {about}"))
 }
 
-fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
+/// Asks on a terminal before `object` is deleted.
+pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
     if is_confirmed || !stdin().is_terminal() || !stderr_is_terminal() {
         return Ok(());
     }

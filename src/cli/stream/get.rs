@@ -2,13 +2,12 @@
 
 use std::process::ExitCode;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use glocal_client::{Headers, OpenError, Sealer, StreamError};
+use glocal_client::{Headers, OpenError, Sealer, StoredMessage, StreamError};
 use serde_json::{Value, json};
 
 use super::damage;
-use super::home::{Home, NO_MESSAGE, at, is_damage, name, number};
+use super::home::{Home, NO_MESSAGE, is_damage, name};
+use super::units::show_time;
 use crate::cli::message::object;
 use crate::cli::output::{Out, counted, escape};
 use crate::cli::sealing::{OpenArgs, facts, refused, warn_refused};
@@ -100,16 +99,16 @@ pub(super) struct Entry {
 impl Entry {
     /// Reads the message that `which` selects.
     pub(super) async fn read(home: &Home, stream: &str, which: Value) -> anyhow::Result<Self> {
-        match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), from_byte(which.clone(), 0)).await {
-            Ok(first) => Self::complete(home, stream, first).await,
+        match home.streams.message(stream, which.clone()).await {
+            Ok(message) => Ok(message.into()),
             Err(error) => Err(damage::advised(home, stream, &which, error).await),
         }
     }
 
     /// Reads one message. Returns `None` if it is damaged.
     pub(super) async fn read_if_sound(home: &Home, stream: &str, seq: u64) -> anyhow::Result<Option<Self>> {
-        match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), from_byte(json!({ "seq": seq }), 0)).await {
-            Ok(first) => Self::complete(home, stream, first).await.map(Some),
+        match home.streams.message(stream, json!({ "seq": seq })).await {
+            Ok(message) => Ok(Some(message.into())),
             Err(error) if is_damage(&error) => Ok(None),
             Err(error) => Err(home.advised(stream, error)),
         }
@@ -117,35 +116,14 @@ impl Entry {
 
     /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
     pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
-        let which = from_byte(json!({ "seq": from, "next_by_subj": filter }), 0);
-        let first = match home.streams.api(&format!("STREAM.MSG.GET.{stream}"), which.clone()).await {
-            Ok(first) => first,
+        let which = json!({ "seq": from, "next_by_subj": filter });
+        let entry = match home.streams.message(stream, which.clone()).await {
+            Ok(message) => Self::from(message),
             Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => return Ok(None),
             Err(error) => return Err(damage::advised(home, stream, &which, error).await),
         };
-        let entry = Self::complete(home, stream, first).await?;
         *from = entry.seq.saturating_add(1);
         Ok(Some(entry))
-    }
-
-    /// Reads the rest of a message. In base64, a large one does not fit into one answer.
-    async fn complete(home: &Home, stream: &str, mut answer: Value) -> anyhow::Result<Self> {
-        let text =
-            |answer: &Value, key: &str| at(answer, &format!("/message/{key}")).as_str().unwrap_or_default().to_owned();
-        let seq = number(&answer, "/message/seq");
-        let mut headers = Vec::new();
-        let mut payload = Vec::new();
-        loop {
-            STANDARD.decode_vec(text(&answer, "hdrs"), &mut headers)?;
-            STANDARD.decode_vec(text(&answer, "data"), &mut payload)?;
-            if number(&answer, "/message/glocal_bytes_left") == 0 {
-                break;
-            }
-            let which = from_byte(json!({ "seq": seq }), headers.len() + payload.len());
-            answer = home.ask(stream, &format!("STREAM.MSG.GET.{stream}"), which).await?;
-        }
-        let facts = vec![("time", text(&answer, "time").into())];
-        Ok(Self { seq, subject: text(&answer, "subject"), headers: Headers::decode(&headers), payload, facts })
     }
 
     /// Replaces subject and payload by the signed ones.
@@ -185,10 +163,8 @@ impl Entry {
     }
 }
 
-/// Asks for the part of a message that begins at a byte of its headers and payload.
-pub(super) fn from_byte(mut which: Value, byte: usize) -> Value {
-    if let Some(keys) = which.as_object_mut() {
-        keys.insert("glocal_from_byte".to_owned(), byte.into());
+impl From<StoredMessage> for Entry {
+    fn from(StoredMessage { seq, subject, time, headers, payload, .. }: StoredMessage) -> Self {
+        Self { seq, subject, headers, payload: payload.into(), facts: vec![("time", show_time(time).into())] }
     }
-    which
 }

@@ -18,8 +18,8 @@ pub(super) const NO_CONSUMER: u64 = 10014;
 pub(super) const NO_MESSAGE: u64 = 10037;
 pub(super) const NO_STREAM: u64 = 10059;
 /// Error numbers for a message that exceeds a limit of its stream.
-pub(super) const STREAM_FULL: u64 = 10077;
-pub(super) const TOO_LARGE: u64 = 10054;
+pub(crate) const STREAM_FULL: u64 = 10077;
+pub(crate) const TOO_LARGE: u64 = 10054;
 
 /// Hint for a request that no home answers.
 pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
@@ -27,7 +27,7 @@ pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"
 
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
-pub(super) struct Remote<A: clap::Args> {
+pub(crate) struct Remote<A: clap::Args> {
     /// Prints JSON: one object per line.
     #[arg(long, display_order = 900)]
     json: bool,
@@ -46,12 +46,12 @@ pub(super) struct Remote<A: clap::Args> {
 impl<A: clap::Args> Remote<A> {
     /// Lets the command survive an outage of its broker or the home, if its arguments ask for that. Its requests must be safe
     /// to repeat.
-    pub(super) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
+    pub(crate) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
         Self { reconnects: is_wanted(&self.args), ..self }
     }
 
     /// Connects, runs the command and closes the connection.
-    pub(super) fn run(
+    pub(crate) fn run(
         self,
         command: impl AsyncFnOnce(&Home, A) -> anyhow::Result<ExitCode>,
     ) -> anyhow::Result<ExitCode> {
@@ -67,10 +67,10 @@ impl<A: clap::Args> Remote<A> {
 }
 
 /// Connection of a command. In its methods, `about` names the object of a request for error messages.
-pub(super) struct Home {
-    pub(super) client: Client,
-    pub(super) streams: Streams,
-    pub(super) json: bool,
+pub(crate) struct Home {
+    pub(crate) client: Client,
+    pub(crate) streams: Streams,
+    pub(crate) json: bool,
     /// `None` if the command fails in an outage.
     outage: Option<Outage>,
 }
@@ -124,8 +124,15 @@ impl Home {
         }
     }
 
+    /// Tells the user of an outage that the library waits for.
+    pub(crate) fn note_outage(&self) {
+        if let Some(outage) = &self.outage {
+            outage.note(&self.client);
+        }
+    }
+
     /// Records that the home has answered.
-    pub(super) fn note_answer(&self) {
+    pub(crate) fn note_answer(&self) {
         if let Some(outage) = &self.outage {
             outage.end();
         }
@@ -138,12 +145,12 @@ impl Home {
     }
 
     /// Prints the home's answer as JSON, or one line about it.
-    pub(super) fn say(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
+    pub(crate) fn say(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
         output::print(self.json, answer, |out| out.line(&escape(line.as_bytes())))
     }
 
     /// Adds the object of the request and the next step to an error.
-    pub(super) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
+    pub(crate) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
         if matches!(
             error,
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Refused { err_code: 10039, .. }
@@ -162,7 +169,8 @@ impl Home {
     }
 }
 
-fn advice(error: &StreamError) -> Option<&'static str> {
+/// Returns the next step after an error, where there is one.
+pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
     const RULES: &str = "the tenant's rules must allow this to your agent; 'glocal whoami' shows its identity";
     Some(match error {
         StreamError::Refused { err_code, description } => match *err_code {

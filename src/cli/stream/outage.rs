@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use glocal_client::{Client, PublishError, RequestError, StreamError, SubscribeError};
+use glocal_client::{Client, StreamError};
 
 use crate::cli::output::complain;
 
@@ -27,15 +27,20 @@ enum Cause {
 impl Outage {
     /// Pauses and returns true if the error may pass.
     pub(super) async fn outlasts(&self, client: &Client, error: &StreamError) -> bool {
-        if !may_pass(error) || client.is_closed() {
+        if !error.is_outage() || client.is_closed() {
             return false;
         }
+        self.note(client);
+        tokio::time::sleep(RETRY_PAUSE).await;
+        true
+    }
+
+    /// Records a failed request, and tells the user if its cause is new.
+    pub(super) fn note(&self, client: &Client) {
         let cause = if client.is_connected() { Cause::Home } else { Cause::OwnBroker };
         if self.cause.replace(Some(cause)) != Some(cause) {
             self.announce(client, cause);
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
-        true
     }
 
     /// Records an answer of the home.
@@ -56,20 +61,5 @@ impl Outage {
         if !self.has_answered.get() {
             complain("hint", super::home::NO_HOME);
         }
-    }
-}
-
-/// Returns true for the errors that a restart of the home or of the client's own broker causes.
-fn may_pass(error: &StreamError) -> bool {
-    match error {
-        StreamError::Request(RequestError::NoResponders(_) | RequestError::Timeout | RequestError::Disconnected) => {
-            true
-        }
-        StreamError::Request(RequestError::Publish(error)) => {
-            matches!(error, PublishError::Disconnected | PublishError::Timeout)
-        }
-        StreamError::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
-        StreamError::Status { code: 409, text } => text == "Leadership Change",
-        _ => false,
     }
 }

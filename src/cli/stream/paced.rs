@@ -9,13 +9,13 @@ use glocal_core::limits::STORE_STEP_BYTES;
 const PART_BYTES: usize = 8 * STORE_STEP_BYTES;
 
 /// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all of it.
-pub(super) struct Paced<'f> {
+pub(crate) struct Paced<'f> {
     file: &'f File,
     unsynced_bytes: usize,
 }
 
 impl<'f> Paced<'f> {
-    pub(super) const fn new(file: &'f File) -> Self {
+    pub(crate) const fn new(file: &'f File) -> Self {
         Self { file, unsynced_bytes: 0 }
     }
 }

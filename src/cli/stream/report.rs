@@ -132,7 +132,7 @@ pub(super) async fn metrics(home: &Home, _: Metrics) -> anyhow::Result<ExitCode>
 }
 
 /// Prints items as JSON lines or as a table. The text `none` goes to standard error instead of an empty table.
-pub(super) fn print_list(
+pub(crate) fn print_list(
     home: &Home,
     items: &[Value],
     header: &[&str],

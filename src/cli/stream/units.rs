@@ -1,6 +1,6 @@
 //! Durations, times and sizes as users write and read them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -17,7 +17,7 @@ const SIZES: [(&str, u64); 4] = [(" B", 1), (" KiB", 1 << 10), (" MiB", 1 << 20)
 pub(super) const CENTURY: u64 = 36_500 * 86_400 * SECOND;
 
 /// Parses a duration into nanoseconds. A number without a unit means seconds, as in all other commands.
-pub(super) fn duration(text: &str) -> Result<u64, String> {
+pub(crate) fn duration(text: &str) -> Result<u64, String> {
     let duration = units::duration(text, Duration::from_nanos(CENTURY))?;
     Ok(u64::try_from(duration.as_nanos()).unwrap_or(CENTURY))
 }
@@ -27,13 +27,18 @@ pub(super) fn from_now(ns: u64) -> anyhow::Result<String> {
     Ok((OffsetDateTime::now_utc() + Duration::from_nanos(ns)).format(&Rfc3339)?)
 }
 
+/// Formats a time in RFC 3339, as the home does.
+pub(crate) fn show_time(time: SystemTime) -> String {
+    OffsetDateTime::from(time).format(&Rfc3339).unwrap_or_default()
+}
+
 /// Formats nanoseconds in the largest unit that fits.
-pub(super) fn show_duration(ns: u64) -> String {
+pub(crate) fn show_duration(ns: u64) -> String {
     scaled(ns, &TIMES).unwrap_or_else(|| "0s".to_owned())
 }
 
 /// Formats bytes in the largest unit that fits.
-pub(super) fn show_size(bytes: u64) -> String {
+pub(crate) fn show_size(bytes: u64) -> String {
     scaled(bytes, &SIZES).unwrap_or_else(|| "0 B".to_owned())
 }
 

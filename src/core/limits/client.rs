@@ -38,6 +38,22 @@ pub const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
 pub const SEALED_PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Largest input of `glocal open`, in bytes. It leaves room for all recipients and the longest chain.
 pub const SEALED_FILE_BYTES_MAX: usize = SEALED_PAYLOAD_BYTES_MAX + 1024 * 1024;
+/// Longest name of a bucket, in bytes. With its prefix, it must be the name of a stream.
+pub const BUCKET_NAME_BYTES_MAX: usize = super::STREAM_NAME_BYTES_MAX - "OBJ_".len();
+/// Maximum number of revisions that a key keeps, as in NATS clients.
+pub const BUCKET_HISTORY_MAX: u64 = 64;
+/// Maximum number of revisions or descriptions in one pull of a bucket's reader.
+pub const BUCKET_BATCH_MAX: usize = 1_024;
+/// Longest outage that a list, a get or a put of a bucket waits for, in milliseconds: enough for a restart.
+pub const BUCKET_OUTAGE_MS_MAX: u64 = 60_000;
+/// Pause between two attempts during an outage, in milliseconds.
+pub const BUCKET_RETRY_MS: u64 = 200;
+/// Size of a chunk of an object, in bytes, as in NATS clients.
+pub const OBJECT_CHUNK_BYTES: usize = 128 * 1024;
+/// Maximum number of chunks that a put or a get has in flight: 8 MiB, which is 80 MB/s at a round trip of 100 ms.
+pub const OBJECT_CHUNKS_IN_FLIGHT_MAX: usize = 64;
+/// Maximum number of links that a get follows. Clients refuse to link to a link, but a target can become one.
+pub const OBJECT_LINKS_MAX: usize = 8;
 /// Maximum number of messages in one flow of a measurement: each is a bit in memory, so 12.5 MB.
 pub const BENCH_FLOW_MESSAGES_MAX: u32 = 100_000_000;
 /// Messages that a subscription of a measurement buffers: dropped ones would be mistaken for losses in the mesh.

@@ -1,0 +1,236 @@
+//! Parts that `glocal kv` and `glocal object` share: the buckets themselves, and advice about errors.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, StreamError};
+use serde_json::{Value, json};
+
+use super::failure::{usage, with_hint};
+use super::output;
+use super::status::text;
+use super::stream::{
+    Home, STREAM_FULL, TOO_LARGE, advice, confirm, duration, print_list, show_duration, show_size, show_time,
+};
+use super::units::size;
+
+/// Arguments of `create` for both kinds of buckets.
+#[derive(Debug, clap::Args)]
+pub(super) struct Settings {
+    /// Name of the bucket.
+    #[arg(value_parser = name)]
+    bucket: String,
+    /// Changes the given settings if the bucket exists.
+    #[arg(long)]
+    update: bool,
+    /// Age at which the contents are deleted, such as 7d; 0 means never.
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    ttl: Option<Duration>,
+    /// Maximum size of the bucket, such as 100MiB; 0 leaves only the tenant's quota.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_bytes: Option<u64>,
+    /// Text that 'list' and 'info' show.
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+}
+
+/// Parses the name of a bucket.
+pub(super) fn name(text: &str) -> Result<String, String> {
+    BucketKind::KeyValue.check_name(text).map_err(|error| error.to_string())?;
+    Ok(text.to_owned())
+}
+
+/// Parses a time to live.
+pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+    duration(text).map(Duration::from_nanos)
+}
+
+/// The tenant's buckets of one kind, as a command sees them.
+#[derive(Clone, Copy)]
+pub(super) struct Buckets<'h> {
+    pub(super) home: &'h Home,
+    pub(super) kind: BucketKind,
+}
+
+impl Buckets<'_> {
+    /// Creates a bucket, or compares the existing one with the given settings. `more` has those of its kind.
+    pub(super) async fn create(self, settings: Settings, more: BucketConfig) -> anyhow::Result<ExitCode> {
+        let Settings { bucket, update, ttl, max_bytes, description } = settings;
+        let config = BucketConfig { description, ttl, max_bytes, ..more };
+        let streams = &self.home.streams;
+        let (result, line) = match streams.bucket_info(self.kind, &bucket).await {
+            Err(BucketError::NoBucket(_)) => {
+                (streams.create_bucket(self.kind, &bucket, &config).await, format!("created bucket {bucket}"))
+            }
+            Err(error) => return Err(self.advised(&bucket, error)),
+            Ok(old) => match differences(&config, &old.config).as_slice() {
+                [] => (Ok(old), format!("bucket {bucket} exists")),
+                _ if update => {
+                    (streams.update_bucket(self.kind, &bucket, &config).await, format!("updated bucket {bucket}"))
+                }
+                flags => {
+                    let error = anyhow!("bucket {bucket} exists with other settings: {}", flags.join(", "));
+                    return Err(with_hint(error, "add --update to change them, or choose another name"));
+                }
+            },
+        };
+        self.home.say(&members(&result.map_err(|error| self.advised(&bucket, error))?), &line)
+    }
+
+    /// Lists the buckets.
+    pub(super) async fn list(self) -> anyhow::Result<ExitCode> {
+        let buckets = self.home.streams.buckets(self.kind).await.map_err(|error| self.advised("buckets", error))?;
+        let row = |bucket: &Value| {
+            let size = show_size(bucket["bytes"].as_u64().unwrap_or(0));
+            let ttl = bucket["ttl"].as_u64().map_or_else(|| "-".to_owned(), show_duration);
+            vec![text(bucket, "bucket"), size, ttl, text(bucket, "description")]
+        };
+        let none = format!("no buckets; 'glocal {} create NAME' makes one", self.command());
+        let buckets: Vec<_> = buckets.iter().map(members).collect();
+        print_list(self.home, &buckets, &["BUCKET", "SIZE", "TTL", "DESCRIPTION"], row, &none)
+    }
+
+    /// Shows a bucket.
+    pub(super) async fn info(self, bucket: &str) -> anyhow::Result<ExitCode> {
+        let info = self.home.streams.bucket_info(self.kind, bucket).await;
+        let info = info.map_err(|error| self.advised(bucket, error))?;
+        let config = &info.config;
+        let has_keys = self.kind == BucketKind::KeyValue;
+        let facts = [
+            ("description", config.description.clone()),
+            ("stream", Some(info.stream.clone())),
+            ("size", Some(show_size(info.bytes))),
+            ("entries", has_keys.then(|| info.messages.to_string())),
+            ("revision", has_keys.then(|| info.revision.to_string())),
+            ("history", config.history.map(|history| history.to_string())),
+            ("ttl", config.ttl.map(nanos).map(show_duration)),
+            ("marker-ttl", config.marker_ttl.map(nanos).map(show_duration)),
+            ("max-bytes", config.max_bytes.map(show_size)),
+            ("max-value-bytes", config.max_value_bytes.map(show_size)),
+            ("sealed", info.is_sealed.then(|| "yes".to_owned())),
+        ];
+        print_facts(self.home, &members(&info), facts)
+    }
+
+    /// Deletes a bucket. On a terminal, it asks first.
+    pub(super) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
+        confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
+        self.home.streams.delete_bucket(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
+        self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {bucket}"))
+    }
+
+    /// Adds the next step to an error about a bucket or its contents.
+    pub(super) fn advised(self, bucket: &str, error: BucketError) -> anyhow::Error {
+        let hint = self.advice(bucket, &error);
+        match (error, hint) {
+            (BucketError::Invalid(rule), _) => usage(rule, format!("see 'glocal {} --help'", self.command())),
+            (BucketError::Stream(error), None) => self.home.advised(bucket, error),
+            (BucketError::Stream(error), Some(hint)) => with_hint(anyhow!("{bucket}: {error}"), hint),
+            (error, Some(hint)) => with_hint(error.into(), hint),
+            (error, None) => error.into(),
+        }
+    }
+
+    fn advice(self, bucket: &str, error: &BucketError) -> Option<String> {
+        let command = format!("glocal {}", self.command());
+        Some(match error {
+            BucketError::NoBucket(_) => format!("'{command} list' shows the buckets, and '{command} create' makes one"),
+            BucketError::Replaced(_) | BucketError::Changed(_) => "run the command again".to_owned(),
+            BucketError::NoObject(_) | BucketError::Link { .. } => {
+                format!("'{command} list {bucket}' shows its objects")
+            }
+            BucketError::Damaged { .. } => "put the object again, or delete it".to_owned(),
+            BucketError::Stream(StreamError::Refused { err_code, .. }) => match *err_code {
+                STREAM_FULL => {
+                    format!("make room, or raise the limit: {command} create {bucket} --update --max-bytes SIZE")
+                }
+                TOO_LARGE => format!("'{command} info {bucket}' shows its limits; 'glocal object' stores large files"),
+                10052 => "--ttl needs at least 100ms, and --marker-ttl at least 1s".to_owned(),
+                10058 | 10065 => "another stream has its name or its subjects; see 'glocal stream list'".to_owned(),
+                10109 => "the bucket is sealed; use another one".to_owned(),
+                10166 => {
+                    "the bucket's stream needs the setting allow_msg_ttl, which 'glocal kv create' gives it".to_owned()
+                }
+                _ => return None,
+            },
+            BucketError::NotStored(cause) => self.advice_after_put(bucket, cause),
+            _ => return None,
+        })
+    }
+
+    fn advice_after_put(self, bucket: &str, cause: &BucketError) -> String {
+        let general = match cause {
+            BucketError::Damaged { .. } => return "put it again; the bucket's --ttl must outlast the put".to_owned(),
+            BucketError::Stream(error) => advice(error),
+            _ => None,
+        };
+        self.advice(bucket, cause).unwrap_or_else(|| general.unwrap_or("check that the home is up").to_owned())
+    }
+
+    const fn command(self) -> &'static str {
+        match self.kind {
+            BucketKind::KeyValue => "kv",
+            BucketKind::Objects => "object",
+        }
+    }
+}
+
+/// Prints a value as JSON, or a table of the facts that are known.
+pub(super) fn print_facts<'k>(
+    home: &Home,
+    value: &Value,
+    facts: impl IntoIterator<Item = (&'k str, Option<String>)>,
+) -> anyhow::Result<ExitCode> {
+    let rows: Vec<_> = facts.into_iter().filter_map(|(key, fact)| Some(vec![key.to_owned(), fact?])).collect();
+    output::print(home.json, value, |out| out.table(&["", ""], &rows))
+}
+
+/// Returns the flags whose values the bucket does not have.
+fn differences(given: &BucketConfig, old: &BucketConfig) -> Vec<&'static str> {
+    /// A bucket reports a setting of zero as none.
+    fn differs<T: Clone + Default + PartialEq>(given: &Option<T>, old: &Option<T>) -> bool {
+        given.as_ref().is_some_and(|given| *given != old.clone().unwrap_or_default())
+    }
+    let flags = [
+        ("--description", differs(&given.description, &old.description)),
+        ("--ttl", differs(&given.ttl, &old.ttl)),
+        ("--max-bytes", differs(&given.max_bytes, &old.max_bytes)),
+        ("--history", differs(&given.history, &old.history)),
+        ("--max-value-bytes", differs(&given.max_value_bytes, &old.max_value_bytes)),
+        ("--marker-ttl", differs(&given.marker_ttl, &old.marker_ttl)),
+    ];
+    flags.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag).collect()
+}
+
+/// Returns a bucket as a JSON object. Times are in nanoseconds, as for streams.
+fn members(info: &BucketInfo) -> Value {
+    let config = &info.config;
+    without_nulls(json!({
+        "bucket": info.name,
+        "stream": info.stream,
+        "created": show_time(info.created),
+        "messages": info.messages,
+        "bytes": info.bytes,
+        "revision": info.revision,
+        "sealed": info.is_sealed,
+        "description": config.description,
+        "history": config.history,
+        "ttl": config.ttl.map(nanos),
+        "marker_ttl": config.marker_ttl.map(nanos),
+        "max_bytes": config.max_bytes,
+        "max_value_bytes": config.max_value_bytes,
+    }))
+}
+
+/// Removes the members of an object that have no value.
+pub(super) fn without_nulls(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,130 @@
+//! `glocal kv`: buckets of keys with values, in the format of NATS clients.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use glocal_client::{BucketConfig, BucketKind, KeyValue};
+use glocal_core::limits::BUCKET_HISTORY_MAX;
+
+use super::bucket::{Buckets, Settings, lifetime, name};
+use super::stream::{Home, Remote};
+use super::units::size;
+
+mod read;
+mod write;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal kv create config --history 5      a bucket that keeps five revisions of each key
+  glocal kv put config log.level debug     returns when the value is on disk
+  glocal kv get config log.level
+  glocal kv watch config 'log.>'           prints the values, and then every change
+
+A key has words of ASCII letters, digits, '-', '_', '/' and '=', with dots between them.
+NATS clients read and write the same buckets. The commands work from any broker.";
+
+/// Id of the argument with the key. The id `key` belongs to the flag for the agent's private key.
+const KEY: &str = "entry";
+
+/// Arguments of `glocal kv`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Box<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Creates or changes a bucket.
+    Create(Remote<Create>),
+    /// Sets the value of a key.
+    Put(Remote<write::Put>),
+    /// Prints the value of a key.
+    Get(Remote<read::Get>),
+    /// Lists the keys that have a value.
+    Keys(Remote<read::Keys>),
+    /// Lists the revisions of a key.
+    History(Remote<read::History>),
+    /// Prints values, and then every change.
+    Watch(Remote<read::Watch>),
+    /// Deletes a key and keeps its history, or deletes a bucket.
+    Delete(Remote<write::Delete>),
+    /// Deletes a key with its history.
+    Purge(Remote<write::Purge>),
+    /// Lists the buckets of your tenant.
+    List(Remote<List>),
+    /// Shows the settings and the size of a bucket.
+    Info(Remote<Info>),
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    match *args.command {
+        Command::Create(remote) => remote.run(create),
+        Command::Put(remote) => remote.run(write::put),
+        Command::Get(remote) => remote.run(read::get),
+        Command::Keys(remote) => remote.reconnecting(|_| true).run(read::keys),
+        Command::History(remote) => remote.reconnecting(|_| true).run(read::history),
+        Command::Watch(remote) => remote.reconnecting(|_| true).run(read::watch),
+        Command::Delete(remote) => remote.run(write::delete),
+        Command::Purge(remote) => remote.run(write::purge),
+        Command::List(remote) => remote.run(async |home, _| buckets(home).list().await),
+        Command::Info(remote) => remote.run(async |home, args| buckets(home).info(&args.bucket).await),
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal kv create config --history 5
+  glocal kv create sessions --ttl 30m --marker-ttl 1m    watchers learn of expired keys
+  glocal kv create config --history 10 --update          changes one setting
+
+A lower --history or --ttl deletes at once. A full bucket refuses changes.")]
+struct Create {
+    #[command(flatten)]
+    settings: Settings,
+    /// Number of revisions that each key keeps, from 1 to 64; 1 by default.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=BUCKET_HISTORY_MAX))]
+    history: Option<u64>,
+    /// Maximum size of a value, such as 4KiB.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_value_bytes: Option<u64>,
+    /// Leaves a marker for this time when a key expires, so that watchers learn of it.
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    marker_ttl: Option<Duration>,
+}
+
+async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {
+    let Create { settings, history, max_value_bytes, marker_ttl } = args;
+    let more = BucketConfig { history, max_value_bytes, marker_ttl, ..BucketConfig::default() };
+    buckets(home).create(settings, more).await
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  glocal kv list\n  glocal kv list --json | jq -r .bucket")]
+struct List {}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal kv info config
+  glocal kv info config --json | jq .revision
+
+The entries include older revisions, and the markers of deleted keys.")]
+struct Info {
+    /// Name of the bucket.
+    #[arg(value_parser = name)]
+    bucket: String,
+}
+
+const fn buckets(home: &Home) -> Buckets<'_> {
+    Buckets { home, kind: BucketKind::KeyValue }
+}
+
+async fn open(home: &Home, bucket: &str) -> anyhow::Result<KeyValue> {
+    let opened = home.streams.key_value(bucket).await.map_err(|error| buckets(home).advised(bucket, error))?;
+    home.note_answer();
+    Ok(opened)
+}

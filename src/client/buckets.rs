@@ -1,0 +1,184 @@
+//! Buckets: streams that hold keys with values, or objects. `docs/BUCKETS.md` describes them.
+//!
+//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the
+//! other has stored. The home knows nothing of buckets.
+
+mod config;
+mod error;
+mod key_value;
+mod objects;
+mod patience;
+mod reader;
+
+use serde_json::{Value, json};
+
+pub use config::{BucketConfig, BucketInfo, BucketKind};
+pub use error::BucketError;
+use error::NO_STREAM;
+pub use key_value::{Change, Condition, Entry, KeyValue, Watch, Watched};
+pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Upload};
+use patience::Patience;
+pub use reader::WatchFrom;
+
+use crate::error::StreamError;
+use crate::message::Publish;
+use crate::stored::{NO_MESSAGE, StoredMessage};
+use crate::streams::Streams;
+
+impl Streams {
+    /// Opens a key-value bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`].
+    pub async fn key_value(&self, name: &str) -> Result<KeyValue, BucketError> {
+        let bucket = Bucket::new(self, BucketKind::KeyValue, name)?;
+        let info = bucket.info().await?;
+        Ok(KeyValue::new(bucket, &info))
+    }
+
+    /// Opens a bucket of objects.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`].
+    pub async fn object_store(&self, name: &str) -> Result<ObjectStore, BucketError> {
+        let bucket = Bucket::new(self, BucketKind::Objects, name)?;
+        bucket.info().await?;
+        Ok(ObjectStore::new(bucket))
+    }
+
+    /// Creates a bucket. Changes nothing if it exists with exactly these settings.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`], or the home's refusal: 10058 if the bucket exists with other settings.
+    pub async fn create_bucket(
+        &self,
+        kind: BucketKind,
+        name: &str,
+        config: &BucketConfig,
+    ) -> Result<BucketInfo, BucketError> {
+        let bucket = Bucket::new(self, kind, name)?;
+        let settings = config.over(kind, kind.default_settings(name))?;
+        bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)
+    }
+
+    /// Changes the settings that `config` has. A lower history or time to live deletes at once.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`], [`BucketError::NoBucket`], or the home's refusal.
+    pub async fn update_bucket(
+        &self,
+        kind: BucketKind,
+        name: &str,
+        config: &BucketConfig,
+    ) -> Result<BucketInfo, BucketError> {
+        let bucket = Bucket::new(self, kind, name)?;
+        let stream = bucket.api("STREAM.INFO", Value::Null).await?;
+        bucket.describe(&stream)?;
+        let settings = config.over(kind, stream.get("config").cloned().unwrap_or_default())?;
+        bucket.describe(&bucket.api("STREAM.UPDATE", settings).await?)
+    }
+
+    /// Returns the settings and the size of a bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`].
+    pub async fn bucket_info(&self, kind: BucketKind, name: &str) -> Result<BucketInfo, BucketError> {
+        Bucket::new(self, kind, name)?.info().await
+    }
+
+    /// Returns the tenant's buckets of one kind.
+    ///
+    /// # Errors
+    /// [`BucketError::Stream`].
+    pub async fn buckets(&self, kind: BucketKind) -> Result<Vec<BucketInfo>, BucketError> {
+        let streams = self.list("STREAM.LIST", "streams").await?;
+        Ok(streams.iter().filter_map(|stream| BucketInfo::of_stream(kind, stream)).collect())
+    }
+
+    /// Deletes a bucket with all its contents.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`], also for a stream that only has the name of a bucket's stream.
+    pub async fn delete_bucket(&self, kind: BucketKind, name: &str) -> Result<(), BucketError> {
+        let bucket = Bucket::new(self, kind, name)?;
+        bucket.info().await?;
+        bucket.api("STREAM.DELETE", Value::Null).await.map(drop)
+    }
+}
+
+/// Requests about the stream of one bucket.
+#[derive(Clone, Debug)]
+struct Bucket {
+    streams: Streams,
+    kind: BucketKind,
+    name: String,
+    stream: String,
+}
+
+impl Bucket {
+    fn new(streams: &Streams, kind: BucketKind, name: &str) -> Result<Self, BucketError> {
+        kind.check_name(name)?;
+        Ok(Self { streams: streams.clone(), kind, name: name.to_owned(), stream: kind.stream(name) })
+    }
+
+    async fn info(&self) -> Result<BucketInfo, BucketError> {
+        self.describe(&self.api("STREAM.INFO", Value::Null).await?)
+    }
+
+    fn describe(&self, stream: &Value) -> Result<BucketInfo, BucketError> {
+        BucketInfo::of_stream(self.kind, stream).ok_or_else(|| BucketError::NoBucket(self.name.clone()))
+    }
+
+    /// Sends a request whose subject ends with the name of the stream.
+    async fn api(&self, request: &str, body: Value) -> Result<Value, BucketError> {
+        self.streams.api(&format!("{request}.{}", self.stream), body).await.map_err(|error| self.named(error))
+    }
+
+    /// Sends a request that is safe to repeat, and waits for the end of an outage.
+    async fn api_patiently(&self, request: &str, body: Value) -> Result<Value, BucketError> {
+        let mut patience = Patience::of(&self.streams);
+        loop {
+            match self.api(request, body.clone()).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => patience.outlast(error).await?,
+            }
+        }
+    }
+
+    /// Reads the message that `which` selects.
+    async fn message(&self, which: Value) -> Result<Option<StoredMessage>, BucketError> {
+        match self.streams.message(&self.stream, which).await {
+            Ok(message) => Ok(Some(message)),
+            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => Ok(None),
+            Err(error) => Err(self.named(error)),
+        }
+    }
+
+    /// Returns the sequence and the time of the message that `which` selects.
+    async fn locate(&self, which: Value) -> Result<Option<(u64, std::time::SystemTime)>, BucketError> {
+        match self.streams.locate(&self.stream, which).await {
+            Ok(found) => Ok(Some(found)),
+            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => Ok(None),
+            Err(error) => Err(self.named(error)),
+        }
+    }
+
+    /// Reads the latest message of a subject.
+    async fn latest(&self, subject: &str) -> Result<Option<StoredMessage>, BucketError> {
+        self.message(json!({ "last_by_subj": subject })).await
+    }
+
+    /// Speaks of the bucket where the home speaks of its stream.
+    fn named(&self, error: StreamError) -> BucketError {
+        match error {
+            StreamError::Refused { err_code: NO_STREAM, .. } => BucketError::NoBucket(self.name.clone()),
+            error => error.into(),
+        }
+    }
+}
+
+/// Adds a header with a constant name and a short word or number, which cannot fail.
+fn with_header(mut publish: Publish, name: &'static str, value: &str) -> Publish {
+    let _ = publish.headers.add(name, value);
+    publish
+}

@@ -1,0 +1,206 @@
+//! Settings of buckets, and the streams that they stand for.
+
+use std::time::{Duration, SystemTime};
+
+use glocal_core::limits::{BUCKET_HISTORY_MAX, BUCKET_NAME_BYTES_MAX};
+use serde_json::{Value, json};
+
+use super::BucketError;
+use crate::stored::parse_time;
+use crate::streams::nanos;
+
+/// Contents of a bucket. Each kind has its own names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketKind {
+    /// Keys with values, in the stream `KV_<bucket>`.
+    KeyValue,
+    /// Objects, in the stream `OBJ_<bucket>`.
+    Objects,
+}
+
+/// Settings of a bucket. `None` means the default for a new bucket, and no change for an update. Zero means no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketConfig {
+    /// Text for people.
+    pub description: Option<String>,
+    /// Age at which a value or an object is deleted.
+    pub ttl: Option<Duration>,
+    /// Maximum size of the bucket. A full bucket refuses changes.
+    pub max_bytes: Option<u64>,
+    /// Key-value only: number of revisions that each key keeps, from 1 to 64. The default is 1.
+    pub history: Option<u64>,
+    /// Key-value only: maximum size of a value and its headers.
+    pub max_value_bytes: Option<u64>,
+    /// Key-value only: lifetime of the marker that tells watchers of an expired key. With zero, there is no marker.
+    pub marker_ttl: Option<Duration>,
+}
+
+/// Settings and state of a bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BucketInfo {
+    /// Name of the bucket.
+    pub name: String,
+    /// Name of its stream.
+    pub stream: String,
+    /// Settings. Those without a limit are `None`.
+    pub config: BucketConfig,
+    /// Number of stored messages: revisions and markers, or chunks and descriptions.
+    pub messages: u64,
+    /// Size of these messages.
+    pub bytes: u64,
+    /// Revision of the latest change.
+    pub revision: u64,
+    /// Time of the creation.
+    pub created: SystemTime,
+    /// True if the bucket refuses all changes.
+    pub is_sealed: bool,
+}
+
+impl BucketKind {
+    /// Checks the name of a bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`].
+    pub fn check_name(self, name: &str) -> Result<(), BucketError> {
+        let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+        if is_word && (1..=BUCKET_NAME_BYTES_MAX).contains(&name.len()) {
+            return Ok(());
+        }
+        let rule = format!("a bucket's name has 1 to {BUCKET_NAME_BYTES_MAX} ASCII letters, digits, '_' and '-'");
+        Err(BucketError::Invalid(rule))
+    }
+
+    pub(super) fn stream(self, name: &str) -> String {
+        match self {
+            Self::KeyValue => format!("KV_{name}"),
+            Self::Objects => format!("OBJ_{name}"),
+        }
+    }
+
+    fn subjects(self, name: &str) -> Vec<String> {
+        match self {
+            Self::KeyValue => vec![format!("$KV.{name}.>")],
+            Self::Objects => vec![format!("$O.{name}.C.>"), format!("$O.{name}.M.>")],
+        }
+    }
+
+    /// Returns the configuration of the stream for a new bucket without settings.
+    pub(super) fn default_settings(self, name: &str) -> Value {
+        let has_keys = self == Self::KeyValue;
+        json!({
+            "name": self.stream(name),
+            "subjects": self.subjects(name),
+            "discard": "new",
+            "allow_rollup_hdrs": true,
+            "allow_direct": true,
+            "max_msgs_per_subject": if has_keys { 1 } else { -1 },
+            "deny_delete": has_keys,
+            "allow_msg_ttl": has_keys,
+        })
+    }
+}
+
+impl BucketConfig {
+    /// Returns the configuration of a stream, changed by these settings.
+    pub(super) fn over(&self, kind: BucketKind, mut stream: Value) -> Result<Value, BucketError> {
+        self.check(kind)?;
+        let limit = |max: u64| i64::try_from(max).unwrap_or(i64::MAX);
+        let changes = [
+            ("description", json!(self.description)),
+            ("max_age", json!(self.ttl.map(nanos))),
+            // The window must not exceed the age. For 0, the home chooses one that fits.
+            ("duplicate_window", json!(self.ttl.map(|_| 0))),
+            ("max_bytes", json!(self.max_bytes.map(limit))),
+            ("max_msgs_per_subject", json!(self.history)),
+            ("max_msg_size", json!(self.max_value_bytes.map(limit))),
+            ("subject_delete_marker_ttl", json!(self.marker_ttl.map(nanos))),
+        ];
+        if let Some(settings) = stream.as_object_mut() {
+            let given = changes.into_iter().filter(|(_, value)| !value.is_null());
+            settings.extend(given.map(|(key, value)| (key.to_owned(), value)));
+        }
+        Ok(stream)
+    }
+
+    fn check(&self, kind: BucketKind) -> Result<(), BucketError> {
+        let is_for_keys = self.history.is_some() || self.max_value_bytes.is_some() || self.marker_ttl.is_some();
+        if is_for_keys && kind == BucketKind::Objects {
+            let rule = "history, max_value_bytes and marker_ttl are settings of key-value buckets only";
+            return Err(BucketError::Invalid(rule.to_owned()));
+        }
+        if self.history.is_some_and(|history| !(1..=BUCKET_HISTORY_MAX).contains(&history)) {
+            return Err(BucketError::Invalid(format!("a key keeps from 1 to {BUCKET_HISTORY_MAX} revisions")));
+        }
+        Ok(())
+    }
+}
+
+impl BucketInfo {
+    /// Reads the home's description of a stream. Returns `None` if the stream is not a bucket of this kind.
+    pub(super) fn of_stream(kind: BucketKind, info: &Value) -> Option<Self> {
+        let stream = info.pointer("/config/name")?.as_str()?;
+        let name = stream.strip_prefix(&kind.stream(""))?;
+        let subjects = info.pointer("/config/subjects")?.as_array()?;
+        if !kind.subjects(name).iter().all(|needed| subjects.iter().any(|subject| subject == needed)) {
+            return None;
+        }
+
+        let positive = |pointer| info.pointer(pointer).and_then(Value::as_u64).filter(|number| *number > 0);
+        let of_keys = |pointer| positive(pointer).filter(|_| kind == BucketKind::KeyValue);
+        let config = BucketConfig {
+            description: info.pointer("/config/description").and_then(Value::as_str).map(str::to_owned),
+            ttl: positive("/config/max_age").map(Duration::from_nanos),
+            max_bytes: positive("/config/max_bytes"),
+            history: of_keys("/config/max_msgs_per_subject"),
+            max_value_bytes: of_keys("/config/max_msg_size"),
+            marker_ttl: of_keys("/config/subject_delete_marker_ttl").map(Duration::from_nanos),
+        };
+        Some(Self {
+            name: name.to_owned(),
+            stream: stream.to_owned(),
+            config,
+            messages: positive("/state/messages").unwrap_or(0),
+            bytes: positive("/state/bytes").unwrap_or(0),
+            revision: positive("/state/last_seq").unwrap_or(0),
+            created: parse_time(info.get("created")?.as_str()?).ok()?,
+            is_sealed: info.pointer("/config/sealed") == Some(&Value::Bool(true)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn described(kind: BucketKind, config: &Value) -> Option<BucketInfo> {
+        BucketInfo::of_stream(kind, &json!({ "config": config, "created": "2030-01-31T08:00:00Z" }))
+    }
+
+    #[test]
+    fn settings_come_back_from_the_stream() {
+        let config = BucketConfig {
+            description: Some("flags".to_owned()),
+            ttl: Some(Duration::from_secs(60)),
+            max_bytes: Some(4096),
+            history: Some(64),
+            max_value_bytes: Some(100),
+            marker_ttl: Some(Duration::from_secs(5)),
+        };
+        let kind = BucketKind::KeyValue;
+        let stream = config.over(kind, kind.default_settings("a")).unwrap();
+        assert_eq!(described(kind, &stream).unwrap().config, config);
+        assert_eq!(BucketConfig::default().over(kind, stream.clone()).unwrap(), stream);
+        assert!(config.over(BucketKind::Objects, json!({})).is_err());
+        for history in [0, 65] {
+            assert!(BucketConfig { history: Some(history), ..BucketConfig::default() }.check(kind).is_err());
+        }
+    }
+
+    #[test]
+    fn a_stream_is_a_bucket_only_with_its_subjects() {
+        assert!(described(BucketKind::KeyValue, &json!({ "name": "KV_a", "subjects": ["KV_a"] })).is_none());
+        assert!(described(BucketKind::KeyValue, &BucketKind::Objects.default_settings("a")).is_none());
+        assert_eq!(described(BucketKind::Objects, &BucketKind::Objects.default_settings("a")).unwrap().name, "a");
+    }
+}

@@ -1,0 +1,360 @@
+//! Key-value buckets. A key is a subject below `$KV.<bucket>`, and a revision is the sequence of a message. A deletion
+//! is a message, too: a marker without a value.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use glocal_core::limits::BUCKET_BATCH_MAX;
+use glocal_core::name::{RawFilter, RawName};
+use serde_json::json;
+
+use super::error::WRONG_REVISION;
+use super::reader::{Reader, Selection, Step, WatchFrom};
+use super::{Bucket, BucketError, BucketInfo, with_header};
+use crate::error::{RequestError, StreamError};
+use crate::message::Publish;
+use crate::stored::StoredMessage;
+
+const OPERATION: &str = "KV-Operation";
+
+/// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision when it is on disk, and
+/// is never repeated silently.
+///
+/// ```no_run
+/// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::BucketError> {
+/// use glocal_client::{BucketConfig, BucketKind, WatchFrom, Watched};
+///
+/// streams.create_bucket(BucketKind::KeyValue, "config", &BucketConfig::default()).await?;
+/// let config = streams.key_value("config").await?;
+/// let revision = config.put("log.level", "info").await?;
+/// config.update("log.level", "debug", revision).await?;
+///
+/// let mut watch = config.watch("log.>", WatchFrom::Latest).await?;
+/// loop {
+///     if let Watched::Entry(entry) = watch.next().await? {
+///         println!("{}: {:?}", entry.key, entry.change);
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct KeyValue {
+    bucket: Bucket,
+    /// Beginning of the subjects, with its last dot.
+    prefix: String,
+    /// True if the keys kept more than one revision when the bucket was opened.
+    has_history: bool,
+}
+
+/// One revision of a key.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The key.
+    pub key: String,
+    /// The value; empty for a marker.
+    pub value: Bytes,
+    /// Number of the change. All keys of a bucket share one counter.
+    pub revision: u64,
+    /// Time at which the home stored the change.
+    pub time: SystemTime,
+    /// Kind of the change.
+    pub change: Change,
+}
+
+/// Kind of a revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// The key has a new value.
+    Put,
+    /// The key is deleted, and its history stays.
+    Delete,
+    /// The key is deleted with its history, or has expired.
+    Purge,
+}
+
+/// State that a key must have for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Any state.
+    Always,
+    /// The key has no value: it is new, deleted or expired.
+    Absent,
+    /// The latest revision of the key is this one. With 0, the bucket has no revision of the key.
+    Revision(u64),
+}
+
+/// Follows the changes of keys; see [`KeyValue::watch`].
+#[derive(Debug)]
+pub struct Watch {
+    reader: Reader,
+    prefix: String,
+}
+
+/// Event of a [`Watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Watched {
+    /// A revision. Each one is higher than the one before.
+    Entry(Entry),
+    /// The watch has returned all that was stored before. It comes once.
+    CaughtUp,
+    /// An attempt to reach the home has failed. The watch tries again, and continues where it was.
+    Interrupted(StreamError),
+    /// The home answers again.
+    Resumed,
+}
+
+impl KeyValue {
+    pub(super) fn new(bucket: Bucket, info: &BucketInfo) -> Self {
+        Self { prefix: format!("$KV.{}.", bucket.name), bucket, has_history: info.config.history != Some(1) }
+    }
+
+    /// Returns the value of a key, or `None` if it has none.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`] for a malformed key, or the error of the request.
+    pub async fn get(&self, key: &str) -> Result<Option<Entry>, BucketError> {
+        Ok(self.latest(key).await?.filter(|entry| entry.change == Change::Put))
+    }
+
+    /// Returns one revision of a key, which may be a marker. Returns `None` if the key does not have it.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn revision(&self, key: &str, revision: u64) -> Result<Option<Entry>, BucketError> {
+        let subject = self.subject(key)?;
+        if revision == 0 {
+            return Ok(None);
+        }
+        let message = self.bucket.message(json!({ "seq": revision })).await?;
+        Ok(message.filter(|message| message.subject == subject).map(|message| Entry::new(message, &self.prefix)))
+    }
+
+    /// Sets the value of a key.
+    ///
+    /// # Errors
+    /// As [`Self::put_with`].
+    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<u64, BucketError> {
+        self.put_with(key, value, Condition::Always, None).await
+    }
+
+    /// Sets the value of a key that has none.
+    ///
+    /// # Errors
+    /// As [`Self::put_with`].
+    pub async fn create(&self, key: &str, value: impl Into<Bytes>) -> Result<u64, BucketError> {
+        self.put_with(key, value, Condition::Absent, None).await
+    }
+
+    /// Sets the value of a key whose latest revision is `revision`.
+    ///
+    /// # Errors
+    /// As [`Self::put_with`].
+    pub async fn update(&self, key: &str, value: impl Into<Bytes>, revision: u64) -> Result<u64, BucketError> {
+        self.put_with(key, value, Condition::Revision(revision), None).await
+    }
+
+    /// Sets the value of a key under a condition. With `ttl`, in whole seconds, the value expires.
+    ///
+    /// # Errors
+    /// [`BucketError::Conflict`] if the condition does not hold. In a bucket with a history, `ttl` needs
+    /// [`Condition::Absent`], because the value before would return at the expiry.
+    pub async fn put_with(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+        condition: Condition,
+        ttl: Option<Duration>,
+    ) -> Result<u64, BucketError> {
+        if ttl.is_some() && self.has_history && !matches!(condition, Condition::Absent | Condition::Revision(0)) {
+            let rule = "in a bucket with a history, only a key without a value can get a time to live: \
+                        the value before would return at the expiry";
+            return Err(BucketError::Invalid(rule.to_owned()));
+        }
+        let publish = with_ttl(Publish::new(self.subject(key)?, value), ttl)?;
+        self.store(key, publish, condition).await
+    }
+
+    /// Deletes a key, and keeps its history. The marker is stored even if the key has no value.
+    ///
+    /// # Errors
+    /// [`BucketError::Conflict`] if the condition does not hold.
+    pub async fn delete(&self, key: &str, condition: Condition) -> Result<u64, BucketError> {
+        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION, "DEL");
+        self.store(key, marker, condition).await
+    }
+
+    /// Deletes a key with its history. Only the marker stays, for `ttl` or as long as values do.
+    ///
+    /// # Errors
+    /// [`BucketError::Conflict`] if the condition does not hold.
+    pub async fn purge(&self, key: &str, condition: Condition, ttl: Option<Duration>) -> Result<u64, BucketError> {
+        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION, "PURGE");
+        let marker = with_header(marker, "Nats-Rollup", "sub");
+        self.store(key, with_ttl(marker, ttl)?, condition).await
+    }
+
+    /// Returns the sorted keys that have a value and match a filter, such as `>` or `log.*`.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`] for a malformed filter, or the error of a request.
+    pub async fn keys(&self, filter: &str) -> Result<Vec<String>, BucketError> {
+        let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
+        let mut reader = Reader::new(&self.bucket, selection);
+        let mut keys = BTreeSet::new();
+        // A key that changes meanwhile comes again.
+        while let Some(message) = reader.next_stored().await? {
+            let entry = Entry::new(message, &self.prefix);
+            if entry.change == Change::Put {
+                keys.insert(entry.key);
+            } else {
+                keys.remove(&entry.key);
+            }
+        }
+        Ok(keys.into_iter().collect())
+    }
+
+    /// Returns the revisions that the bucket has of a key, oldest first.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn history(&self, key: &str) -> Result<Vec<Entry>, BucketError> {
+        self.subject(key)?;
+        let mut reader = Reader::new(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
+        let mut entries = Vec::new();
+        while let Some(message) = reader.next_stored().await? {
+            entries.push(Entry::new(message, &self.prefix));
+        }
+        Ok(entries)
+    }
+
+    /// Follows the keys that match a filter. The watch survives restarts of the home and of the client's broker, and
+    /// repeats no revision. It misses only those that the bucket has deleted before the watch has read them.
+    ///
+    /// # Errors
+    /// As [`Self::keys`].
+    pub async fn watch(&self, filter: &str, from: WatchFrom) -> Result<Watch, BucketError> {
+        let reader = Reader::open(&self.bucket, self.selection(filter, from)?).await?;
+        Ok(Watch { reader, prefix: self.prefix.clone() })
+    }
+
+    async fn latest(&self, key: &str) -> Result<Option<Entry>, BucketError> {
+        let message = self.bucket.latest(&self.subject(key)?).await?;
+        Ok(message.map(|message| Entry::new(message, &self.prefix)))
+    }
+
+    async fn store(&self, key: &str, publish: Publish, condition: Condition) -> Result<u64, BucketError> {
+        match condition {
+            Condition::Always => self.publish(key, publish, None).await,
+            Condition::Revision(revision) => self.publish(key, publish, Some(revision)).await,
+            Condition::Absent => match self.publish(key, publish.clone(), Some(0)).await {
+                // The key has a revision, which may be a marker, or may have expired since.
+                Err(conflict @ BucketError::Conflict(_)) => match self.latest(key).await? {
+                    Some(entry) if entry.change == Change::Put => Err(conflict),
+                    marker => self.publish(key, publish, Some(marker.map_or(0, |marker| marker.revision))).await,
+                },
+                result => result,
+            },
+        }
+    }
+
+    async fn publish(&self, key: &str, mut publish: Publish, expected: Option<u64>) -> Result<u64, BucketError> {
+        if let Some(revision) = expected {
+            publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &revision.to_string());
+        }
+        match self.bucket.streams.publish(publish).await {
+            Ok(stored) => Ok(stored.seq),
+            Err(StreamError::Refused { err_code: WRONG_REVISION, .. }) => Err(BucketError::Conflict(key.to_owned())),
+            Err(error @ StreamError::Request(RequestError::NoResponders(_))) => {
+                // The home is away, or the bucket is deleted.
+                self.bucket.info().await?;
+                Err(error.into())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn subject(&self, key: &str) -> Result<String, BucketError> {
+        let subject = format!("{}{key}", self.prefix);
+        if !key.split('.').all(is_word) {
+            return Err(malformed("key", key, WORDS));
+        }
+        RawName::parse(subject.as_bytes()).map_err(|error| malformed("key", key, error))?;
+        Ok(subject)
+    }
+
+    fn selection(&self, keys: &str, from: WatchFrom) -> Result<Selection, BucketError> {
+        let filter = format!("{}{keys}", self.prefix);
+        if !keys.split('.').all(|token| is_word(token) || token == "*" || token == ">") {
+            return Err(malformed("filter", keys, format_args!("{WORDS}; '*' is any word, and a last '>' the rest")));
+        }
+        RawFilter::parse(filter.as_bytes()).map_err(|error| malformed("filter", keys, error))?;
+        Ok(Selection { filter, from, headers_only: false, batch: BUCKET_BATCH_MAX })
+    }
+}
+
+impl Watch {
+    /// Waits for the next event, as long as an outage lasts. No revision is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// [`BucketError::NoBucket`] and [`BucketError::Replaced`] if the bucket has gone, a refusal, or a closed client.
+    pub async fn next(&mut self) -> Result<Watched, BucketError> {
+        Ok(match self.reader.step().await? {
+            Step::Message(message) => Watched::Entry(Entry::new(message, &self.prefix)),
+            Step::CaughtUp => Watched::CaughtUp,
+            Step::Interrupted(error) => Watched::Interrupted(error),
+            Step::Resumed => Watched::Resumed,
+        })
+    }
+
+    /// Ends the watch. One that is only dropped counts as a consumer of the tenant for half a minute longer.
+    pub async fn close(mut self) {
+        self.reader.close().await;
+    }
+}
+
+impl Entry {
+    fn new(message: StoredMessage, prefix: &str) -> Self {
+        // The home gives its own markers a reason instead of an operation.
+        let change = match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
+            (Some("DEL"), _) | (None, Some("Remove")) => Change::Delete,
+            (Some("PURGE"), _) | (None, Some(_)) => Change::Purge,
+            _ => Change::Put,
+        };
+        let key = message.subject.strip_prefix(prefix).unwrap_or(&message.subject).to_owned();
+        Self { key, value: message.payload, revision: message.seq, time: message.time, change }
+    }
+}
+
+impl fmt::Debug for Entry {
+    /// Omits the value: payloads are never logged.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("key", &self.key)
+            .field("revision", &self.revision)
+            .field("change", &self.change)
+            .finish_non_exhaustive()
+    }
+}
+
+const WORDS: &str = "a key has words of ASCII letters, digits, '-', '_', '/' and '=', with one dot between two words";
+
+fn is_word(token: &str) -> bool {
+    !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_/=".contains(&byte))
+}
+
+fn malformed(what: &str, text: &str, rule: impl fmt::Display) -> BucketError {
+    BucketError::Invalid(format!("the {what} '{text}' is malformed: {rule}"))
+}
+
+fn with_ttl(publish: Publish, ttl: Option<Duration>) -> Result<Publish, BucketError> {
+    match ttl {
+        None => Ok(publish),
+        Some(ttl) if ttl.is_zero() || ttl.subsec_nanos() != 0 => {
+            Err(BucketError::Invalid("the time to live of a key is a whole number of seconds, at least 1s".to_owned()))
+        }
+        Some(ttl) => Ok(with_header(publish, "Nats-TTL", &ttl.as_secs().to_string())),
+    }
+}

@@ -1,0 +1,274 @@
+//! Buckets of objects. An object is a series of chunks under `$O.<bucket>.C.<id>`, and a description in JSON under
+//! `$O.<bucket>.M.<name in base64>`.
+//!
+//! Each put has a new id and stores its description last, so readers get the old object or the new one. A description
+//! replaces only the revision that its writer has read. So exactly one writer learns of the old chunks, and deletes them.
+
+mod chunks;
+mod download;
+mod info;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE;
+use glocal_core::limits::{BUCKET_BATCH_MAX, OBJECT_CHUNK_BYTES, OBJECT_LINKS_MAX, RAW_BYTES_MAX};
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+pub use download::Download;
+pub use info::{ObjectInfo, ObjectLink, ObjectMeta};
+pub use upload::Upload;
+
+use super::error::{NO_ROOM, WRONG_REVISION};
+use super::reader::{Reader, Selection, WatchFrom};
+use super::{Bucket, BucketError, BucketKind, with_header};
+use crate::error::StreamError;
+use crate::message::Publish;
+use crate::stored::StoredMessage;
+
+/// An open bucket of objects; see [`crate::Streams::object_store`].
+///
+/// ```no_run
+/// # async fn example(streams: glocal_client::Streams) -> Result<(), Box<dyn std::error::Error>> {
+/// use glocal_client::{BucketConfig, BucketKind, ObjectMeta};
+///
+/// streams.create_bucket(BucketKind::Objects, "models", &BucketConfig::default()).await?;
+/// let models = streams.object_store("models").await?;
+/// models.put(ObjectMeta::new("small"), tokio::fs::File::open("small.bin").await?).await?;
+///
+/// let mut download = models.get("small").await?;
+/// while let Some(chunk) = download.next().await? {
+///     println!("{} of {} bytes", chunk.len(), download.info().size);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct ObjectStore {
+    bucket: Bucket,
+}
+
+impl ObjectStore {
+    pub(super) const fn new(bucket: Bucket) -> Self {
+        Self { bucket }
+    }
+
+    /// Stores all bytes of a reader as an object, which replaces an earlier one of its name.
+    ///
+    /// # Errors
+    /// [`BucketError::Read`], and those of [`Upload`].
+    pub async fn put(&self, meta: ObjectMeta, mut contents: impl AsyncRead + Unpin) -> Result<ObjectInfo, BucketError> {
+        let mut upload = self.upload(meta)?;
+        let mut buffer = vec![0; OBJECT_CHUNK_BYTES];
+        let error = loop {
+            let written = match contents.read(&mut buffer).await {
+                Ok(0) => return upload.finish().await,
+                Ok(bytes) => upload.write(buffer.get(..bytes).unwrap_or_default()).await,
+                Err(error) => Err(BucketError::Read(error)),
+            };
+            if let Err(error) = written {
+                break error;
+            }
+        };
+        upload.abort().await;
+        Err(error)
+    }
+
+    /// Begins an object whose bytes the caller writes in parts.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`] for an empty or overlong name.
+    pub fn upload(&self, meta: ObjectMeta) -> Result<Upload, BucketError> {
+        self.description_subject(&meta.name)?;
+        Ok(Upload::new(self.clone(), meta))
+    }
+
+    /// Begins to read an object. Follows links, also into other buckets.
+    ///
+    /// # Errors
+    /// [`BucketError::NoObject`], [`BucketError::Link`], or [`BucketError::Damaged`].
+    pub async fn get(&self, name: &str) -> Result<Download, BucketError> {
+        let broken = |reason: String| BucketError::Link { name: name.to_owned(), reason };
+        let mut store = self.clone();
+        let mut info = self.info(name).await?;
+        for _ in 0..=OBJECT_LINKS_MAX {
+            let Some(ObjectLink { bucket, name: target }) = &info.link else { return Download::new(store, info) };
+            let Some(target) = target else {
+                return Err(broken(format!("leads to the whole bucket '{bucket}', not to an object")));
+            };
+            let dangling = |error| match error {
+                BucketError::Invalid(_) | BucketError::NoBucket(_) | BucketError::NoObject(_) => {
+                    broken(format!("leads to '{target}' in the bucket '{bucket}', but {error}"))
+                }
+                error => error,
+            };
+            store = Self::new(Bucket::new(&self.bucket.streams, BucketKind::Objects, bucket).map_err(dangling)?);
+            info = store.info(target).await.map_err(dangling)?;
+        }
+        Err(broken(format!("leads in a circle, or through more than {OBJECT_LINKS_MAX} links")))
+    }
+
+    /// Returns the description of an object or a link.
+    ///
+    /// # Errors
+    /// [`BucketError::NoObject`], or [`BucketError::Damaged`] for a malformed description.
+    pub async fn info(&self, name: &str) -> Result<ObjectInfo, BucketError> {
+        let missing = || BucketError::NoObject(name.to_owned());
+        let message = self.description(name).await?.ok_or_else(missing)?;
+        ObjectInfo::read(&self.bucket.name, &message)?.ok_or_else(missing)
+    }
+
+    /// Returns all objects and links, sorted by name. Logs a warning for each malformed description.
+    ///
+    /// # Errors
+    /// The error of a request.
+    pub async fn list(&self) -> Result<Vec<ObjectInfo>, BucketError> {
+        let mut objects = Vec::new();
+        for object in self.descriptions().await? {
+            match object {
+                Ok(object) => objects.push(object),
+                Err(error) => tracing::warn!("{}", glocal_core::text::printable(error.to_string().as_bytes())),
+            }
+        }
+        objects.sort_by(|a, b| a.meta.name.cmp(&b.meta.name));
+        Ok(objects)
+    }
+
+    /// Deletes an object, or a link without its target. This also works in a full bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::NoObject`], or [`BucketError::Changed`] if another client was faster.
+    pub async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        let missing = || BucketError::NoObject(name.to_owned());
+        let old = self.description(name).await?.ok_or_else(missing)?;
+        // An object with a malformed description can be deleted, too.
+        let id = match ObjectInfo::read(&self.bucket.name, &old) {
+            Ok(info) => Some(info.ok_or_else(missing)?.id),
+            Err(_) => None,
+        };
+        let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
+        match self.describe(name, &marker, old.seq).await {
+            Err(error) if error.refusal().is_some_and(|number| NO_ROOM.contains(&number)) => {
+                // A full bucket refuses the marker, so the object goes without one.
+                let description = json!({ "filter": old.subject, "seq": old.seq.saturating_add(1) });
+                self.bucket.api("STREAM.PURGE", description).await?;
+            }
+            result => drop(result?),
+        }
+        if let Some(id) = id {
+            self.delete_chunks(&id).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the chunks that belong to no object, as a killed put leaves them. Chunks stay if their put has stored
+    /// one within `idle`. Returns the number of deleted chunks.
+    ///
+    /// # Errors
+    /// [`BucketError::Damaged`] if a description is malformed, because its chunks are unknown. Nothing is deleted then.
+    pub async fn prune(&self, idle: Duration) -> Result<u64, BucketError> {
+        // A put that ends between both lists is in the second one, so its chunks stay.
+        let mut unused = self.chunk_ids().await?;
+        for object in self.descriptions().await? {
+            unused.remove(&object?.id);
+        }
+        let mut deleted = 0;
+        for id in unused {
+            let last = self.bucket.locate(json!({ "last_by_subj": self.chunk_subject(&id) })).await?;
+            if last.is_some_and(|(_, time)| time.elapsed().unwrap_or_default() >= idle) {
+                deleted += self.delete_chunks(&id).await?;
+            }
+        }
+        Ok(deleted)
+    }
+
+    /// Reads the message with the description of an object.
+    async fn description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
+        self.bucket.latest(&self.description_subject(name)?).await
+    }
+
+    /// Reads the descriptions of all objects that are not deleted.
+    async fn descriptions(&self) -> Result<Vec<Result<ObjectInfo, BucketError>>, BucketError> {
+        let filter = format!("$O.{}.M.>", self.bucket.name);
+        // Each description deletes the one before, so all messages are the latest ones.
+        let selection =
+            Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
+        let mut reader = Reader::new(&self.bucket, selection);
+        let mut objects = BTreeMap::new();
+        while let Some(message) = reader.next_stored().await? {
+            match ObjectInfo::read(&self.bucket.name, &message).transpose() {
+                Some(object) => objects.insert(message.subject, object),
+                None => objects.remove(&message.subject),
+            };
+        }
+        Ok(objects.into_values().collect())
+    }
+
+    /// Replaces the description with the revision `replaced`, which is 0 for a new name. Returns the new revision.
+    async fn describe(&self, name: &str, description: &Value, replaced: u64) -> Result<u64, BucketError> {
+        let publish = Publish::new(self.description_subject(name)?, description.to_string());
+        let publish = with_header(publish, "Nats-Rollup", "sub");
+        let publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &replaced.to_string());
+        match self.bucket.streams.publish(publish).await {
+            Ok(stored) => Ok(stored.seq),
+            Err(StreamError::Refused { err_code: WRONG_REVISION, .. }) => Err(BucketError::Changed(name.to_owned())),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the ids under which the bucket has chunks.
+    async fn chunk_ids(&self) -> Result<BTreeSet<String>, BucketError> {
+        let prefix = self.chunk_subject("");
+        let mut ids = BTreeSet::new();
+        let mut offset = 0;
+        loop {
+            let query = json!({ "subjects_filter": format!("{prefix}*"), "offset": offset });
+            let answer = self.bucket.api_patiently("STREAM.INFO", query).await?;
+            let Some(page) = answer.pointer("/state/subjects").and_then(Value::as_object) else { return Ok(ids) };
+            let known = ids.len();
+            let found = page.keys().filter_map(|subject| subject.strip_prefix(&prefix));
+            ids.extend(found.filter(|id| info::is_id(id)).map(str::to_owned));
+            offset += page.len() as u64;
+            if ids.len() == known || answer.get("total").and_then(Value::as_u64).is_none_or(|total| offset >= total) {
+                return Ok(ids);
+            }
+        }
+    }
+
+    /// Deletes the chunks with an id, and returns their number.
+    async fn delete_chunks(&self, id: &str) -> Result<u64, BucketError> {
+        // A link may have no id.
+        if id.is_empty() {
+            return Ok(0);
+        }
+        let answer = self.bucket.api_patiently("STREAM.PURGE", json!({ "filter": self.chunk_subject(id) })).await?;
+        Ok(answer.get("purged").and_then(Value::as_u64).unwrap_or(0))
+    }
+
+    /// Deletes chunks that no object needs. A failure only costs room, so it is logged.
+    async fn discard_chunks(&self, id: &str) {
+        match self.delete_chunks(id).await {
+            Ok(_) | Err(BucketError::NoBucket(_)) => {}
+            Err(error) => {
+                let bucket = &self.bucket.name;
+                tracing::warn!("unused chunks stay ({error}); 'glocal object prune {bucket}' deletes them");
+            }
+        }
+    }
+
+    fn chunk_subject(&self, id: &str) -> String {
+        format!("$O.{}.C.{id}", self.bucket.name)
+    }
+
+    fn description_subject(&self, name: &str) -> Result<String, BucketError> {
+        let prefix = format!("$O.{}.M.", self.bucket.name);
+        let bytes_max = (RAW_BYTES_MAX - prefix.len()) / 4 * 3;
+        if !(1..=bytes_max).contains(&name.len()) {
+            return Err(BucketError::Invalid(format!("an object's name in this bucket has 1 to {bytes_max} bytes")));
+        }
+        Ok(prefix + &URL_SAFE.encode(name))
+    }
+}

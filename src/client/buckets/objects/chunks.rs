@@ -1,0 +1,178 @@
+//! Stores the chunks of one put in order, with many of them in flight.
+//!
+//! A chunk has no number: its place is its position in the stream. If one is refused or gets no answer, later ones may
+//! still be stored. So the writer keeps all unconfirmed chunks. After an outage, it deletes what follows the last
+//! confirmed one, and sends them again.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::ObjectStore;
+use crate::buckets::BucketError;
+use crate::buckets::patience::{Patience, without_deadline};
+use crate::error::{RequestError, StreamError};
+use crate::message::Publish;
+use crate::request::token;
+use crate::streams::Storing;
+
+/// Chunks of one put. If it is dropped, a task deletes them, unless they are kept.
+pub(super) struct Chunks {
+    store: ObjectStore,
+    id: String,
+    /// Chunks that are not confirmed, oldest first.
+    unconfirmed: VecDeque<Bytes>,
+    /// Awaited answers for the first of them.
+    answers: VecDeque<Storing>,
+    confirmed: u64,
+    /// Sequence of the last confirmed chunk.
+    last_seq: u64,
+    /// True if the stream may have other chunks after the confirmed ones than `answers` says.
+    is_in_doubt: bool,
+    was_in_doubt: bool,
+    /// True if chunks may be stored that nobody needs.
+    needs_deletion: bool,
+}
+
+impl Chunks {
+    pub(super) fn new(store: ObjectStore) -> Self {
+        Self::with_id(store, token() + &token())
+    }
+
+    const fn with_id(store: ObjectStore, id: String) -> Self {
+        Self {
+            store,
+            id,
+            unconfirmed: VecDeque::new(),
+            answers: VecDeque::new(),
+            confirmed: 0,
+            last_seq: 0,
+            is_in_doubt: false,
+            was_in_doubt: false,
+            needs_deletion: false,
+        }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the number of chunks that are on disk.
+    pub(super) const fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    /// Sends a chunk, and waits until there is room for the next one.
+    pub(super) async fn push(&mut self, chunk: Bytes) -> Result<(), BucketError> {
+        self.needs_deletion = true;
+        self.unconfirmed.push_back(chunk);
+        self.settle(OBJECT_CHUNKS_IN_FLIGHT_MAX - 1).await
+    }
+
+    /// Waits until all chunks are on disk.
+    pub(super) async fn flush(&mut self) -> Result<(), BucketError> {
+        self.settle(0).await
+    }
+
+    /// Returns the number of chunks in the stream. Early ones may have expired or been pruned during a long put, and a
+    /// chunk from before an outage may have arrived late.
+    pub(super) async fn count(&self) -> Result<u64, BucketError> {
+        // The count is a search, which small objects need not pay for.
+        if self.confirmed <= 1 && !self.was_in_doubt {
+            return Ok(self.confirmed);
+        }
+        let subject = self.store.chunk_subject(&self.id);
+        let answer = self.store.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
+        let count = answer.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
+        Ok(count.and_then(Value::as_u64).unwrap_or(0))
+    }
+
+    /// Leaves the chunks in the stream if this value is dropped, because a description may refer to them.
+    pub(super) const fn keep(&mut self) {
+        self.needs_deletion = false;
+    }
+
+    /// Deletes the chunks.
+    pub(super) async fn discard(&mut self) {
+        self.needs_deletion = false;
+        // A request can overtake the chunks.
+        self.await_answers().await;
+        self.store.discard_chunks(&self.id).await;
+    }
+
+    /// Sends all chunks, and waits until at most `left` are unconfirmed.
+    async fn settle(&mut self, left: usize) -> Result<(), BucketError> {
+        let mut patience = Patience::of(&self.store.bucket.streams);
+        while let Err(error) = self.advance(left).await {
+            self.is_in_doubt = true;
+            self.was_in_doubt = true;
+            patience.outlast(error).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(&mut self, left: usize) -> Result<(), BucketError> {
+        if self.is_in_doubt {
+            self.delete_unconfirmed().await?;
+            self.is_in_doubt = false;
+        }
+        let streams = without_deadline(&self.store.bucket.streams);
+        while let Some(chunk) = self.unconfirmed.get(self.answers.len()) {
+            let publish = Publish::new(self.store.chunk_subject(&self.id), chunk.clone());
+            self.answers.push_back(streams.send(publish).await?);
+        }
+        while self.unconfirmed.len() > left {
+            let seq = self.next_answer().await?;
+            if seq <= self.last_seq {
+                return Err(StreamError::Malformed.into());
+            }
+            self.last_seq = seq;
+            self.confirmed += 1;
+            self.unconfirmed.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Waits for the answer to the oldest chunk in flight, and returns its sequence.
+    async fn next_answer(&mut self) -> Result<u64, StreamError> {
+        let storing = self.answers.front_mut().ok_or(StreamError::Malformed)?;
+        let Ok(answer) = timeout(self.store.bucket.streams.timeout, storing.answer()).await else {
+            // The later chunks have waited as long.
+            self.answers.clear();
+            return Err(RequestError::Timeout.into());
+        };
+        self.answers.pop_front();
+        Ok(answer?.seq)
+    }
+
+    async fn await_answers(&mut self) {
+        while !self.answers.is_empty() {
+            let _ = self.next_answer().await;
+        }
+    }
+
+    async fn delete_unconfirmed(&mut self) -> Result<(), BucketError> {
+        self.await_answers().await;
+        let bucket = &self.store.bucket;
+        let later = json!({ "seq": self.last_seq + 1, "next_by_subj": self.store.chunk_subject(&self.id) });
+        while let Some((seq, _)) = bucket.locate(later.clone()).await? {
+            bucket.api("STREAM.MSG.DELETE", json!({ "seq": seq, "no_erase": true })).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Chunks {
+    fn drop(&mut self) {
+        if self.needs_deletion
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let mut rest = Self::with_id(self.store.clone(), std::mem::take(&mut self.id));
+            rest.answers = std::mem::take(&mut self.answers);
+            runtime.spawn(async move { rest.discard().await });
+        }
+    }
+}

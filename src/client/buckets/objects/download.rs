@@ -1,0 +1,116 @@
+//! Reads an object, and compares it with its description.
+
+use std::fmt;
+
+use aws_lc_rs::digest::{Context, SHA256};
+use bytes::Bytes;
+use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
+
+use super::{ObjectInfo, ObjectStore};
+use crate::buckets::BucketError;
+use crate::buckets::reader::{Reader, Selection, WatchFrom};
+
+/// Reader of one object; see [`ObjectStore::get`]. It continues after a restart of the home or of the client's broker.
+pub struct Download {
+    store: ObjectStore,
+    info: ObjectInfo,
+    reader: Reader,
+    digest: Context,
+    received_bytes: u64,
+    state: State,
+}
+
+enum State {
+    Reading,
+    Complete,
+    /// The chunks differ from the description, for this reason.
+    Wrong(String),
+}
+
+impl Download {
+    pub(super) fn new(store: ObjectStore, info: ObjectInfo) -> Result<Self, BucketError> {
+        if info.sha256.is_none() && info.size > 0 {
+            let reason = "its description has no SHA-256".to_owned();
+            return Err(BucketError::Damaged { name: info.meta.name, reason });
+        }
+        let selection = Selection {
+            filter: store.chunk_subject(&info.id),
+            from: WatchFrom::Revision(1),
+            headers_only: false,
+            batch: OBJECT_CHUNKS_IN_FLIGHT_MAX,
+        };
+        let reader = Reader::new(&store.bucket, selection);
+        let state = if info.size == 0 { State::Complete } else { State::Reading };
+        Ok(Self { store, info, reader, digest: Context::new(&SHA256), received_bytes: 0, state })
+    }
+
+    /// Returns the description of the object. For a link, it is that of the target.
+    #[must_use]
+    pub const fn info(&self) -> &ObjectInfo {
+        &self.info
+    }
+
+    /// Returns the next chunk, or `None` after the last one. The last chunk comes only if size and SHA-256 of the whole
+    /// object are right. Earlier chunks are not verified yet.
+    ///
+    /// # Errors
+    /// [`BucketError::Damaged`], [`BucketError::Changed`], or the error of an outage that lasts more than a minute.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
+        loop {
+            match &self.state {
+                State::Reading => {}
+                State::Complete => {
+                    self.reader.close().await;
+                    return Ok(None);
+                }
+                State::Wrong(reason) => {
+                    let reason = reason.clone();
+                    self.reader.close().await;
+                    return Err(self.explain(reason).await);
+                }
+            }
+            let Some(message) = self.reader.next_stored().await? else {
+                self.state = State::Wrong(format!("it ends after {} of {} bytes", self.received_bytes, self.info.size));
+                continue;
+            };
+            self.state = self.count(&message.payload);
+            if !matches!(self.state, State::Wrong(_)) {
+                return Ok(Some(message.payload));
+            }
+        }
+    }
+
+    /// Adds a chunk to size and digest.
+    fn count(&mut self, chunk: &[u8]) -> State {
+        self.digest.update(chunk);
+        self.received_bytes += chunk.len() as u64;
+        if self.received_bytes < self.info.size {
+            return State::Reading;
+        }
+        if self.received_bytes > self.info.size {
+            return State::Wrong(format!("it has more than its {} bytes", self.info.size));
+        }
+        let digest = self.digest.clone().finish();
+        if self.info.sha256.is_some_and(|expected| expected == digest.as_ref()) {
+            State::Complete
+        } else {
+            State::Wrong("its SHA-256 is wrong".to_owned())
+        }
+    }
+
+    /// Returns the error for wrong chunks. They are no damage if another client has deleted them with their object.
+    async fn explain(&self, reason: String) -> BucketError {
+        let name = self.info.meta.name.clone();
+        match self.store.info(&name).await {
+            Ok(current) if current.id != self.info.id => BucketError::Changed(name),
+            Err(BucketError::NoObject(_)) => BucketError::Changed(name),
+            _ => BucketError::Damaged { name, reason },
+        }
+    }
+}
+
+impl fmt::Debug for Download {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Download").field("info", &self.info).field("received_bytes", &self.received_bytes).finish()
+    }
+}

@@ -1,0 +1,212 @@
+//! Writes an object: first its chunks, then its description.
+
+use std::fmt;
+use std::time::SystemTime;
+
+use aws_lc_rs::digest::{Context, SHA256};
+use glocal_core::limits::OBJECT_CHUNK_BYTES;
+
+use super::chunks::Chunks;
+use super::{ObjectInfo, ObjectMeta, ObjectStore};
+use crate::buckets::BucketError;
+use crate::buckets::patience::Patience;
+
+/// Writer of one object; see [`ObjectStore::upload`]. Readers get the old object until [`Upload::finish`].
+///
+/// It continues after an outage of up to a minute. After an error, call [`Upload::abort`]. If it is dropped instead,
+/// a task deletes its chunks, as long as the runtime and the client live.
+pub struct Upload {
+    store: ObjectStore,
+    meta: ObjectMeta,
+    chunks: Chunks,
+    chunk_bytes: usize,
+    /// Beginning of the next chunk.
+    buffer: Vec<u8>,
+    digest: Context,
+    size: u64,
+    /// True during a write, and after one that has failed or was cancelled.
+    is_broken: bool,
+}
+
+/// Attempt to store the description.
+struct Attempt {
+    /// Revision of the description that it replaces.
+    revision: u64,
+    /// Id of the chunks of that description.
+    old_id: Option<String>,
+}
+
+impl Upload {
+    pub(super) fn new(store: ObjectStore, meta: ObjectMeta) -> Self {
+        let payload_max = store.bucket.streams.client.whoami().max_payload as usize;
+        Self {
+            chunks: Chunks::new(store.clone()),
+            store,
+            meta,
+            chunk_bytes: payload_max.clamp(1, OBJECT_CHUNK_BYTES),
+            buffer: Vec::new(),
+            digest: Context::new(&SHA256),
+            size: 0,
+            is_broken: false,
+        }
+    }
+
+    /// Appends bytes to the object. Waits while too many chunks are in flight.
+    ///
+    /// # Errors
+    /// [`BucketError::NotStored`]. After an error, or if the future is dropped, the upload cannot be finished.
+    pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), BucketError> {
+        self.begin()?;
+        self.digest.update(bytes);
+        self.size += bytes.len() as u64;
+        while let Some((head, rest)) = bytes.split_at_checked(self.chunk_bytes - self.buffer.len()) {
+            self.buffer.extend_from_slice(head);
+            self.send_buffer().await?;
+            bytes = rest;
+        }
+        self.buffer.extend_from_slice(bytes);
+        self.is_broken = false;
+        Ok(())
+    }
+
+    /// Waits until all written bytes are on disk. The object is not visible yet.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn flush(&mut self) -> Result<(), BucketError> {
+        self.begin()?;
+        if !self.buffer.is_empty() {
+            self.send_buffer().await?;
+        }
+        self.chunks.flush().await.map_err(not_stored)?;
+        self.is_broken = false;
+        Ok(())
+    }
+
+    /// Makes the object visible, and deletes the chunks of the one that it replaces.
+    ///
+    /// # Errors
+    /// After [`BucketError::NotStored`], the old object is unchanged. After other errors, the bucket has the old object
+    /// or the new one.
+    pub async fn finish(mut self) -> Result<ObjectInfo, BucketError> {
+        let info = match self.complete().await {
+            Ok(info) => info,
+            Err(error) => {
+                self.abort().await;
+                return Err(error);
+            }
+        };
+        self.chunks.keep();
+        match self.describe(&info).await {
+            Ok(Some(old_id)) => self.store.discard_chunks(&old_id).await,
+            Ok(None) => {}
+            Err(error @ BucketError::NotStored(_)) => {
+                self.abort().await;
+                return Err(error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(info)
+    }
+
+    /// Deletes the chunks that are stored so far. If that fails, it logs a warning.
+    pub async fn abort(mut self) {
+        self.chunks.discard().await;
+    }
+
+    fn begin(&mut self) -> Result<(), BucketError> {
+        if std::mem::replace(&mut self.is_broken, true) {
+            return Err(not_stored(BucketError::Invalid("an earlier write has not succeeded".to_owned())));
+        }
+        Ok(())
+    }
+
+    async fn send_buffer(&mut self) -> Result<(), BucketError> {
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(self.chunk_bytes));
+        self.chunks.push(chunk.into()).await.map_err(not_stored)
+    }
+
+    /// Stores the last chunks, checks that the stream has exactly all of them, and returns their description.
+    async fn complete(&mut self) -> Result<ObjectInfo, BucketError> {
+        self.flush().await?;
+        let chunks = self.chunks.confirmed();
+        let found = self.chunks.count().await.map_err(not_stored)?;
+        if found != chunks {
+            let reason = format!("the bucket has {found} of its chunks instead of {chunks}");
+            return Err(not_stored(BucketError::Damaged { name: self.meta.name.clone(), reason }));
+        }
+        Ok(ObjectInfo {
+            bucket: self.store.bucket.name.clone(),
+            meta: self.meta.clone(),
+            size: self.size,
+            chunks,
+            sha256: self.digest.clone().finish().as_ref().try_into().ok(),
+            time: SystemTime::now(),
+            link: None,
+            id: self.chunks.id().to_owned(),
+        })
+    }
+
+    /// Stores the description. Returns the id of the chunks that it has made useless.
+    async fn describe(&self, info: &ObjectInfo) -> Result<Option<String>, BucketError> {
+        let mut patience = Patience::of(&self.store.bucket.streams);
+        let mut unanswered = None;
+        loop {
+            let error = match self.attempt(info, &mut unanswered).await {
+                Ok(old_id) => return Ok(old_id),
+                // Another client was faster, or an unanswered attempt has arrived. The next attempt finds out.
+                Err(BucketError::Changed(_)) if patience.check().is_ok() => continue,
+                Err(error) => error,
+            };
+            match patience.outlast(error).await {
+                Ok(()) => {}
+                Err(error) if unanswered.is_some() => return Err(error),
+                Err(error) => return Err(not_stored(error)),
+            }
+        }
+    }
+
+    /// Reads the current description, and replaces it. `unanswered` is an earlier attempt that may be stored.
+    async fn attempt(
+        &self,
+        info: &ObjectInfo,
+        unanswered: &mut Option<Attempt>,
+    ) -> Result<Option<String>, BucketError> {
+        let name = &info.meta.name;
+        let current = self.store.description(name).await?;
+        let old = current.as_ref().and_then(|message| ObjectInfo::read(&info.bucket, message).ok().flatten());
+        let attempt = Attempt { revision: current.map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
+        if let Some(earlier) = unanswered {
+            if attempt.old_id.as_ref() == Some(&info.id) {
+                return Ok(earlier.old_id.take());
+            }
+            // The other client may have replaced this object, and deleted its chunks. So no attempt may follow.
+            if attempt.revision != earlier.revision {
+                return Err(not_stored(BucketError::Changed(name.clone())));
+            }
+        }
+
+        match self.store.describe(name, &info.description(self.chunk_bytes), attempt.revision).await {
+            Ok(_) => Ok(attempt.old_id),
+            Err(error) => {
+                if error.may_be_stored() {
+                    *unanswered = Some(attempt);
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+fn not_stored(cause: BucketError) -> BucketError {
+    match cause {
+        BucketError::NotStored(_) => cause,
+        cause => BucketError::NotStored(Box::new(cause)),
+    }
+}
+
+impl fmt::Debug for Upload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Upload").field("name", &self.meta.name).field("size", &self.size).finish_non_exhaustive()
+    }
+}

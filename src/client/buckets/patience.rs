@@ -1,0 +1,49 @@
+//! Waiting for a home or a broker that is away.
+
+use std::time::Duration;
+
+use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
+use tokio::time::Instant;
+
+use super::BucketError;
+use crate::Client;
+use crate::error::{RequestError, StreamError};
+use crate::streams::Streams;
+
+/// Time for which one step of a long operation is repeated. It begins with the step's first failure.
+pub(super) struct Patience {
+    client: Client,
+    ends_at: Option<Instant>,
+}
+
+impl Patience {
+    pub(super) fn of(streams: &Streams) -> Self {
+        Self { client: streams.client.clone(), ends_at: None }
+    }
+
+    /// Pauses if the error may pass and there is time left. Otherwise returns the error.
+    pub(super) async fn outlast(&mut self, error: BucketError) -> Result<(), BucketError> {
+        if !error.may_pass() || self.check().is_err() {
+            return Err(error);
+        }
+        tokio::time::sleep(Duration::from_millis(BUCKET_RETRY_MS)).await;
+        Ok(())
+    }
+
+    /// Fails if the time is over, or if the client will not connect again.
+    pub(super) fn check(&mut self) -> Result<(), StreamError> {
+        let now = Instant::now();
+        let ends_at = *self.ends_at.get_or_insert(now + Duration::from_millis(BUCKET_OUTAGE_MS_MAX));
+        if self.client.is_closed() {
+            return Err(RequestError::Disconnected.into());
+        }
+        if now >= ends_at { Err(RequestError::Timeout.into()) } else { Ok(()) }
+    }
+}
+
+/// Returns access whose requests have no deadline of their own, for a caller that limits the silence between answers
+/// instead. On a slow link, the last of many chunks arrives long after it was asked for.
+pub(super) fn without_deadline(streams: &Streams) -> Streams {
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+    streams.client.streams(YEAR)
+}

@@ -1,0 +1,310 @@
+//! Reads the messages of a bucket in order, each once, across restarts of the home and of the client's broker.
+//!
+//! The reader pulls from a consumer of its own, without acknowledgements, and keeps its position itself. The consumer
+//! numbers its deliveries. After a missing number or an error, the reader makes a new consumer at its position. It
+//! pulls only when its caller asks for more, so a slow caller needs no more memory than one batch.
+
+use std::time::{Duration, SystemTime};
+
+use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::error::NO_CONSUMER;
+use super::patience::without_deadline;
+use super::{Bucket, BucketError};
+use crate::error::{RequestError, StreamError};
+use crate::request::token;
+use crate::stored::StoredMessage;
+use crate::streams::{Pull, Pulled, control, nanos};
+
+/// Time for which a pull waits for a change. After it, the reader checks that no delivery was lost.
+const IDLE_PULL: Duration = Duration::from_secs(10);
+/// Time without a pull after which the home deletes the consumer of a reader that has gone.
+const ABANDONED: Duration = Duration::from_secs(30);
+
+/// Start of a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchFrom {
+    /// The latest revision of each key.
+    Latest,
+    /// The next change.
+    Now,
+    /// This revision, or the first later one that the bucket still has. With 1, the whole history.
+    Revision(u64),
+}
+
+/// Messages that a reader wants.
+#[derive(Debug)]
+pub(super) struct Selection {
+    pub(super) filter: String,
+    pub(super) from: WatchFrom,
+    pub(super) headers_only: bool,
+    /// Maximum number of messages in one pull.
+    pub(super) batch: usize,
+}
+
+/// Result of [`Reader::step`].
+pub(super) enum Step {
+    Message(StoredMessage),
+    /// The reader has reached the end of the bucket for the first time.
+    CaughtUp,
+    Interrupted(StreamError),
+    Resumed,
+}
+
+#[derive(Debug)]
+pub(super) struct Reader {
+    bucket: Bucket,
+    selection: Selection,
+    /// Lowest sequence that the caller has not passed yet.
+    next_seq: u64,
+    /// State of the bucket that `next_seq` refers to; `None` before the first consumer.
+    known: Option<Known>,
+    consumer: Option<Consumer>,
+    /// Earliest time for the next consumer.
+    opens_at: Instant,
+    is_caught_up: bool,
+    is_interrupted: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    created: SystemTime,
+    last_seq: u64,
+}
+
+#[derive(Debug)]
+struct Consumer {
+    name: String,
+    /// Number of the last delivery that has arrived.
+    delivery: u64,
+    /// Number of messages after that delivery, as far as the reader knows.
+    pending: u64,
+    pull: Option<OpenPull>,
+}
+
+#[derive(Debug)]
+struct OpenPull {
+    pull: Pull,
+    is_served: bool,
+    /// Time at which a silent pull counts as lost.
+    lost_at: Instant,
+}
+
+/// Result of [`Consumer::advance`].
+enum Advance {
+    Message(StoredMessage),
+    /// A pull has ended.
+    Nothing,
+    /// A delivery has not arrived.
+    Gap,
+}
+
+impl Reader {
+    /// Makes a reader and its first consumer, which fixes the start.
+    pub(super) async fn open(bucket: &Bucket, selection: Selection) -> Result<Self, BucketError> {
+        let mut reader = Self::new(bucket, selection);
+        reader.open_consumer().await?;
+        Ok(reader)
+    }
+
+    /// Makes a reader that sends nothing before its first step.
+    pub(super) fn new(bucket: &Bucket, selection: Selection) -> Self {
+        Self {
+            bucket: bucket.clone(),
+            next_seq: if let WatchFrom::Revision(seq) = selection.from { seq.max(1) } else { 1 },
+            selection,
+            known: None,
+            consumer: None,
+            opens_at: Instant::now(),
+            is_caught_up: false,
+            is_interrupted: false,
+        }
+    }
+
+    /// Returns the next stored message, or `None` at the end of the bucket. Waits for the end of a short outage.
+    pub(super) async fn next_stored(&mut self) -> Result<Option<StoredMessage>, BucketError> {
+        let ends_at = Instant::now() + self.bucket.streams.timeout + Duration::from_millis(BUCKET_OUTAGE_MS_MAX);
+        let mut cause = StreamError::from(RequestError::Timeout);
+        while let Ok(step) = timeout_at(ends_at, self.step()).await {
+            match step? {
+                Step::Message(message) => return Ok(Some(message)),
+                Step::CaughtUp => {
+                    self.close().await;
+                    return Ok(None);
+                }
+                Step::Interrupted(error) => cause = error,
+                Step::Resumed => {}
+            }
+        }
+        Err(cause.into())
+    }
+
+    /// Waits for the next event. No message is lost if the future is dropped.
+    pub(super) async fn step(&mut self) -> Result<Step, BucketError> {
+        loop {
+            let Some(consumer) = &mut self.consumer else {
+                match self.reopen().await? {
+                    Some(step) => return Ok(step),
+                    None => continue,
+                }
+            };
+            if consumer.pending == 0 && !self.is_caught_up {
+                self.is_caught_up = true;
+                return Ok(Step::CaughtUp);
+            }
+            match consumer.advance(&self.bucket, self.selection.batch).await {
+                Ok(Advance::Message(message)) if message.seq >= self.next_seq => {
+                    self.next_seq = message.seq.saturating_add(1);
+                    if let Some(known) = &mut self.known {
+                        known.last_seq = known.last_seq.max(message.seq);
+                    }
+                    return Ok(Step::Message(message));
+                }
+                // A new consumer for the latest revisions repeats those that the caller has.
+                Ok(Advance::Message(_) | Advance::Nothing) => {}
+                Ok(Advance::Gap) => self.close().await,
+                Err(error) if error.may_pass() || is_consumer_lost(&error) => self.close().await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Deletes the consumer, without waiting for an answer. If the request is lost, the consumer expires.
+    pub(super) async fn close(&mut self) {
+        let Some(consumer) = self.consumer.take() else { return };
+        let client = &self.bucket.streams.client;
+        if client.is_connected() {
+            let subject = format!("$JS.API.CONSUMER.DELETE.{}.{}", self.bucket.stream, consumer.name);
+            let _ = timeout(self.bucket.streams.timeout, client.publish_with(control(subject, String::new()))).await;
+        }
+    }
+
+    /// Makes one attempt to get a consumer. Returns the event for the caller, if there is one.
+    async fn reopen(&mut self) -> Result<Option<Step>, BucketError> {
+        sleep_until(self.opens_at).await;
+        let Err(error) = self.open_consumer().await else {
+            return Ok(std::mem::take(&mut self.is_interrupted).then_some(Step::Resumed));
+        };
+        let may_pass = error.may_pass() && !self.bucket.streams.client.is_closed();
+        match error {
+            BucketError::Stream(error) if may_pass => {
+                self.is_interrupted = true;
+                Ok(Some(Step::Interrupted(error)))
+            }
+            error => Err(error),
+        }
+    }
+
+    async fn open_consumer(&mut self) -> Result<(), BucketError> {
+        self.opens_at = Instant::now() + Duration::from_millis(BUCKET_RETRY_MS);
+        let info = self.bucket.info().await?;
+        match self.known {
+            Some(known) if known.created != info.created || known.last_seq > info.revision => {
+                return Err(BucketError::Replaced(info.name));
+            }
+            None if self.selection.from == WatchFrom::Now => self.next_seq = info.revision.saturating_add(1),
+            _ => {}
+        }
+        self.known = Some(Known { created: info.created, last_seq: info.revision });
+
+        // Until the caller has all latest revisions, a start at a sequence would mix older ones among them.
+        let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;
+        let name = token();
+        let config = json!({
+            "name": name,
+            "filter_subject": self.selection.filter,
+            "deliver_policy": if wants_latest { "last_per_subject" } else { "by_start_sequence" },
+            "opt_start_seq": if wants_latest { 0 } else { self.next_seq },
+            "ack_policy": "none",
+            "headers_only": self.selection.headers_only,
+            "inactive_threshold": nanos(ABANDONED),
+        });
+        let Bucket { streams, stream, .. } = &self.bucket;
+        let body = json!({ "stream_name": stream, "config": config });
+        let created = streams.api(&format!("CONSUMER.CREATE.{stream}.{name}"), body).await;
+        let created = created.map_err(|error| self.bucket.named(error))?;
+        self.consumer = Some(Consumer { name, delivery: 0, pending: number(&created, "/num_pending")?, pull: None });
+        Ok(())
+    }
+}
+
+impl Consumer {
+    /// Waits for the next message or the end of a pull. Pulls first if no pull is open.
+    async fn advance(&mut self, bucket: &Bucket, batch: usize) -> Result<Advance, BucketError> {
+        let silence = bucket.streams.timeout;
+        let open = match &mut self.pull {
+            Some(open) => open,
+            None => {
+                let wait = if self.pending == 0 { IDLE_PULL } else { Duration::ZERO };
+                let pull = without_deadline(&bucket.streams).pull(&bucket.stream, &self.name, batch, wait).await?;
+                self.pull.insert(OpenPull { pull, is_served: false, lost_at: Instant::now() + wait + silence })
+            }
+        };
+        let next = timeout_at(open.lost_at, open.pull.next()).await;
+        let Some(pulled) = next.unwrap_or(Err(RequestError::Timeout.into()))? else {
+            let is_served = open.is_served;
+            self.pull = None;
+            return if is_served { Ok(Advance::Nothing) } else { self.compare(bucket).await };
+        };
+        open.is_served = true;
+        open.lost_at = Instant::now() + silence;
+
+        let numbers = Numbers::of(&pulled).ok_or(StreamError::Malformed)?;
+        if numbers.delivery != self.delivery + 1 {
+            return Ok(Advance::Gap);
+        }
+        self.delivery = numbers.delivery;
+        self.pending = numbers.pending;
+        Ok(Advance::Message(StoredMessage {
+            seq: pulled.seq,
+            subject: pulled.message.subject().to_owned(),
+            time: SystemTime::UNIX_EPOCH + Duration::from_nanos(numbers.stored_ns),
+            headers: pulled.message.headers(),
+            payload: pulled.message.payload_shared(),
+        }))
+    }
+
+    /// Asks the home for the consumer's position after an empty pull. No later delivery reveals the loss of the last
+    /// one, or that the pending messages were deleted.
+    async fn compare(&mut self, bucket: &Bucket) -> Result<Advance, BucketError> {
+        let info = bucket.streams.api(&format!("CONSUMER.INFO.{}.{}", bucket.stream, self.name), Value::Null).await;
+        let info = info.map_err(|error| bucket.named(error))?;
+        if number(&info, "/delivered/consumer_seq")? != self.delivery {
+            return Ok(Advance::Gap);
+        }
+        self.pending = number(&info, "/num_pending")?;
+        Ok(Advance::Nothing)
+    }
+}
+
+/// Numbers at the end of the reply subject of a delivery.
+struct Numbers {
+    delivery: u64,
+    stored_ns: u64,
+    pending: u64,
+}
+
+impl Numbers {
+    /// Parses `$JS.ACK.….<delivery>.<time>.<pending>`.
+    fn of(pulled: &Pulled) -> Option<Self> {
+        let mut tokens = pulled.message.reply()?.rsplit('.');
+        let pending = tokens.next()?.parse().ok()?;
+        let stored_ns = tokens.next()?.parse().ok()?;
+        let delivery = tokens.next()?.parse().ok()?;
+        Some(Self { delivery, stored_ns, pending })
+    }
+}
+
+fn number(answer: &Value, pointer: &str) -> Result<u64, StreamError> {
+    answer.pointer(pointer).and_then(Value::as_u64).ok_or(StreamError::Malformed)
+}
+
+/// Returns true if the consumer has expired, was deleted, or has not survived a restart.
+fn is_consumer_lost(error: &BucketError) -> bool {
+    match error {
+        BucketError::Stream(StreamError::Status { code, text }) => *code == 503 || text == "Consumer Deleted",
+        error => error.refusal() == Some(NO_CONSUMER),
+    }
+}

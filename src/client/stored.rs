@@ -1,0 +1,118 @@
+//! Single stored messages, read without a consumer.
+
+use std::time::{Instant, SystemTime};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use glocal_core::headers::Headers;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::error::{RequestError, StreamError};
+use crate::streams::Streams;
+
+/// Error number of the JetStream API for a message that does not exist.
+pub(crate) const NO_MESSAGE: u64 = 10037;
+
+/// A message in a stream.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct StoredMessage {
+    /// Sequence of the message in the stream.
+    pub seq: u64,
+    /// The subject.
+    pub subject: String,
+    /// Time at which the home stored the message.
+    pub time: SystemTime,
+    /// The headers.
+    pub headers: Headers,
+    /// The payload.
+    pub payload: Bytes,
+}
+
+/// One answer to `STREAM.MSG.GET`. Headers and payload are in base64.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Part {
+    seq: u64,
+    subject: String,
+    time: String,
+    hdrs: String,
+    data: String,
+    glocal_bytes_left: u64,
+}
+
+impl Streams {
+    /// Reads one message of any size. `which` is the body of `STREAM.MSG.GET`, such as `{"seq": 7}` or
+    /// `{"last_by_subj": "a.b"}`.
+    ///
+    /// # Errors
+    /// [`StreamError::Refused`] with the number 10037 if there is no such message.
+    pub async fn message(&self, stream: &str, which: Value) -> Result<StoredMessage, StreamError> {
+        let began = Instant::now();
+        loop {
+            let first = self.part(stream, which.clone(), 0).await?;
+            match self.complete(stream, first).await {
+                // The message was deleted between two parts, so `which` selects another one, or none.
+                Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) if began.elapsed() < self.timeout => {}
+                Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => return Err(RequestError::Timeout.into()),
+                result => return result,
+            }
+        }
+    }
+
+    /// Reads the rest of a message. In base64, a large one does not fit into one answer.
+    async fn complete(&self, stream: &str, mut part: Part) -> Result<StoredMessage, StreamError> {
+        let mut headers = Vec::new();
+        let mut payload = Vec::new();
+        loop {
+            STANDARD.decode_vec(&part.hdrs, &mut headers).map_err(|_| StreamError::Malformed)?;
+            STANDARD.decode_vec(&part.data, &mut payload).map_err(|_| StreamError::Malformed)?;
+            let left_bytes = part.glocal_bytes_left;
+            if left_bytes == 0 {
+                break;
+            }
+            part = self.part(stream, json!({ "seq": part.seq }), headers.len() + payload.len()).await?;
+            if part.glocal_bytes_left >= left_bytes {
+                return Err(StreamError::Malformed);
+            }
+        }
+        Ok(StoredMessage {
+            seq: part.seq,
+            time: parse_time(&part.time)?,
+            subject: part.subject,
+            headers: Headers::decode(&headers),
+            payload: payload.into(),
+        })
+    }
+
+    /// Returns the sequence and the time of a message, without its contents.
+    pub(crate) async fn locate(&self, stream: &str, which: Value) -> Result<(u64, SystemTime), StreamError> {
+        let part = self.part(stream, which, usize::MAX).await?;
+        Ok((part.seq, parse_time(&part.time)?))
+    }
+
+    /// Asks for the part of a message that begins at a byte of its headers and payload.
+    async fn part(&self, stream: &str, mut which: Value, from_byte: usize) -> Result<Part, StreamError> {
+        if let Some(keys) = which.as_object_mut() {
+            keys.insert("glocal_from_byte".to_owned(), from_byte.into());
+        }
+        let answer = self.api(&format!("STREAM.MSG.GET.{stream}"), which).await?;
+        answer.get("message").and_then(|part| Part::deserialize(part).ok()).ok_or(StreamError::Malformed)
+    }
+}
+
+/// Parses a time in an answer of the home.
+pub(crate) fn parse_time(text: &str) -> Result<SystemTime, StreamError> {
+    OffsetDateTime::parse(text, &Rfc3339).map(SystemTime::from).map_err(|_| StreamError::Malformed)
+}
+
+impl std::fmt::Debug for StoredMessage {
+    /// Omits the payload: payloads are never logged.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoredMessage").field("seq", &self.seq).field("subject", &self.subject).finish_non_exhaustive()
+    }
+}
