@@ -12,6 +12,10 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::hash::Hasher as _;
 
+use glocal_core::limits::{
+    SUMMARY_BLOOM_BYTES_MAX, SUMMARY_GROUPS_MAX, SUMMARY_PATTERNS_BYTES_MAX, SUMMARY_SUBJECTS_BYTES_MAX,
+    SUMMARY_TABLES_BYTES_MAX, SUMMARY_TOKENS_MAX,
+};
 use glocal_core::name::RawFilter;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
@@ -20,15 +24,6 @@ use crate::rows::Entry;
 
 /// Number of sequences in a span.
 pub(crate) const SPAN: u64 = 1024;
-/// Maximum number of groups: a search compares each with its filters.
-const GROUPS_MAX: usize = 128;
-/// Maximum sizes of the parts of a summary, in bytes: a search may read the summaries of all spans.
-const PATTERNS_BYTES_MAX: usize = 4 * 1024;
-const TABLES_BYTES_MAX: usize = 7 * 1024;
-const BLOOM_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of tokens, and of bytes, in the different subjects of a span with a summary: one step sorts them all.
-const TOKENS_MAX: usize = 16 * 1024;
-const SUBJECTS_BYTES_MAX: usize = 256 * 1024;
 /// With these two numbers, a Bloom filter errs for less than 1 % of the absent texts.
 const BLOOM_BITS_PER_TEXT: usize = 10;
 const BLOOM_PROBES: u64 = 7;
@@ -57,13 +52,13 @@ impl<'e> Census<'e> {
     pub(crate) fn of(entries: &[&'e Entry]) -> Option<Self> {
         let counts = tally(entries.iter().map(|entry| (entry.subject.as_bytes(), 1)));
         let bytes: usize = counts.iter().map(|(text, _)| text.len()).sum();
-        if bytes > SUBJECTS_BYTES_MAX {
+        if bytes > SUMMARY_SUBJECTS_BYTES_MAX {
             return None;
         }
         let subject = |(text, messages)| Subject { text, tokens: tokens(text).collect(), messages };
         let subjects = counts.into_iter().map(subject).collect();
         let census = Self { subjects, latest_ns: entries.iter().map(|entry| entry.ns).max()? };
-        (census.token_count() <= TOKENS_MAX).then_some(census)
+        (census.token_count() <= SUMMARY_TOKENS_MAX).then_some(census)
     }
 
     /// Returns the number of tokens in all different subjects, to which the work of [`Self::encode`] is proportional.
@@ -75,7 +70,7 @@ impl<'e> Census<'e> {
     pub(crate) fn encode(&self, hasher: SipHasher13) -> Vec<u8> {
         let (blanks, groups) = self.group();
         let mut tables = vec![Vec::new(); groups.len()];
-        let mut room_bytes = TABLES_BYTES_MAX;
+        let mut room_bytes = SUMMARY_TABLES_BYTES_MAX;
         let mut hashed = Vec::new();
         // The positions with the fewest tokens come first: filters for them match in most spans, so only counts can save scans.
         for &position in blanks.iter().rev() {
@@ -138,7 +133,7 @@ impl<'e> Census<'e> {
                 continue;
             }
             bytes += pattern.len();
-            if has_limits && (groups.len() == GROUPS_MAX || bytes > PATTERNS_BYTES_MAX) {
+            if has_limits && (groups.len() == SUMMARY_GROUPS_MAX || bytes > SUMMARY_PATTERNS_BYTES_MAX) {
                 return None;
             }
             groups.insert(pattern.clone(), vec![subject]);
@@ -187,7 +182,7 @@ fn shared_length(one: &[u8], other: &[u8]) -> usize {
 }
 
 fn bloom_filter(texts: &[(usize, &[u8])], hasher: SipHasher13) -> Vec<u8> {
-    let length = (texts.len() * BLOOM_BITS_PER_TEXT).div_ceil(8).min(BLOOM_BYTES_MAX);
+    let length = (texts.len() * BLOOM_BITS_PER_TEXT).div_ceil(8).min(SUMMARY_BLOOM_BYTES_MAX);
     let mut bloom = vec![0; length];
     for (index, bit) in texts.iter().flat_map(|(position, text)| probes(length, *position, text, hasher)) {
         if let Some(byte) = bloom.get_mut(index) {

@@ -10,10 +10,24 @@ pub const CONFIG_FILTERS_MAX: usize = 128;
 pub const STREAM_FILTER_TOKENS_MAX: usize = 16;
 /// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit all.
 pub const FILTERS_PER_STREAM: usize = 8;
-/// Maximum number of filters of all consumers of one stream: a publish visits all. A consumer without a filter counts as one.
+/// Maximum number of filters of all consumers of one stream: a publish may visit all. A consumer without a filter counts as one.
 pub const CONSUMER_FILTERS_MAX: usize = 4096;
 /// Maximum memory for the list of a stream's subjects, in bytes. A request for more must use a narrower filter.
 pub const SUBJECT_LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Number of messages up to which a stream writes no summaries: a scan is fast, and a queue would delete them at once.
+pub const UNSUMMARIZED_MESSAGES_MAX: u64 = 16_384;
+/// Maximum number of groups of subjects in a summary: a search compares each with its filters.
+pub const SUMMARY_GROUPS_MAX: usize = 128;
+/// Maximum size of the patterns of these groups, in bytes: a search may read the summaries of a whole stream.
+pub const SUMMARY_PATTERNS_BYTES_MAX: usize = 4 * 1024;
+/// The same limit for a summary's tables of tokens, in bytes. It fits 1,024 short tokens.
+pub const SUMMARY_TABLES_BYTES_MAX: usize = 7 * 1024;
+/// The same limit for a summary's Bloom filter, in bytes. A filter that would need more errs more often.
+pub const SUMMARY_BLOOM_BYTES_MAX: usize = 8 * 1024;
+/// Maximum number of tokens in the different subjects of a summary: one step sorts them all.
+pub const SUMMARY_TOKENS_MAX: usize = 16 * 1024;
+/// Maximum size of these subjects, in bytes. Searches scan messages with larger ones.
+pub const SUMMARY_SUBJECTS_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of unknown settings that one answer names: the answer must fit into a message.
 pub const UNKNOWN_SETTINGS_MAX: usize = 32;
 /// Longest name of an unknown setting in an answer, in characters: the client chooses it.

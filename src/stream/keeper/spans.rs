@@ -6,6 +6,7 @@
 //!   note up to which span the counts are too high. Such a summary still shows where nothing matches.
 //! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives its span.
 
+use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use siphasher::sip128::SipHasher13;
 
 use super::cache::READ_BYTES_PER_COST;
@@ -16,8 +17,6 @@ use crate::key::{Key, Kind};
 use crate::rows::{Entry, Summarized};
 use crate::summary::{self, Census, SPAN, Summary};
 
-/// Number of messages up to which a stream writes no summaries: a scan is fast, and a queue would delete them at once.
-pub(super) const UNSUMMARIZED_MESSAGES_MAX: u64 = 16_384;
 /// Fewest messages in a span with a summary.
 const SPAN_MESSAGES_MIN: usize = 64;
 /// Work for one token of a new summary, in visits.

@@ -5,17 +5,15 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
+use glocal_core::limits::COMMIT_QUANTUM_BYTES;
 use glocal_core::name::RawFilter;
 
 use super::catalog::matches;
-use super::search::STEP_COMPARISONS;
 use super::spans::Spans;
 use super::{Cache, Progress, StepError};
 use crate::rows::Entry;
 use crate::summary::{SPAN, Summary};
 
-/// Cost after which a walk ends its step.
-const STEP_COST_MAX: u64 = 4 * STEP_COMPARISONS as u64;
 /// Number of bytes of a summary that are searched for the cost of one visit.
 const SEARCHED_BYTES_PER_VISIT: usize = 64;
 
@@ -87,7 +85,7 @@ impl<'f> Walk<'f> {
         let cost_before = cache.cost;
         while *cursor <= self.last {
             let has_moved = *cursor > began.max(self.spans.first);
-            if has_moved && cache.cost - cost_before >= STEP_COST_MAX {
+            if has_moved && cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
                 return Ok(Progress::More);
             }
             let next = match self.plan(cache, *cursor, &mut passes) {

@@ -65,7 +65,7 @@ fn large_subjects_give_a_small_summary_or_none() {
         let subject = |number| (0..tokens).map(|token| format!("{:0bytes$}", number * (token + 1))).collect::<Vec<_>>();
         (0..SPAN).map(|number| subject(number).join(".")).collect()
     };
-    let largest = PATTERNS_BYTES_MAX + TABLES_BYTES_MAX + BLOOM_BYTES_MAX;
+    let largest = SUMMARY_PATTERNS_BYTES_MAX + SUMMARY_TABLES_BYTES_MAX + SUMMARY_BLOOM_BYTES_MAX;
     assert!(summarize(&subjects(16, 15)).unwrap().len() < largest);
     assert_eq!(summarize(&subjects(17, 1)), None);
     assert_eq!(summarize(&subjects(1, 257)), None);
