@@ -385,6 +385,7 @@ impl Keeper {
             return Progress::More;
         }
         self.cache.evict();
+        self.drop_useless_rescan();
         while let Some(oldest) = self.finished.first_entry()
             && oldest.get().until <= self.now
         {

@@ -151,6 +151,8 @@ impl Keeper {
         let start_ns = time_ns(which.start_time.as_deref())?;
         let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
             (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
+            // Clients ask for an object with an empty name like this, and expect "not found".
+            (0, None, last, "") if last.ends_with('.') => None,
             (0, None, last, "") => {
                 let is_frequent = self.has_frequent_gets(stream)?;
                 done!(self.last_of(stream, last, is_frequent)?)

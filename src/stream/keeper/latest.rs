@@ -195,19 +195,17 @@ impl Keeper {
 
     /// Makes the chosen sequences of a consumer known. If the scan of another consumer runs, that one is completed first.
     pub(super) fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
-        let consumer = self.catalog.consumer(id)?;
-        if !consumer.chosen.is_unknown {
+        if !self.catalog.consumer(id)?.chosen.is_unknown {
             return Ok(Progress::Done(()));
         }
-        let mut rescan = match self.rescan.take() {
-            Some(rescan) if self.is_awaited(&rescan) => rescan,
-            _ => {
-                let from = consumer.position.delivered + 1;
-                let unrecorded = self.state(id.stream)?.unrecorded;
-                let latest = Latest::new(id.stream, Arc::clone(&consumer.filters), from, unrecorded);
-                Box::new(Rescan { consumer: id, latest })
-            }
-        };
+        self.drop_useless_rescan();
+        let consumer = self.catalog.consumer(id)?;
+        let unrecorded = self.state(id.stream)?.unrecorded;
+        let mut rescan = self.rescan.take().unwrap_or_else(|| {
+            let from = consumer.position.delivered + 1;
+            let latest = Latest::new(id.stream, Arc::clone(&consumer.filters), from, unrecorded);
+            Box::new(Rescan { consumer: id, latest })
+        });
 
         let looked = self.catalog.consumer(rescan.consumer)?.position.looked;
         let spans = self.spans(rescan.consumer.stream)?;
@@ -243,10 +241,12 @@ impl Keeper {
         self.choose_again(id)
     }
 
-    /// Returns true if the consumer of a scan still needs its result.
-    fn is_awaited(&self, rescan: &Rescan) -> bool {
-        let Ok(consumer) = self.catalog.consumer(rescan.consumer) else { return false };
-        consumer.chosen.is_unknown && Arc::ptr_eq(&consumer.filters, &rescan.latest.filters)
+    /// Ends the scan for a consumer that was deleted, moved or given other filters.
+    pub(super) fn drop_useless_rescan(&mut self) {
+        self.rescan.take_if(|rescan| {
+            let Ok(consumer) = self.catalog.consumer(rescan.consumer) else { return true };
+            !consumer.chosen.is_unknown || !Arc::ptr_eq(&consumer.filters, &rescan.latest.filters)
+        });
     }
 
     /// Removes a deleted message from the scans of its stream. `None` stands for all messages.

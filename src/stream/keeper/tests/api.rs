@@ -117,6 +117,7 @@ fn a_get_finds_the_first_message_from_a_time() {
         (json!({ "start_time": at(500) }), "NATS/1.0\r\nNats-Stream", "1"),
         (json!({ "start_time": at(1000), "next_by_subj": "s.a" }), "NATS/1.0\r\nNats-Stream", "2"),
         (json!({ "start_time": at(2001) }), "NATS/1.0 404", ""),
+        (json!({ "last_by_subj": "s." }), "NATS/1.0 404", ""),
         (json!({ "start_time": at(0), "seq": 1 }), "NATS/1.0 408", ""),
         (json!({ "last_by_subj": "s.a", "batch": 2 }), "NATS/1.0 408", ""),
     ] {
