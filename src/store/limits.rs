@@ -12,6 +12,10 @@ pub(crate) const RANGE_WEIGHT: u64 = 4;
 pub(crate) const UNCOUNTED_RANGE_ROWS: u64 = 64;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
 pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Number of rows of one kind and stream from which a checkpoint tries to build their pages at once.
+pub(crate) const APPENDED_ROWS_MIN: usize = 16;
+/// Maximum number of reads in one step of a compaction. A step ends earlier when it has found as many live bytes as one read has.
+pub(crate) const COMPACTION_READS_MAX: usize = 8;
 /// Number of fences from which each further one takes a whole space. To find a fence, the database must be opened again.
 pub(crate) const FENCES_MAX: usize = 64;
 
@@ -34,7 +38,7 @@ pub(crate) struct Limits {
     pub(crate) segment_bytes: u64,
     /// Dead bytes in all segments that are not worth a compaction.
     pub(crate) dead_bytes: u64,
-    /// Bytes that one step of a compaction reads. A segment with fewer dead bytes is not worth its new file.
+    /// Bytes of one read of a compaction. A segment with fewer dead bytes is not worth its new file.
     pub(crate) compaction_step_bytes: u64,
 }
 

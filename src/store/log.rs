@@ -109,6 +109,7 @@ fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
     let mut edits = Vec::new();
     let mut expected = 0;
     let mut offset = 0;
+    let mut end = 0;
     while offset < content.len() {
         let Some((number, body)) = record(content.slice(offset..), ids) else {
             offset += BLOCK_BYTES;
@@ -119,7 +120,12 @@ fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
         }
         expected += 1;
         offset += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
+        end = offset;
         edits.extend(edit::decode(body)?);
+    }
+    let next_id = content.get(end + CHECKSUM_BYTES..).and_then(|mut next| next.try_get_u64().ok());
+    if next_id.is_some_and(|id| ids.contains(&id)) {
+        tracing::warn!("the last commit in streams.log is incomplete or damaged, and is dropped");
     }
     Some(edits)
 }

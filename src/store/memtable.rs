@@ -56,8 +56,10 @@ impl Memtable {
     }
 
     fn delete(&mut self, space: u64, mut range: KeyRange) {
-        for ((_, key), value) in self.rows.extract_if((space, range.start)..(space, range.end), |_, _| true) {
-            self.load.subtract(Load::of_row(key, &value));
+        while let Some(((_, key), value)) = self.rows.range((space, range.start)..(space, range.end)).next() {
+            let key = *key;
+            self.load.subtract(Load::of_row(key, value));
+            self.rows.remove(&(space, key));
         }
         while let Some(touched) = self.last_deleted(space, range.end).filter(|other| other.end >= range.start) {
             self.deleted.remove(&(space, touched.start));

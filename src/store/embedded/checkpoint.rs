@@ -5,16 +5,18 @@
 //! fails, only the header is in doubt, and opening writes and syncs it again. See also [`crate::ordered`].
 
 use std::io::ErrorKind;
+use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use glocal_stream::store::KeyRange;
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use glocal_stream::store::{KeyRange, Row};
+use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use super::{Changes, Embedded, Files, Logged, Mark, Sizes};
 use crate::edit::{self, Edit, Edits};
 use crate::heads::HeadsMut;
 use crate::ledger::{Ledger, SEGMENTS};
+use crate::limits::APPENDED_ROWS_MIN;
 use crate::memtable::Memtable;
 use crate::segment::Pointer;
 use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
@@ -161,18 +163,51 @@ fn write_rows(
                 !is_doomed
             })?;
         }
-        for row in &edit.written {
-            *culprit = Some((*space, KeyRange::new(row.key, row.key)));
-            let address = address(*space, row.key);
-            tally.add(&address, &row.value);
-            if let Some(old) = rows.insert(&address, &*row.value)? {
-                tally.remove(&address, old.value());
+        for run in edit.written.chunk_by(|a, b| (a.key.kind, a.key.stream) == (b.key.kind, b.key.stream)) {
+            let mut rest = run;
+            if let [first, .., last] = run
+                && run.len() >= APPENDED_ROWS_MIN
+            {
+                *culprit = Some((*space, KeyRange::new(first.key, last.key)));
+                rest = append(&mut rows, *space, run, tally)?;
+            }
+            for row in rest {
+                *culprit = Some((*space, KeyRange::new(row.key, row.key)));
+                let address = address(*space, row.key);
+                tally.add(&address, &row.value);
+                if let Some(old) = rows.insert(&address, &*row.value)? {
+                    tally.remove(&address, old.value());
+                }
             }
         }
     }
     drop(rows);
     *culprit = None;
     Ok(())
+}
+
+/// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
+///
+/// This builds each page once. Single inserts would search and shift it for each row.
+fn append<'r>(
+    rows: &mut Table<'_, &'static Address, &'static [u8]>,
+    space: u64,
+    mut run: &'r [Row],
+    tally: &mut Tally<'_>,
+) -> Result<&'r [Row], redb::Error> {
+    let Some(first) = run.first() else { return Ok(run) };
+    let mut cursor = rows.lower_bound_mut(Bound::Included(&address(space, first.key)))?;
+    while let [row, rest @ ..] = run {
+        let address = address(space, row.key);
+        match cursor.insert_before(&address, &*row.value) {
+            Err(CursorError::UnorderedKey) => break,
+            inserted => inserted?,
+        }
+        tally.add(&address, &row.value);
+        run = rest;
+    }
+    cursor.close()?;
+    Ok(run)
 }
 
 fn write_state(

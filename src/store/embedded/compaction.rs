@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::{Changes, Embedded, Files};
 use crate::edit::{Edit, Edits};
 use crate::ledger::Segment;
+use crate::limits::COMPACTION_READS_MAX;
 use crate::segment::{self, Appender, Entry, Pointer};
 use crate::snapshot::Snapshot;
 use crate::{StoreError, disk};
@@ -125,14 +126,7 @@ impl Embedded {
         pass: Pass,
         writer: impl Fn() -> Result<G, StoreError>,
     ) -> Result<(), StoreError> {
-        let read = segment::entries(&self.disk, pass.segment, pass.offset, self.limits.compaction_step_bytes);
-        let (mut entries, next) = read.unwrap_or_else(|error| {
-            tracing::warn!("{} cannot be compacted: {error}", self.disk.segment(pass.segment).display());
-            (Vec::new(), None)
-        });
-        let snapshot = self.snapshot()?;
-        entries.retain(|entry| self.may_move(&snapshot, entry));
-        drop(snapshot);
+        let (mut entries, next) = self.find_live(pass)?;
         let grown = self.copy(compactor, &mut entries, &writer)?;
 
         if grown.is_some() || next.is_none() {
@@ -152,6 +146,27 @@ impl Embedded {
             None => _ = compactor.passed.insert(pass.segment),
         }
         Ok(())
+    }
+
+    /// Returns the next live entries of a segment, and the offset behind them unless the segment ends there.
+    fn find_live(&self, Pass { segment, mut offset }: Pass) -> Result<(Vec<Entry>, Option<u64>), StoreError> {
+        let step_bytes = self.limits.compaction_step_bytes;
+        let mut live = Vec::new();
+        // Dead entries cost little, so a sparse segment takes few commits.
+        for _ in 0..COMPACTION_READS_MAX {
+            let (entries, next) = segment::entries(&self.disk, segment, offset, step_bytes).unwrap_or_else(|error| {
+                tracing::warn!("{} cannot be compacted: {error}", self.disk.segment(segment).display());
+                (Vec::new(), None)
+            });
+            let snapshot = self.snapshot()?;
+            live.extend(entries.into_iter().filter(|entry| self.may_move(&snapshot, entry)));
+            let Some(next) = next else { return Ok((live, None)) };
+            offset = next;
+            if live.iter().map(|entry| entry.pointer.entry_bytes()).sum::<u64>() >= step_bytes {
+                break;
+            }
+        }
+        Ok((live, Some(offset)))
     }
 
     /// Returns true if the row of an entry points to it, and is on no damaged page.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use glocal_core::limits::STORE_READS_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges, Term};
 
-use super::{INLINE, Model, Random, Site, apply, key, refused, row, tenant, writes};
+use super::{INLINE, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
 use crate::Local;
 
 fn local(site: &Site) -> Local {
@@ -135,6 +135,38 @@ async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
     for own in owns {
         own.await.unwrap();
     }
+}
+
+#[test]
+fn readers_find_every_row_while_other_threads_commit_and_compact() {
+    let site = Site::with(SMALL);
+    let kept = site.fill("a", 10);
+    let term = site.store.own(&tenant("a")).unwrap();
+    let is_over = std::sync::atomic::AtomicBool::new(false);
+    let repeat = |work: &(dyn Fn() + Sync)| {
+        while !is_over.load(Ordering::SeqCst) {
+            work();
+            std::thread::yield_now();
+        }
+    };
+    std::thread::scope(|threads| {
+        threads.spawn(|| repeat(&|| _ = site.store.tend()));
+        threads.spawn(|| {
+            repeat(&|| {
+                let read = site.store.read(&tenant("a"), &[KeyRange::new(key(0), key(10))], usize::MAX).unwrap();
+                assert!(read.rows.iter().map(|row| (&row.key, &row.value)).eq(&kept));
+            });
+        });
+        // Each batch has one kept row, and others that the next commit replaces.
+        let commits = kept.iter().cycle().take(150).try_for_each(|(key, value)| {
+            let rows = [Row { key: *key, value: value.clone() }, row(10, vec![1; 30_000])];
+            site.store.commit(&[writes("a", term, &rows)])
+        });
+        is_over.store(true, Ordering::SeqCst);
+        commits.unwrap();
+    });
+    site.settle();
+    site.recount();
 }
 
 #[tokio::test]

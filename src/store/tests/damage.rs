@@ -133,12 +133,13 @@ impl Original {
         is_reported
     }
 
-    /// Replaces every row. Whichever page is damaged, the store must continue.
+    /// Adds messages, and replaces every row. Whichever page is damaged, the store must continue.
     fn rewrite(&self, site: &Site, bit: usize) {
         for (name, rows) in TENANTS.iter().zip(&self.rows) {
-            let rows: Vec<_> = rows.keys().map(|key| Row { key: *key, value: "new".into() }).collect();
-            if site.store.own(&tenant(name)).is_ok() {
-                site.commit(writes(name, Term(0), &rows)).unwrap_or_else(|error| panic!("bit {bit}: {error:?}"));
+            let replaced: Vec<_> = rows.keys().map(|key| Row { key: *key, value: "new".into() }).collect();
+            let appended: Vec<_> = (41..60).map(|number| row(number, "new")).collect();
+            for rows in [appended, replaced].iter().filter(|_| site.store.own(&tenant(name)).is_ok()) {
+                site.commit(writes(name, Term(0), rows)).unwrap_or_else(|error| panic!("bit {bit}: {error:?}"));
                 site.store.tables.checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
             }
         }

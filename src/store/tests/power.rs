@@ -1,7 +1,7 @@
 //! Power cuts, failed syncs and full disks: in commits, checkpoints, commands, creation, upgrade, replay and compaction.
 //! `GLOCAL_POWER_SEEDS` sets the number of histories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_stream::store::{CommitError, KeyRange, TenantChanges, Term};
 
@@ -56,13 +56,37 @@ fn a_replay_survives_a_fault_and_a_power_cut_at_each_sync() {
 fn a_compaction_survives_a_fault_and_a_power_cut_at_each_sync() {
     let site = Site::with(SMALL);
     site.fill("b", 12);
-    site.delete("b", 1..11);
+    site.delete("b", 4..11);
     let state = [site.fill("a", 2), site.rows("b")];
     let syncs = fail_each_sync("compaction", &site.stop(), &state, |site| {
         while site.store.tend() {}
-        assert!(site.recorder().fault.lock().is_some() || site.segments().values().sum::<u64>() < 60_000);
+        assert!(site.recorder().fault.lock().is_some() || site.segments().values().sum::<u64>() < 90_000);
     });
     assert!(syncs >= 10, "{syncs}");
+}
+
+#[test]
+fn no_cut_shows_a_value_in_an_upgrade_commit_checkpoint_replay_or_compaction() {
+    let secrets = |numbers: std::ops::Range<u64>| {
+        let value = |number| b"top-secret".repeat(if number % 2 == 0 { 2 } else { 1000 });
+        Vec::from_iter(numbers.map(|number| row(number, value(number))))
+    };
+    let old = Site::with(INLINE);
+    old.commit(writes("a", Term(0), &secrets(0..2))).unwrap();
+    let site = downgrade(old, 2).site(SMALL);
+    record(&site, 1);
+    site.commit(writes("a", Term(0), &secrets(2..30))).unwrap();
+    site.commit(writes("a", Term(0), &secrets(30..32))).unwrap();
+    site.store.tables.open().unwrap();
+    site.delete("a", 4..28);
+    site.settle();
+    assert!(!site.segments().contains_key(&1), "the first segment was compacted");
+
+    let mut cuts = site.recorder().with(|platter| std::mem::take(&mut platter.cuts)).unwrap();
+    cuts.push(site.kill());
+    let files: BTreeSet<_> = cuts.into_iter().flat_map(|cut| cut.files.into_values()).collect();
+    let occurs = |text| files.iter().any(|file| String::from_utf8_lossy(file).contains(text));
+    assert!(occurs("checkpoint") && !occurs("top-secret"));
 }
 
 #[test]

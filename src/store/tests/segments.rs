@@ -135,7 +135,7 @@ fn a_compaction_does_not_bring_back_rows_that_change_during_its_copy() {
     let is_deleted = std::cell::Cell::new(false);
     // The turn as the writer that follows the first copy commits its pointer.
     let writer = || {
-        if site.segments().values().any(|bytes| (1..20_000).contains(bytes)) && !is_deleted.replace(true) {
+        if site.segments().values().any(|bytes| (1..40_000).contains(bytes)) && !is_deleted.replace(true) {
             site.delete("a", 0..100);
         }
         Ok(())

@@ -38,11 +38,12 @@ impl Meter {
     }
 }
 
-/// Publishes messages, of which at most `window` wait for their answers.
-async fn publish(streams: &Streams, subject: &'static str, count: u64, bytes: u64, window: u64) {
+/// Publishes messages, of which at most `window` wait for their answers. Every tenth has a subject of its own.
+async fn publish(streams: &Streams, stream: &str, count: u64, bytes: u64, window: u64) {
     let payload = Bytes::from(vec![7; usize::try_from(bytes).unwrap()]);
     let mut sent = VecDeque::new();
     for number in 1..=count {
+        let subject = format!("{stream}.{}", if number % 10 == 0 { "kept" } else { "purged" });
         sent.push_back(streams.send(Publish::new(subject, payload.clone())).await.unwrap());
         while sent.len() as u64 >= if number == count { 1 } else { window } {
             sent.pop_front().unwrap().stored().await.unwrap();
@@ -68,8 +69,10 @@ async fn cost_does_not_grow_with_the_store() {
     let stored_bytes = || allocated_bytes(&state_dir(&fabric));
     let Queue(alice) = Queue::connect(&fabric, &node, "alice").await;
     let Queue(bob) = Queue::connect(&fabric, &node, "bob").await;
-    alice.api("STREAM.CREATE.small", json!({ "name": "small" })).await.unwrap();
-    bob.api("STREAM.CREATE.large", json!({ "name": "large" })).await.unwrap();
+    for (streams, name) in [(&alice, "small"), (&bob, "large")] {
+        let config = json!({ "name": name, "subjects": [format!("{name}.*")] });
+        streams.api(&format!("STREAM.CREATE.{name}"), config).await.unwrap();
+    }
     let lone_count = if store_mib.is_some() { 5000 } else { 100 };
     meter.check_lone_commits(&alice, lone_count, "in an empty store").await;
 
@@ -90,19 +93,27 @@ async fn cost_does_not_grow_with_the_store() {
     }
     meter.check_lone_commits(&alice, lone_count, &format!("beside {} MiB", stored_bytes() / MIB)).await;
 
-    if store_mib.is_some() {
-        bob.api("STREAM.PURGE.large", json!({})).await.unwrap();
+    let Some(store_mib) = store_mib else { return };
+    let purges = [("nine in ten", "large.purged", store_mib * MIB / 10), ("the rest", "large.kept", 0)];
+    for (part, filter, kept_bytes) in purges {
         let began = Instant::now();
-        let mut longest = Duration::ZERO;
-        while stored_bytes() > 192 * MIB {
+        bob.api("STREAM.PURGE.large", json!({ "filter": filter })).await.unwrap();
+        let mut waits = vec![Duration::ZERO];
+        while stored_bytes() > kept_bytes * 3 / 2 + 192 * MIB {
             assert!(began.elapsed() < Duration::from_secs(600), "the space has not returned");
-            let sent = Instant::now();
-            publish(&alice, "small", 1, 100, 1).await;
-            longest = longest.max(sent.elapsed());
+            for _ in 0..100 {
+                let sent = Instant::now();
+                publish(&alice, "small", 1, 100, 1).await;
+                waits.push(sent.elapsed());
+            }
         }
+        waits.sort_unstable();
+        let [p50, p99, longest] = [50, 99, 100].map(|percent| waits[(waits.len() - 1) * percent / 100]);
         println!(
-            "a purge left {} MiB after {:.1?}; meanwhile another tenant's publish took at most {longest:.1?}",
+            "a purge of {part} left {} MiB for {} MiB of messages after {:.1?}; meanwhile another tenant's publishes took \
+             {p50:.1?} (p50), {p99:.1?} (p99), {longest:.1?} (longest)",
             stored_bytes() / MIB,
+            kept_bytes / MIB,
             began.elapsed()
         );
     }
