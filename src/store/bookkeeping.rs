@@ -36,6 +36,8 @@ const TABLE_VALUE_WIDTH_AT: usize = 47;
 
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
+/// Bits that no page number has.
+const UNUSED_BITS: u64 = (1 << 59) - (1 << 40);
 
 /// First bytes of a database.
 #[derive(Clone, Debug)]
@@ -79,6 +81,20 @@ pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, 
         unread.extend(children);
     }
     Ok(None)
+}
+
+/// Takes the type from a branch page whose count is damaged, so that redb fails on it.
+///
+/// With a wrong count, redb takes other children for the first ones. The rows before them would be missing without an error.
+pub(crate) fn spoil_shifted_branch(page: &mut [u8]) {
+    let Some([BRANCH, _, low, high]) = bytes_at(page, 0) else { return };
+    let children = usize::from(u16::from_le_bytes([low, high])) + 1;
+    let number = |child: usize| bytes_at(page, 8 + 16 * children + 8 * child).map(u64::from_le_bytes);
+    if (0..children).any(|child| number(child).is_none_or(|number| number & UNUSED_BITS != 0))
+        && let Some(kind) = page.first_mut()
+    {
+        *kind = 0;
+    }
 }
 
 impl Header {

@@ -166,10 +166,12 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
 /// The second pair of bytes of a page counts its entries. With `GLOCAL_FLIPS`, each of its bits is flipped.
 #[test]
 fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
-    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { 16..32 } else { 22..23 };
+    let offsets = if std::env::var_os("GLOCAL_FLIPS").is_some() { Vec::from_iter(16..32) } else { vec![22] };
     let original = Original::new();
     let pages = original.file.chunks(4096).enumerate().skip(1).filter(|(_, page)| page[0] != 0);
-    for bit in pages.flat_map(|(page, _)| offsets.clone().map(move |offset| 8 * 4096 * page + offset)) {
+    // A branch, of type 2, has few entries, so its low bits matter.
+    let offsets = |page: &[u8]| offsets.iter().copied().chain(if page[0] == 2 { 16..19 } else { 0..0 });
+    for bit in pages.flat_map(|(number, page)| offsets(page).map(move |offset| 8 * 4096 * number + offset)) {
         if let Some(site) = original.flipped(bit) {
             original.check(&site, bit);
         }
