@@ -22,7 +22,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
              (run/bench/turns.sh; searches for 10 min)
-  power      the store opens with every answered commit after each of more than 3,000 simulated power cuts (2 min)
+  power      the store opens with every answered commit after each of more than 8,000 simulated power cuts, in commits, checkpoints,
+             replay, compaction and the upgrade, with failed syncs and full disks (3 min)
   flips      none of 1,000 flipped bits in the store's pages gives wrong data, deletes anything without a report, or stops a checkpoint;
              as many in its segments and one in each byte of its log are reported or harmless
   cost       a lone commit has one sync and writes at most 16 KiB, also beside 5 GiB; large messages are written and stored at most
