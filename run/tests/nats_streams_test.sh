@@ -48,6 +48,6 @@ else
 fi
 if [ $# -eq 0 ]; then
     check 'without the list, the differences are found' \
-        grep -q '^FAIL  raw stale_acknowledgement' <("$CLIENTS/compare.py" --from-results "$MESH_DIR/results.json" --differences /dev/null)
+        grep '^FAIL  raw stale_acknowledgement' <("$CLIENTS/compare.py" --from-results "$MESH_DIR/results.json" --differences /dev/null)
 fi
 summary

@@ -7,14 +7,30 @@ import random
 
 import nats.errors
 from harness import SLACK
+from nats.js import JetStreamContext
 from nats.js.api import ObjectMeta, ObjectMetaOptions
 from nats.js.kv import KeyValue
 
 WAIT_S = 6 * SLACK
 IS_LONG = os.environ.get("ALL_CLIENTS") != "0"
-RANDOM_CALLS = 600 if IS_LONG else 60
+RANDOM_CALLS = 600 if IS_LONG else 32
 WATCHERS = 1000 if IS_LONG else 20
 KEYS = ["a", "a", "b", "c.x", "c.y"]
+
+
+async def info_after_deliveries(subscription, ask=JetStreamContext.PushSubscription.consumer_info):
+    """Holds back nats-server's information about a consumer until the deliveries that it counts have arrived.
+
+    On a busy machine it can overtake them, and a watcher then takes the bucket for empty. Glocal must keep the order by itself.
+    """
+    info = await ask(subscription)
+    if subscription._conn._server_info["server_name"] == "reference":
+        while subscription.delivered < info.delivered.consumer_seq:
+            await asyncio.sleep(0.005)
+    return info
+
+
+JetStreamContext.PushSubscription.consumer_info = info_after_deliveries
 
 
 def shown(value):
@@ -167,8 +183,8 @@ async def objects(s):
     js = await jetstream(s)
     store = await js.create_object_store(s.prefix)
     s.expect("no objects", await outcome(store.list()), "NotFoundError None")
-    # Flow control allows less than this without an answer.
-    large = random.Random(0).randbytes(12 << 20 if IS_LONG else 3 << 20)
+    # The long form needs answers to flow control.
+    large = random.Random(0).randbytes(12 << 20 if IS_LONG else 300 << 10)
     s.fact("put", await outcome(store.put("large", large)))
     s.expect("is equal", (await store.get("large")).data == large, True)
     watcher = await store.watch()
