@@ -1,5 +1,7 @@
 //! Keys of stored rows.
 
+use bytes::BufMut as _;
+
 /// Kind of a row: the first part of its key.
 ///
 /// Rows of one kind and stream are adjacent in the store.
@@ -116,10 +118,11 @@ impl Key {
     /// Encodes the key, so that encoded keys have the same order as keys.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
-        let parts = [&[self.kind as u8][..], &self.stream.to_be_bytes(), &self.a.to_be_bytes(), &self.b.to_be_bytes()];
-        for (to, from) in out.iter_mut().zip(parts.into_iter().flatten()) {
-            *to = *from;
-        }
+        let mut rest = out.as_mut_slice();
+        rest.put_u8(self.kind as u8);
+        rest.put_u32(self.stream);
+        rest.put_u64(self.a);
+        rest.put_u64(self.b);
         out
     }
 
