@@ -14,6 +14,7 @@ use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, some};
+use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Action, Plan, pki};
 use serde_json::{Value, json};
 
@@ -34,7 +35,7 @@ pub(crate) struct ChangeArgs {
     /// Private key of the root, if you have taken it offline. Only a new region and 'fabric renew-ca' need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Gives a tenant its own CA, although a broker has not reported that it knows such sections.
+    /// Seals a tenant or gives it its own CA, although a broker has not reported that it knows such sections.
     #[arg(long)]
     upgraded: bool,
 }
@@ -159,16 +160,7 @@ impl Control {
         details: Value,
         json: bool,
     ) -> anyhow::Result<ExitCode> {
-        let spread = self.spread(changed)?;
-        let mut document = spread.document();
-        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
-            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
-            document.extend(details);
-        }
-        output::print(json, &document, |out| {
-            out.lines(done)?;
-            out.lines(spread.lines())
-        })
+        self.spread(changed)?.print(changed, done, details, json)
     }
 
     fn await_controller(&self, version: u64) -> anyhow::Result<()> {
@@ -230,6 +222,30 @@ impl Control {
 }
 
 impl Spread {
+    /// Prints the result of a change, see [`Control::conclude`].
+    pub(crate) fn print(
+        &self,
+        changed: &Changed,
+        done: &[String],
+        details: Value,
+        json: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let mut document = self.document();
+        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
+            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
+            document.extend(details);
+        }
+        output::print(json, &document, |out| {
+            out.lines(done)?;
+            out.lines(self.lines())
+        })
+    }
+
+    /// Returns true if a broker may run with an older bundle. One that has not joined has no bundle, and a revoked one no edge.
+    pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
+        self.pending.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
+    }
+
     fn document(&self) -> Value {
         let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
         json!({"version": self.version, "confirmed": names(&self.confirmed), "pending": names(&self.pending), "absent": names(&self.absent)})

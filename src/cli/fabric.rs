@@ -5,9 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use glocal_core::access::bundle::Bundle;
+use glocal_core::name::TenantId;
 use glocal_fabric::apply::{Hit, now};
 use glocal_fabric::diff::join;
 use glocal_fabric::inspect::date;
+use glocal_fabric::plan::tenant_name;
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
 use serde_json::{Value, json};
 
@@ -18,12 +20,14 @@ use super::output::{self, Out};
 
 mod adopt;
 mod running;
+mod seal;
 mod show;
 
 const EXAMPLES: &str = "\
 Examples, on the machine where 'glocal init' has run:
   glocal fabric add tenant beta --regions hq,plant
   glocal fabric add edge plant/b1 lab/b2 --tenants beta
+  glocal fabric seal beta --at plant/b1,lab/b2
   glocal fabric remove broker lab/b2
 
 Examples with a plan, and files that you copy:
@@ -51,6 +55,8 @@ enum Command {
     /// Removes a tenant, a broker or an edge from the running fabric.
     #[command(visible_alias = "rm")]
     Remove(running::RemoveArgs),
+    /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
+    Seal(seal::Args),
     /// Lists the tenants of the running fabric, with the real names of opaque ids.
     #[command(after_help = "Examples:\n  glocal fabric tenants\n  glocal fabric tenants --json | jq .id")]
     Tenants(running::Common),
@@ -171,6 +177,9 @@ struct ApplyArgs {
     /// Works as --renew, and also renews the certificates that 'glocal pki issue' wrote below agents/ and nodes/.
     #[arg(long)]
     renew_all: bool,
+    /// Gives these sealed tenants new keys.
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
+    rotate: Vec<TenantId>,
 }
 
 impl From<ApplyArgs> for Options {
@@ -180,7 +189,7 @@ impl From<ApplyArgs> for Options {
             (false, true) => Renew::Planned,
             (false, false) => Renew::Nothing,
         };
-        Self { above: args.above, renew, running: None }
+        Self { above: args.above, renew, rotate: args.rotate, running: None }
     }
 }
 
@@ -212,10 +221,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Err(super::usage("--renew-all needs --out", "with a controller, give these agents tokens instead"))
         }
         Command::Apply { file, options, yes, common, .. } => {
-            running::apply(file.as_deref(), options.above, yes, &common)
+            running::apply(file.as_deref(), options.into(), yes, &common)
         }
         Command::Add(add) => running::add(add),
         Command::Remove(args) => running::remove(&args),
+        Command::Seal(args) => seal::run(&args),
         Command::Tenants(common) => running::tenants(&common),
         Command::RenewCa(common) => running::renew_authorities(&common),
         Command::Adopt(args) => adopt::run(&args),
@@ -311,6 +321,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         let regions = join(tenant.regions.iter());
         let home = applied.homes.get(&tenant.id).map_or_else(String::new, |home| format!(", streams on {home}"));
         out.line(&format!("  tenant {}  weight {}, in {regions}{superuser}{home}", tenant.id, tenant.weight))?;
+        if tenant.is_sealed() {
+            out.line(&format!("         sealed at {}", join(tenant.sealed_at.iter())))?;
+        }
     }
     out.lines(plan.grants.iter().map(|(tenant, grant)| format!("  grant  {}  of {tenant}: {grant}", grant.name)))?;
     out.lines(plan.rules.iter().map(|(tenant, rule)| format!("  rule   {tenant}: {rule}")))?;

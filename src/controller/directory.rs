@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::bundle::Bundle;
 use glocal_core::limits::PLAN_BYTES_MAX;
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, now};
 use glocal_fabric::bundle::{self, Revocations};
@@ -67,10 +67,10 @@ pub enum ChangeError {
     Outdated(String),
     /// A broker would refuse a tenant's new section.
     #[error(
-        "{0} would get a tenant with its own CA, but has not reported that its release knows these. Upgrade it; \
+        "{0} would get {1}, but has not reported that its release knows these. Upgrade it; \
          if it has copied files and is upgraded, pass --upgraded"
     )]
-    OldBroker(NodeId),
+    OldBroker(NodeId, &'static str),
     /// The new plan has another controller, or none.
     #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
     OtherController(NodeId),
@@ -97,6 +97,8 @@ pub struct Change {
     pub plan: Option<String>,
     /// New revocations.
     pub revocations: Revocations,
+    /// Sealed tenants that get a new key.
+    pub rotate: Vec<TenantId>,
     /// PEM text of the root's key, if it is not in the directory.
     pub root_key: Option<Vec<u8>>,
     /// A bundle that is newer than the controller's.
@@ -252,7 +254,7 @@ impl Turn<'_> {
     /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, root_key, above, is_upgraded, is_repair } = change;
+        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair } = change;
         let above = above.unwrap_or(Above::Version(0));
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let text = match &new_text {
@@ -279,6 +281,7 @@ impl Turn<'_> {
         let options = Options {
             above,
             renew: Renew::Planned,
+            rotate,
             running: Some(Running { in_force: directory.in_force(), revocations, root_key }),
         };
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;

@@ -218,6 +218,32 @@ impl Draft {
         Ok(())
     }
 
+    /// Sets the members of a sealed tenant. Without members, the tenant is not sealed.
+    ///
+    /// # Errors
+    /// [`EditError`] for unknown brokers, and if the tenant's home is missing.
+    pub fn seal(&mut self, tenant: &TenantId, members: &[NodeId]) -> Result<(), EditError> {
+        members.iter().try_for_each(|member| self.known_broker(member))?;
+        let home = self.before.tenant(tenant.as_str()).and_then(|tenant| Some(&tenant.streams.as_ref()?.home));
+        if let Some((home, first)) = home.filter(|home| !members.contains(home)).zip(members.first()) {
+            return Err(EditError(format!(
+                "{home} stores the streams of '{tenant}', so it must be a member; add it to --at, or first move the home to \
+                 a member such as {first} (docs/STREAMS.md, 'Move a home')"
+            )));
+        }
+        let Some(table) = self.find("tenant", "id", tenant.as_str()) else { return Ok(()) };
+        if members.is_empty() {
+            table.remove("sealed_at");
+            return Ok(());
+        }
+        if let Some(listed) = table.get_mut("sealed_at").and_then(Item::as_array_mut) {
+            listed.clear();
+        }
+        let names: Vec<_> = members.iter().map(NodeId::to_string).collect();
+        extend(table, "sealed_at", names.iter().map(String::as_str));
+        Ok(())
+    }
+
     /// Removes a tenant with its agents, rules and grants, and takes it off all edges.
     pub fn remove_tenant(&mut self, tenant: &TenantId) {
         let id = tenant.as_str();
@@ -250,7 +276,7 @@ impl Draft {
     /// Removes a broker with its edges.
     ///
     /// # Errors
-    /// [`EditError`] for the controller, for a home of streams, and for an unknown broker.
+    /// [`EditError`] for the controller, a home of streams, a member of a sealed tenant, and an unknown broker.
     pub fn remove_broker(&mut self, node: &NodeId) -> Result<(), EditError> {
         self.known_broker(node)?;
         if *node == self.controller()? {
@@ -261,6 +287,12 @@ impl Draft {
         if !at_home.is_empty() {
             return Err(EditError(format!(
                 "{node} stores the streams of {at_home}; first give them another home in the plan, or home = \"off\""
+            )));
+        }
+        if let Some(sealed) = self.before.tenants.iter().find(|tenant| tenant.sealed_at.contains(node)) {
+            let id = &sealed.id;
+            return Err(EditError(format!(
+                "{node} is a member of the sealed tenant '{id}'; first run 'glocal fabric seal {id} --at' with the other members"
             )));
         }
         for (kind, key) in [("node", "name"), ("edge", "dial"), ("edge", "accept")] {

@@ -58,6 +58,8 @@ pub(crate) struct Controller {
     pub(crate) directory: Directory,
     plan: Mutex<KnownPlan>,
     is_settled: AtomicBool,
+    /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
+    pub(crate) has_new_leaf: AtomicBool,
     /// The open connection of each broker. A newer one closes it, so unread bundles do not pile up.
     fetches: Mutex<BTreeMap<NodeId, CancellationToken>>,
     /// Tenants with an open request of an administrator.
@@ -82,6 +84,8 @@ impl Controller {
             directory,
             plan: Mutex::new(KnownPlan { stamp: None, plan: Arc::new(plan) }),
             is_settled: AtomicBool::new(!has_neighbour),
+            // The controller may have stopped between a join and the apply.
+            has_new_leaf: AtomicBool::new(true),
             fetches: Mutex::default(),
             busy: Mutex::default(),
         }

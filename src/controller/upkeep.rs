@@ -1,6 +1,8 @@
-//! The controller's care for itself: its own certificate, an expired bundle, old tokens, and warnings for the operator.
+//! The controller's care for itself: its own certificate, an expired bundle, keys for members of sealed tenants that have
+//! joined, old tokens, and warnings for the operator.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
@@ -12,7 +14,7 @@ use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
 use glocal_node::trust::unix_now;
 
-use crate::directory::{Change, ChangeError};
+use crate::directory::{Change, ChangeError, reports};
 use crate::server::Controller;
 use crate::{Directory, StartError};
 
@@ -57,7 +59,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             let _ = controller.decide(|issuer| Ok(issuer.directory.renew_stamp()?)).await;
             context.enrolment.set_settling(false);
         }
-        if !needs_renewal(&controller) {
+        if !needs_renewal(&controller) && !needs_tenant_keys(&controller).await {
             context.enrolment.set_warning("renewal", None);
         } else if now >= next_renewal {
             next_renewal = now.plus_millis(RENEWAL_PAUSE_MS);
@@ -106,6 +108,18 @@ fn needs_renewal(controller: &Controller) -> bool {
     // With expired files there are no bridges, so no neighbour can bring a newer bundle first.
     let has_expired = now > chain.ends() || trust.bundle().state(now) > BundleState::Ageing;
     has_expired || (now >= chain.due() && !controller.context.enrolment.is_settling())
+}
+
+/// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the tenant key.
+async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
+    if controller.context.enrolment.is_settling() || !controller.has_new_leaf.swap(false, Ordering::AcqRel) {
+        return false;
+    }
+    let lacks = controller.decide(|issuer| Ok(reports::lacks_tenant_key(issuer.directory, issuer.plan, issuer.bundle)));
+    let lacks = lacks.await.unwrap_or(false);
+    // The check is repeated until the new keys are in force.
+    controller.has_new_leaf.fetch_or(lacks, Ordering::AcqRel);
+    lacks
 }
 
 fn plan_warning(directory: &Directory) -> Option<String> {

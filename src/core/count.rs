@@ -71,6 +71,16 @@ drops! {
     Unsaid = "unsaid";
     /// An advisory, an observer's copy for another broker, or a message for or from a home found a full lane.
     Congested = "congested";
+    /// It is sealed with a key that this broker does not have, or this broker has no key to seal it.
+    NoKey = "no-key";
+    /// Its tenant is sealed, but it came without a seal.
+    Unsealed = "unsealed";
+    /// Its seal does not fit its contents, its origin or this target.
+    BadSeal = "bad-seal";
+    /// Its seal was seen before, or is too old to tell.
+    Replayed = "replayed";
+    /// Its tenant is sealed, and its target is not a member.
+    SealedElsewhere = "sealed-elsewhere";
 }
 
 impl Drop {

@@ -80,6 +80,11 @@ catalogue! {
     EdgeTenant = "edge-tenant", "tenant not allowed on this edge";
     /// The tenant is not in the signed bundle, or its section is out of date.
     UnknownTenant = "unknown-tenant", "tenant is not in the fabric";
+    /// The tenant is sealed, and this broker is not one of its members. Connect to a broker in the tenant's `sealed_at`.
+    SealedElsewhere = "sealed-elsewhere", "tenant is sealed, and this broker only relays it";
+    /// The tenant is sealed, and the bundle has no copy of its key for this broker's certificate. A controller adds one within
+    /// seconds; with copied files, apply the plan again.
+    NoKey = "no-key", "this broker lacks the key of the sealed tenant";
     /// This role may not do this.
     Role = "role", "role may not do this";
     /// A limit of the session or the node is reached; see the documentation of limits.

@@ -15,6 +15,7 @@
 //! | [`name`], [`headers`], [`home`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
+//! | [`seal`] | keys and replay windows of a sealed tenant |
 //! | [`queue`] | lanes of sessions and edges, and their schedulers |
 //! | [`mesh`] | edges, topology, routes, and the interest of other brokers |
 //! | [`delivery`] | acknowledgements between brokers, reply routes, and loss reports |
@@ -40,6 +41,7 @@ pub mod name;
 pub mod policy;
 pub mod queue;
 pub mod quota;
+pub mod seal;
 pub mod table;
 pub mod tenant;
 pub mod text;

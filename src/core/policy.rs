@@ -353,7 +353,10 @@ impl Policy {
                 rule
             }
         };
-        Ok((Scope::One(Arc::clone(tenant?)), rule))
+        // Checked last, so that only callers with a right learn that the tenant is sealed.
+        let tenant = tenant?;
+        if names.is_write() { tenant.seal().check_write() } else { tenant.seal().check_read() }?;
+        Ok((Scope::One(Arc::clone(tenant)), rule))
     }
 
     /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of the tenant `id`.

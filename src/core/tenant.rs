@@ -13,18 +13,19 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::access::bundle::Section;
-use crate::count::Counters;
+use crate::access::bundle::{Sealing, Section};
+use crate::count::{Counters, Drop as DropReason};
 use crate::delivery::loss_report::LossReports;
 use crate::delivery::replies::{ReplyRoute, ReplyRoutes};
 use crate::deny::{Deny, Escaped};
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
-use crate::name::{RawName, TenantId};
+use crate::name::{Class, NodeId, RawName, TenantId};
 use crate::queue::claims::Claims;
 use crate::quota::memory::{Account, MemoryBounds, Pool};
 use crate::quota::places::Places;
 use crate::quota::rate::{Ingress, RateBounds, TenantCommands, TenantLines, WaitingLines};
+use crate::seal::{Seal, TenantSecret};
 use crate::table::{Table, Withholding};
 use crate::time::{Time, UnixTime};
 
@@ -43,6 +44,7 @@ pub struct Tenant {
 pub struct State {
     id: TenantId,
     section: ArcSwap<Section>,
+    seal: Seal,
     table: ArcSwap<Table>,
     /// Generation of the table. It is set after the table.
     generation: AtomicU64,
@@ -65,7 +67,7 @@ pub struct Sweeps {
     pub lines: Sweep,
     /// Visit that removes expired reply routes.
     pub replies: Sweep,
-    /// Log lines about withheld messages.
+    /// Log lines about withheld messages, and about frames with a missing or wrong seal.
     pub withheld: WaitingLines,
 }
 
@@ -101,6 +103,7 @@ impl Tenant {
             commands: TenantCommands::default(),
             memory,
             claims: Arc::default(),
+            seal: Seal::new(&section),
             section: ArcSwap::new(section),
             table: ArcSwap::from_pointee(Table::default()),
             generation: AtomicU64::new(Table::default().generation()),
@@ -163,6 +166,12 @@ impl State {
     /// Returns the tenant's section in the bundle in force, or its last one if it has left the bundle.
     pub fn section(&self) -> Guard<Arc<Section>> {
         self.section.load()
+    }
+
+    /// Returns the state of the tenant's sealing on this broker.
+    #[inline]
+    pub const fn seal(&self) -> &Seal {
+        &self.seal
     }
 
     /// Returns the current routing table.
@@ -247,6 +256,21 @@ impl State {
         }
     }
 
+    /// Counts a frame with a missing or wrong seal that came from the neighbour `peer`, and logs a few.
+    #[cold]
+    pub fn note_unopened(&self, class: Class, reason: DropReason, peer: &NodeId, now: Time) {
+        self.counters.class(class).dropped(reason, 1);
+        let cause = match reason {
+            DropReason::NoKey | DropReason::Unsealed => "brokers on its way have different bundles",
+            DropReason::BadSeal | DropReason::Replayed => "a broker on its way may be hostile",
+            _ => return,
+        };
+        if self.lines().seals.allow(now) {
+            let line = format!("dropped a message of '{}' that came over {peer} ({}): {cause}", self.id, reason.code());
+            self.sweeps.withheld.push(line);
+        }
+    }
+
     /// Returns the routes of replies to remote requesters.
     pub const fn replies(&self) -> &ReplyRoutes {
         &self.replies
@@ -328,6 +352,7 @@ impl Tenants {
         // Known tenants are shared with the old set, so they change only after the last step that can fail.
         for (tenant, section) in renewed {
             tenant.memory.set_own(section.memory_bytes);
+            tenant.seal.renew(&section);
             tenant.section.store(section);
         }
 
@@ -343,6 +368,19 @@ impl Tenants {
         };
         // This also applies the rate limits of the new sections.
         Ok(tenants.bounded(self.bounds))
+    }
+
+    /// Gives the broker `own` the keys of the sealed tenants of which it is a member. `unwrap` decrypts its copy of a new key. This
+    /// must follow [`Self::new`] and [`Self::renew`].
+    pub fn unlock(
+        &self,
+        own: &NodeId,
+        now: Time,
+        unwrap: impl Fn(&TenantId, &Sealing) -> Option<Box<dyn TenantSecret>>,
+    ) {
+        for tenant in self.iter().filter(|tenant| tenant.seal.is_on()) {
+            tenant.seal.unlock(&tenant.section(), own, now, |sealing| unwrap(tenant.id(), sealing));
+        }
     }
 
     /// Limits the rate of every tenant to the bounds of this broker. This affects existing sessions too, and is kept by

@@ -11,7 +11,7 @@
 //!
 //! | folder | contents |
 //! | --- | --- |
-//! | `message` | one message, its sender and its encodings; caches of subscribers |
+//! | `message` | one message, its sender, its encodings and its seal; caches of subscribers |
 //! | [`shared`] | state that all tasks of a node share: policy, links, stored messages, queues of the home |
 //! | [`deliver`] | copies of a message for sessions, other brokers and the home; the path of a publish |
 //! | [`driver`] | owner of the control state: commands in, tables and frames out |
@@ -35,3 +35,7 @@ mod fake_link_crypto;
 #[cfg(test)]
 #[path = "../core/fixtures.rs"]
 mod fixtures;
+
+#[cfg(test)]
+#[path = "../pki/test_leaves.rs"]
+mod test_leaves;

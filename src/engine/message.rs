@@ -3,6 +3,7 @@
 pub(crate) mod cache;
 pub(crate) mod encoder;
 pub(crate) mod matches;
+pub(crate) mod seal;
 pub(crate) mod sender;
 
 use std::sync::Arc;
@@ -52,6 +53,8 @@ pub(crate) struct Message<'m> {
     pub(crate) groups_only: bool,
     /// Present in the answers of a home: the subject that the client sees, or empty if that is the destination.
     pub(crate) shown: Option<&'m str>,
+    /// Seal of a relayed frame. Headers and payload are then encrypted, and the message is only passed on.
+    pub(crate) seal: Option<&'m [u8]>,
 }
 
 impl<'m> Message<'m> {
@@ -77,6 +80,7 @@ impl<'m> Message<'m> {
             redelivered: false,
             groups_only: false,
             shown: None,
+            seal: None,
         }
     }
 

@@ -24,6 +24,12 @@ mod prepare;
 /// File in the directory of a controller with the plan of its last apply.
 pub const APPLIED_PLAN: &str = "applied.toml";
 
+/// Returns the file in the directory of a controller with the newest certificate that a joined broker has shown.
+#[must_use]
+pub fn shown_certificate(node: &NodeId) -> PathBuf {
+    format!("brokers/{node}.pem").into()
+}
+
 /// Result for one file, done or planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -90,6 +96,8 @@ pub struct Options {
     pub above: Above,
     /// Certificates to renew.
     pub renew: Renew,
+    /// Sealed tenants that get a new key, even if their members stay.
+    pub rotate: Vec<TenantId>,
     /// State of the fabric's controller; `None` if the operator copies the files.
     pub running: Option<Running>,
 }
@@ -113,7 +121,7 @@ impl fmt::Debug for Running {
 
 impl From<Above> for Options {
     fn from(above: Above) -> Self {
-        Self { above, renew: Renew::Nothing, running: None }
+        Self { above, renew: Renew::Nothing, rotate: Vec::new(), running: None }
     }
 }
 
@@ -197,6 +205,9 @@ pub enum ApplyError {
     /// A certificate could not be made.
     #[error(transparent)]
     Pki(#[from] PkiError),
+    /// The key of a sealed tenant could not be made.
+    #[error("cannot make the key of a sealed tenant: {0}")]
+    Wrap(#[from] glocal_pki::wrap::WrapError),
     /// The bundle could not be signed.
     #[error("cannot sign the bundle: {0}")]
     Sign(#[from] BundleFileError),

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
-    Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, LINEAGE_BYTES, NodeEntry, Revocation, Section,
-    SectionDigest, SectionId, StreamTerms, operator_version,
+    Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry, Revocation,
+    Sealing, Section, SectionDigest, SectionId, StreamTerms, TenantKeyId, operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -148,6 +148,29 @@ impl Contents {
         for section in &mut sections {
             if let Some(added) = added.of_agents.get(&section.tenant) {
                 merge(&mut section.revocations, added);
+            }
+        }
+        self.list(sections)
+    }
+
+    /// Returns all revocations that can cover a broker. Those in the operator's own section do, too.
+    pub(crate) fn revocations_of_brokers(&self, operator: &TenantId) -> Result<Vec<Revocation>, BundleFileError> {
+        let mut revocations = self.head.revocations.clone();
+        for bytes in &self.sections {
+            let section = decode_section(bytes)?;
+            if section.tenant == *operator {
+                revocations.extend(section.revocations);
+            }
+        }
+        Ok(revocations)
+    }
+
+    /// Gives the sealed tenants their keys.
+    pub(crate) fn seal(&mut self, sealings: &BTreeMap<TenantId, Sealing>) -> Result<(), BundleFileError> {
+        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        for section in &mut sections {
+            if let Some(sealing) = sealings.get(&section.tenant) {
+                section.set_sealing(sealing);
             }
         }
         self.list(sections)
@@ -294,6 +317,11 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
         section.issuers.sort_by(|x, y| x.regions.cmp(&y.regions));
     }
     keys.own.add_to(&mut section, tenant);
+    if tenant.is_sealed() {
+        // `Contents::seal` adds the key, when the revocations are complete.
+        let members = tenant.sealed_at.iter().map(|node| Member { node: node.clone(), copy: None }).collect();
+        section.set_sealing(&Sealing { key_id: TenantKeyId::default(), members });
+    }
     bind_id_to_critical_types(&mut section);
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Head, KNOWN_EXTENSIONS, Revocation, Section};
+use glocal_core::access::bundle::{Bundle, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
 use glocal_core::access::identity::KeyId;
 
 use crate::inspect::{Certificate, date, hex};
@@ -101,12 +101,21 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
         own_ca::certificates(section).into_iter().map(text).collect()
     };
     set(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
+    changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));
         unknown.map(|extension| (extension.kind.to_string(), digest(&extension.bytes))).collect()
     };
     map(lines, &format!("{tenant}: extension"), &unknown(before), &unknown(after));
+}
+
+/// Returns the members and the key id of a sealed tenant, in words.
+#[must_use]
+pub fn sealing(section: &Section) -> String {
+    let Some(sealing) = section.sealing() else { return "no".to_owned() };
+    let text = |Member { node, copy }: &Member| format!("{node}{}", if copy.is_some() { "" } else { " (no key)" });
+    format!("at {} with key {}", join(sealing.members.iter().map(text)), hex(&sealing.key_id.0))
 }
 
 /// Returns the certificates that a revocation covers, in words.

@@ -21,6 +21,7 @@ mod parse;
 mod part;
 mod reach;
 mod read;
+mod sealed;
 mod topology;
 
 pub use ca::CaPlan;
@@ -183,6 +184,8 @@ pub struct TenantPlan {
     pub memory_bytes: Option<u64>,
     /// Home and quotas of its streams. The generation is 1; an apply counts the moves.
     pub streams: Option<StreamTerms>,
+    /// Brokers that may see its payloads, in ascending order. Empty if the tenant is not sealed.
+    pub sealed_at: Vec<NodeId>,
 }
 
 /// One agent with a certificate.

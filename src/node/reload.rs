@@ -182,6 +182,7 @@ impl Held {
         let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(&config)));
 
         // No step below can fail. A revocation must take effect even if the bundle cannot be stored.
+        trust.unlock(&tenants, context.clock.now());
         if !next.is_same(&self.holding) {
             store(context, &raw, &next);
         }

@@ -452,11 +452,14 @@ where
         Ok(())
     }
 
-    /// Checks that the current bundle still admits the client with the same principal.
+    /// Checks that the current bundle still admits the client at this node, with the same principal.
     fn retain(&self) -> Result<(), End<M::End>> {
         let kept = self.context.trust().retain_client(self.chain.certificates(), crate::trust::unix_now());
         match kept {
-            Ok(principal) if principal.is_same_but_for_expiry(self.machine.principal()) => Ok(()),
+            Ok(principal) if principal.is_same_but_for_expiry(self.machine.principal()) => {
+                let tenant = self.context.shared.tenant(principal.tenant().as_str());
+                tenant.map_or(Ok(()), |tenant| tenant.seal().check_read()).map_err(End::Ours)
+            }
             Ok(_) => Err(End::Ours(Deny::CertRevoked)),
             Err(reason) => Err(End::Ours(reason)),
         }

@@ -269,6 +269,7 @@ fn assemble(
     let bundle = trust.bundle();
     let tenants = Tenants::new(sections(config, bundle, unix_now()));
     let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(config)));
+    trust.unlock(&tenants, clock.now());
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
     let links: Vec<_> = config.edges.iter().zip(0..).map(|(e, key)| link(e, EdgeKey(key), &tenants, clock)).collect();
     let edges = links.iter().map(|link| Arc::clone(link.edge())).collect();

@@ -25,7 +25,8 @@ use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName, Principal, Role};
 use glocal_core::deny::Deny;
 use glocal_core::name::{NodeId, TenantId};
-use glocal_core::time::UnixTime;
+use glocal_core::tenant::Tenants;
+use glocal_core::time::{Time, UnixTime};
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use credential::Flaw;
@@ -243,6 +244,17 @@ impl Trust {
             format!("this node's certificate expires at {ends}: replace its file with a new certificate")
         };
         Some(remark)
+    }
+
+    /// Gives the sealed tenants of which this node is a member their keys.
+    pub(crate) fn unlock(&self, tenants: &Tenants, now: Time) {
+        tenants.unlock(self.node(), now, |tenant, sealing| {
+            let secret = self.identity.unwrap_key(&self.bundle.head().fabric, tenant, sealing);
+            if secret.is_none() {
+                tracing::warn!(%tenant, "the bundle has no key of the sealed tenant '{tenant}' for this node's certificate");
+            }
+            secret
+        });
     }
 
     /// Returns the node id from this node's certificate.

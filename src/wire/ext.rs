@@ -9,9 +9,11 @@ use glocal_core::name::RawName;
 
 mod builder;
 mod list;
+mod seal;
 
 pub use builder::{ExtBuilder, TargetsBuilder};
 pub use list::{List, U32List, U64List};
+pub use seal::{Addressee, Seal};
 
 use crate::FrameError;
 use crate::data::DataKind;
@@ -31,7 +33,7 @@ pub const SENDER: u8 = 5;
 pub const REPLY_TOKEN: u8 = 6;
 /// 1 if another subscriber may have received this message before (u8, 0 or 1). RELAY and DELIVER.
 pub const REDELIVERED: u8 = 7;
-/// Parameters of an encrypted payload, opaque to brokers. Every kind accepts it, but brokers do not forward it.
+/// In RELAY, the [`Seal`] of encrypted headers and payload. The other kinds accept it, but brokers ignore it there.
 pub const SEAL: u8 = 8;
 /// Numbers (u32 each) of the session's subscriptions that match. DELIVER only.
 pub const SUBS: u8 = 9;

@@ -15,7 +15,7 @@ use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::plan::{EdgePlan, TenantPlan, label_name, node_name, tenant_name};
-use glocal_fabric::{Above, Plan, authorities};
+use glocal_fabric::{Above, Options, Plan, authorities};
 use serde_json::{Value, json};
 
 use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
@@ -275,7 +275,8 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
 }
 
 /// Applies a plan to the running fabric; by default the controller's own file.
-pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Common) -> anyhow::Result<ExitCode> {
+pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &Common) -> anyhow::Result<ExitCode> {
+    let Options { above, rotate, .. } = options;
     let control = common.change.control().map_err(|error| match file {
         Some(_) => {
             usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller")
@@ -310,9 +311,8 @@ pub(super) fn apply(file: Option<&Path>, above: Above, yes: bool, common: &Commo
             "another command has changed the fabric meanwhile"
         );
         let before = directory.bundle().ok();
-        let changed = turn
-            .apply(Change { plan: Some(text), above: Some(above), is_repair: missed.is_some(), ..control.change() })
-            .map_err(advised)?;
+        let change = Change { plan: Some(text), above: Some(above), rotate, ..control.change() };
+        let changed = turn.apply(Change { is_repair: missed.is_some(), ..change }).map_err(advised)?;
         let after = directory.bundle()?;
         drop(turn);
         let differences = before.map(|before| glocal_fabric::diff::diff(&before, &after)).unwrap_or_default();
@@ -353,6 +353,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
         "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
         "edges": edges_of(plan, tenant),
+        "sealed_at": tenant.sealed_at.iter().map(NodeId::to_string).collect::<Vec<_>>(),
     })
 }
 

@@ -8,8 +8,8 @@ use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Gra
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::{join, short};
-use glocal_fabric::inspect::{Certificate, date};
+use glocal_fabric::diff::{join, sealing, short};
+use glocal_fabric::inspect::{Certificate, date, hex};
 use glocal_fabric::{bundle, issue, own_ca};
 use serde_json::{Value, json};
 
@@ -106,6 +106,9 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     }
     for ca in own_ca::certificates(section) {
         lines.push(format!("    own CA  {}: {}", short(&ca.key_id), own_ca::describe(&ca)));
+    }
+    if section.is_sealed() {
+        lines.push(format!("    sealed  {}", sealing(section)));
     }
     for extension in section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
         lines.push(format!("    unknown extension {} of {} bytes", extension.kind, extension.bytes.len()));
@@ -219,6 +222,12 @@ fn section_document(section: &Section) -> Value {
         "issuers": issuers,
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
+        "sealed": section.sealing().map(|sealing| json!({
+            "key_id": hex(&sealing.key_id.0),
+            "members": sealing.members.iter().map(|member| {
+                json!({"node": member.node.to_string(), "has_key": member.copy.is_some()})
+            }).collect::<Vec<_>>(),
+        })),
         "grants": grants_document(&section.grants),
         "rules": rules_document(&section.rules),
         "administrators": texts(&section.administrators.agents),

@@ -1,14 +1,22 @@
 //! The last report of each broker that fetches its bundle, in `brokers/<region>/<name>.json`.
 //!
-//! Commands read these files to learn which brokers have a change, and which extensions of sections they know.
+//! Commands read these files to learn which brokers have a change, and which extensions of sections they know. `<name>.pem` beside
+//! a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::OWN_CAS;
+use glocal_core::access::bundle::{Bundle, Member, OWN_CAS, SEALED};
+use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_fabric::apply::shown_certificate;
 use glocal_fabric::bundle::tenants_of;
-use glocal_fabric::{FileError, Plan};
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::plan::TenantPlan;
+use glocal_fabric::{FileError, Plan, pki};
+use glocal_pki::wrap::WrappingKey;
+use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, Directory};
@@ -40,22 +48,66 @@ pub(crate) fn note(directory: &Directory, node: &NodeId, report: &Report) -> Res
     super::write(&path(directory, node), &serde_json::to_vec(report).unwrap_or_default())
 }
 
+/// Stores the leaf with which a broker has called, unless a newer one is stored. Returns true if its key is new.
+pub(crate) fn note_certificate(
+    directory: &Directory,
+    node: &NodeId,
+    leaf: &CertificateDer<'_>,
+    now: UnixTime,
+) -> Result<bool, FileError> {
+    let path = directory.path(shown_certificate(node));
+    let stored = read_certificates(&path).ok().and_then(|chain| chain.into_iter().next());
+    let start = |der: &[u8]| certificate_facts(der).map_or(UnixTime(0), |facts| facts.not_before);
+    // A machine that was replaced may still call with its old key.
+    let is_newer = |stored: &[u8]| start(stored) > start(leaf) && start(stored) <= now;
+    if stored.as_ref().is_some_and(|stored| stored == leaf || is_newer(stored)) {
+        return Ok(false);
+    }
+    super::write(&path, pki::to_pem(leaf).as_bytes())?;
+    Ok(stored.and_then(|stored| glocal_pki::key_of(&stored)) != glocal_pki::key_of(leaf))
+}
+
+/// Returns true if a member of a sealed tenant has joined with a valid leaf key, for which the bundle has no copy of the tenant key.
+pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bundle) -> bool {
+    let shown_key = |node: &NodeId| {
+        let leaf = read_certificates(&directory.path(shown_certificate(node))).ok()?.into_iter().next()?;
+        let name = leaf_name(&leaf).ok()?;
+        let is_revoked = bundle.node(node)?.issuers.iter().any(|issuer| bundle.revokes(&name, *issuer));
+        WrappingKey::of(&leaf).filter(|_| !is_revoked)
+    };
+    let lacks = |Member { node, copy }: Member| {
+        let shown = plan.node(&node).filter(|node| node.join).and_then(|_| shown_key(&node));
+        shown.is_some_and(|shown| copy.is_none_or(|copy| copy.public != *shown.point()))
+    };
+    bundle.sections().filter_map(|section| section.sealing()).flat_map(|sealing| sealing.members).any(lacks)
+}
+
 /// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
+    let kinds: [(u16, HasExtension, _); 2] = [
+        (OWN_CAS, TenantPlan::has_own_ca, "a tenant with its own CA"),
+        (SEALED, TenantPlan::is_sealed, "a sealed tenant"),
+    ];
     for node in new.nodes.iter().filter(|node| node.enroll_port.is_none()) {
-        // Every release that can join knows this extension.
-        let knows = read(directory, &node.id).map_or(node.join, |report| report.extensions.contains(&OWN_CAS));
-        if !knows && !with_own_ca(new, &node.id).is_subset(&with_own_ca(old, &node.id)) {
-            return Err(ChangeError::OldBroker(node.id.clone()));
+        let report = read(directory, &node.id);
+        for (kind, has_it, what) in kinds {
+            // A broker that has not joined yet holds no section. With an old release, it cannot start.
+            let knows = report.as_ref().map_or(node.join, |report| report.extensions.contains(&kind));
+            if !knows && !extended(new, &node.id, has_it).is_subset(&extended(old, &node.id, has_it)) {
+                return Err(ChangeError::OldBroker(node.id.clone(), what));
+            }
         }
     }
     Ok(())
 }
 
-/// Returns a broker's tenants that have their own CA.
-fn with_own_ca(plan: &Plan, node: &NodeId) -> BTreeSet<TenantId> {
+/// Function that returns true if a tenant's section has a certain extension.
+type HasExtension = fn(&TenantPlan) -> bool;
+
+/// Returns a broker's tenants that have an extension.
+fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension) -> BTreeSet<TenantId> {
     let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
-    let all = plan.tenants.iter().filter(|tenant| tenant.has_own_ca()).map(|tenant| tenant.id.clone());
+    let all = plan.tenants.iter().filter(|tenant| has_it(tenant)).map(|tenant| tenant.id.clone());
     all.filter(|tenant| held.contains(tenant)).collect()
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -52,14 +53,11 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
     tokio::time::sleep(PAUSE).await;
-    if let Some(report) = report(call) {
-        let node = node.clone();
-        // A full disk must not keep a revocation from a broker.
-        if let Err(error) = controller.decide(move |issuer| Ok(reports::note(issuer.directory, &node, &report)?)).await
-            && controller.context.logs_unknown_peer()
-        {
-            tracing::warn!("the report of a broker was not stored: {error}");
-        }
+    // A full disk must not keep a revocation from a broker.
+    if let Err(error) = note(call, node.clone()).await
+        && controller.context.logs_unknown_peer()
+    {
+        tracing::warn!("the report of a broker was not stored: {error}");
     }
     loop {
         let plan = controller.plan();
@@ -76,6 +74,22 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
             let _ = tokio::time::timeout(LOOK, changes.changed()).await;
         }
     }
+}
+
+/// Stores the certificate of a broker, and then its report. So a broker that has reported can become a member of a sealed tenant.
+async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
+    let report = report(call);
+    let leaf = call.peer.chain.first().cloned();
+    let controller = Arc::clone(&call.controller);
+    let stored = call.controller.decide(move |issuer| {
+        if let Some(leaf) = leaf
+            && reports::note_certificate(issuer.directory, &node, &leaf, issuer.now)?
+        {
+            controller.has_new_leaf.store(true, Ordering::Release);
+        }
+        Ok(report.map_or(Ok(()), |report| reports::note(issuer.directory, &node, &report))?)
+    });
+    stored.await
 }
 
 /// The plan is ahead of the bundle during a change, and behind it after a restore. A broker must not lose addresses then.
@@ -121,15 +135,18 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Re
     Ok(files)
 }
 
-/// Answers with the brokers of the agent's region. If it has none, answers with those of its tenant's other regions.
+/// Answers with the brokers of the agent's region. If it has none, answers with those of its tenant's other regions. A sealed
+/// tenant has only its members.
 pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
     let agent = agent.map_err(Refusal::of_certificate)?;
     let plan = call.controller.plan();
-    let regions = plan.tenant(agent.tenant().as_str()).map_or(&[][..], |tenant| &tenant.regions);
-    let mut nodes: Vec<&NodePlan> = plan.nodes.iter().filter(|node| Some(node.id.region()) == agent.region()).collect();
+    let tenant = plan.tenant(agent.tenant().as_str());
+    let regions = tenant.map_or(&[][..], |tenant| &tenant.regions);
+    let open = plan.nodes.iter().filter(|node| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id)));
+    let mut nodes: Vec<&NodePlan> = open.clone().filter(|node| Some(node.id.region()) == agent.region()).collect();
     if nodes.is_empty() {
-        nodes = plan.nodes.iter().filter(|node| regions.contains(node.id.region())).collect();
+        nodes = open.filter(|node| regions.contains(node.id.region())).collect();
     }
     let at = |port: fn(&NodePlan) -> Option<u16>| {
         nodes.iter().filter_map(|node| node.client_address(port(node))).map(|address| address.to_string()).collect()

@@ -183,3 +183,34 @@ fn a_removal_names_the_brokers_that_it_cuts_off() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    let [hq, plant] = ["hq/broker", "plant/b1"].map(node);
+    let draft = || fabric.directory.turn().unwrap().draft().unwrap();
+    assert_refused(draft().seal(&id("acme"), std::slice::from_ref(&plant)), "so it must be a member");
+    fabric.edit(|draft| draft.seal(&id("acme"), &[hq.clone(), plant.clone()]).unwrap()).unwrap();
+    assert_refused(draft().remove_broker(&plant), "is a member of the sealed tenant");
+
+    let copies = || {
+        let sealing = fabric.directory.bundle().unwrap().section("acme").unwrap().sealing().unwrap();
+        sealing.members.iter().filter(|member| member.copy.is_some()).count()
+    };
+    let lacks = || fabric.after(0, |issuer| reports::lacks_tenant_key(issuer.directory, issuer.plan, issuer.bundle));
+    assert_eq!((copies(), lacks()), (1, false));
+    let chain = fabric.enrol(0, &fabric.token("plant/b1"), &key()).unwrap();
+    assert!(reports::note_certificate(&fabric.directory, &plant, &chain.certificates()[0], now()).unwrap());
+    assert!(lacks());
+    fabric.edit(|_| ()).unwrap();
+    assert_eq!((copies(), lacks()), (2, false));
+}
+
+#[test]
+fn a_tenant_is_not_sealed_while_one_of_its_brokers_is_too_old() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
+    assert_refused(fabric.edit(|draft| draft.seal(&id("acme"), &[node("hq/broker")]).unwrap()), "a sealed tenant");
+}

@@ -36,7 +36,7 @@ impl SubRecord {
 pub(super) enum Reach {
     /// One tenant, and true if the subscription is announced to other brokers.
     One(TenantKey, bool),
-    /// All tenants of the bundle.
+    /// All tenants of the bundle, except sealed ones that this broker only relays.
     All(Box<Everywhere>),
 }
 
@@ -52,7 +52,8 @@ impl Reach {
         match scope {
             Scope::One(tenant) => Self::One(tenant.key(), is_announced),
             Scope::All => {
-                Self::All(Box::new(Everywhere { tenants: tenants.iter().map(|t| t.key()).collect(), is_announced }))
+                let readable = tenants.iter().filter(|tenant| tenant.seal().check_read().is_ok());
+                Self::All(Box::new(Everywhere { tenants: readable.map(|tenant| tenant.key()).collect(), is_announced }))
             }
         }
     }

@@ -33,3 +33,13 @@ pub const SENDER_HANDLE_BYTES: usize = 512;
 pub const EDGE_HANDLES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Memory per bridge of partial frames and of announced brokers and senders, in bytes. A peer that needs more loses the bridge.
 pub const BRIDGE_HELD_BYTES_MAX: usize = 160 * 1024 * 1024;
+/// Maximum number of members of a sealed tenant. A seal names each target in one byte, and every member keeps replay windows
+/// for all others.
+pub const SEAL_MEMBERS_MAX: usize = 64;
+/// Time for which a member accepts the previous tenant key, in milliseconds: long enough for a bundle to spread.
+pub const SEAL_OLD_KEY_MS: u64 = 5_000;
+/// Size of all frames under one derived key, in bytes. AES-GCM keeps a wide margin of safety up to there (RFC 8446, section 5.5).
+pub const SEAL_KEY_BYTES_MAX: u64 = 64 << 30;
+/// Number of counters in a replay window. Threads seal frames before they queue them, so one that the system has stopped for some
+/// milliseconds falls behind by thousands.
+pub const SEAL_WINDOW_FRAMES: u64 = 65_536;

@@ -59,6 +59,10 @@ pub const WORK_NAMED: u32 = 2;
 pub const WORK_SESSION_COPY: u32 = 18;
 /// Work of a copy for an edge, in units.
 pub const WORK_EDGE_COPY: u32 = 20;
+/// Work of sealing or opening a frame, in units, without its bytes.
+pub const WORK_SEAL: u32 = 40;
+/// Work of a sealed frame that does not open, in units: a key may have been derived for it.
+pub const WORK_SEAL_REFUSED: u32 = 400;
 /// Work of a table node that a search visits, in units.
 pub const WORK_TABLE_NODE: u32 = 10;
 /// Maximum number of table nodes that are visited to find the subscription on which a requester waits for its answer,

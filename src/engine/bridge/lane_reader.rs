@@ -40,6 +40,7 @@ mod incoming;
 mod prepared;
 mod relay;
 mod routed;
+mod sealed;
 
 use behind::Behind;
 pub use forgotten::Forgotten;

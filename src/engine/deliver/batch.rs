@@ -182,7 +182,7 @@ impl Batch {
         let encoded =
             if fits { encoder::encode_relay(targets, message, &mut target.chunk, &mut self.scratch) } else { None };
         let Some((bytes, tail)) = encoded else {
-            self.refuse_too_large(targets, message);
+            self.refuse(targets, message, DropReason::TooLarge);
             return;
         };
 
@@ -193,10 +193,10 @@ impl Batch {
         append(&mut target.items, frame, message.tenant, class, |last| last.are_same(&handles), || handles.clone());
     }
 
-    /// Counts a message that an edge cannot carry. In a reliable class its origin must learn of that, or it would retransmit it.
+    /// Counts a message that can never reach `targets`. In a reliable class its origin must learn of that, or it would retransmit it.
     #[cold]
-    fn refuse_too_large(&mut self, targets: &[TargetGroups<'_>], message: &Message<'_>) {
-        message.counters().dropped(DropReason::TooLarge, 1);
+    pub(crate) fn refuse(&mut self, targets: &[TargetGroups<'_>], message: &Message<'_>, reason: DropReason) {
+        message.counters().dropped(reason, 1);
         let class = message.destination.class();
         if class.is_reliable() {
             self.refused.push(Refused {

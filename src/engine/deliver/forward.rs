@@ -10,6 +10,8 @@ use crate::deliver::batch::Batch;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 
+mod sealed;
+
 /// Sorts target brokers by next hop and collects one copy for each edge that allows the tenant. Returns the number of
 /// reached targets, without observers.
 pub(crate) fn relay_to(
@@ -30,11 +32,11 @@ pub(crate) fn relay_to(
         let takes_hop = |target: &TargetGroups<'_>| routes.leads_over(hop.edge.key(), target.broker);
         if targets.iter().all(takes_hop) {
             // Mostly one edge leads to all targets, and the list need not be divided.
-            return reached + relay_over(shared, &hop.edge, &targets, message, batch);
+            return reached + relay_over(shared, routes, &hop.edge, &targets, message, batch);
         }
         let (behind_hop, rest): (SmallVec<[TargetGroups<'_>; 4]>, _) = targets.into_iter().partition(takes_hop);
         targets = rest;
-        reached += relay_over(shared, &hop.edge, &behind_hop, message, batch);
+        reached += relay_over(shared, routes, &hop.edge, &behind_hop, message, batch);
     }
     reached
 }
@@ -43,6 +45,7 @@ pub(crate) fn relay_to(
 /// reached targets, without observers.
 fn relay_over(
     shared: &Shared,
+    routes: &Routes,
     edge: &Edge,
     targets: &[TargetGroups<'_>],
     message: &Message<'_>,
@@ -57,10 +60,14 @@ fn relay_over(
         return 0;
     };
 
+    if message.tenant.seal().is_on() && message.seal.is_none() {
+        return sealed::relay(shared, routes, &link, targets, message, batch);
+    }
+
     let mut reached = 0;
     let mut rest = targets;
     while !rest.is_empty() {
-        let (chunk, after) = rest.split_at(frame_targets(rest));
+        let (chunk, after) = rest.split_at(frame_targets(rest, 0));
         batch.relay(&link, chunk, message);
         reached += chunk.iter().filter(|one| one.counts).count();
         rest = after;
@@ -68,8 +75,8 @@ fn relay_over(
     reached
 }
 
-/// Returns the number of `targets` that fit into one frame; at least one.
-fn frame_targets(targets: &[TargetGroups<'_>]) -> usize {
+/// Returns the number of `targets` that fit into one frame, if each takes `more_bytes` in the seal; at least one.
+fn frame_targets(targets: &[TargetGroups<'_>], more_bytes: usize) -> usize {
     /// Size of a target without its groups: its entry in the list, its step and its incarnation.
     const TARGET_BYTES: usize = 5 + 4 + 8;
 
@@ -77,7 +84,7 @@ fn frame_targets(targets: &[TargetGroups<'_>]) -> usize {
     let mut fitting = 0;
     for target in targets.iter().take(TARGETS_MAX) {
         let groups_bytes: usize = target.groups.iter().map(|group| 1 + group.as_str().len()).sum();
-        bytes += TARGET_BYTES + groups_bytes;
+        bytes += TARGET_BYTES + groups_bytes + more_bytes;
         if bytes > TARGETS_BYTES_MAX {
             break;
         }

@@ -196,6 +196,9 @@ fn relay_ext(ext: &mut ExtBuilder, targets: &[TargetGroups<'_>], message: &Messa
     if let Some(token) = message.reply_token {
         ext.reply_token(token);
     }
+    if let Some(seal) = message.seal {
+        ext.seal(seal);
+    }
     let mut builder = ext.targets();
     for target in targets {
         builder.target(target.broker.0);

@@ -152,6 +152,7 @@ impl StoredMessage {
             redelivered: self.redelivered,
             groups_only: self.groups_only,
             shown: self.shown.as_deref(),
+            seal: None,
         })
     }
 }

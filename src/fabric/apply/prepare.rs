@@ -29,6 +29,7 @@ mod extensions;
 mod leaves;
 mod lifted;
 mod revoked;
+mod sealed;
 mod signing;
 
 /// Remedy for an old certificate that the root has signed.
@@ -57,6 +58,7 @@ pub(super) fn prepare(
         notes: Vec::new(),
         warnings: Vec::new(),
         leaves: Leaves::default(),
+        early_keys: BTreeMap::new(),
     };
     let Some(authorities) = work.authorities()? else { return Err(ApplyError::Conflicts(work.conflicts)) };
     let Some(known) = work.known(&authorities.root)? else { return Err(ApplyError::Conflicts(work.conflicts)) };
@@ -80,6 +82,8 @@ struct Work<'a> {
     notes: Vec<String>,
     warnings: Vec<String>,
     leaves: Leaves,
+    /// New private keys by path. A member of a sealed tenant needs its key before the bundle, and its certificate after it.
+    early_keys: BTreeMap<PathBuf, KeyPair>,
 }
 
 /// The root, and the CA of each region.
@@ -264,7 +268,7 @@ impl Work<'_> {
         let key = match key {
             Some(key) => key,
             None => {
-                let key = new_key()?;
+                let key = self.early_keys.remove(&key_path).map_or_else(new_key, Ok)?;
                 self.put(key_path, key_what, None, key.serialize_pem().into_bytes(), SECRET);
                 key
             }

@@ -20,6 +20,7 @@ mod certificates;
 mod defaults;
 mod homes;
 mod own_ca;
+mod sealed;
 mod versions;
 
 const PLAN: &str = include_str!("tests/two-region.toml");

@@ -24,6 +24,7 @@ use super::names::{label_name, namespace_name, node_name, tenant_name};
 use super::omitted::{Omitted, QUOTA_WITHOUT_HOME, Quotas};
 use super::reach::warn_of_loopback;
 use super::read::{At, Problems, Reader};
+use super::sealed::{check_sealed, read_sealed_at};
 use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::{sections_of, tenants_of};
@@ -120,6 +121,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     check_tenant_names(root, &plan);
     check_homes(&mut plan, &homes);
     check_own_cas(root, &plan);
+    check_sealed(root, &plan);
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);
     plan.warnings = std::mem::take(&mut root.at.remarks().warnings);
@@ -290,6 +292,7 @@ fn read_tenants<'a>(
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
             ca: read_ca(table),
+            sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),
             sessions_max: table.number("sessions_max", 0..=u32::MAX).unwrap_or(0),
             limits: read_limits(table),

@@ -233,6 +233,12 @@ fn tenant_report(tenant: &Tenant, remote_filters: usize, present: usize) -> Opti
         // Other brokers with subscribers.
         "present": present,
         "denied": denied,
+        // `member`, `relay` or `no-key`. Null if the tenant is not sealed.
+        "sealed": tenant.seal().is_on().then(|| match tenant.seal().check_write() {
+            Ok(()) => "member",
+            Err(Deny::NoKey) => "no-key",
+            Err(_) => "relay",
+        }),
         // Rate limits for the tenant and its sessions, from bundle and configuration.
         "limits": tenant.ingress().limits().to_string(),
         // Weight of the tenant on every edge, then the weights of its classes, and its caps.

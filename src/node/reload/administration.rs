@@ -41,7 +41,10 @@ impl Administration {
 /// Returns true if this node signs the changes of the tenant's administrators.
 fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
     bundle.head().resigner.as_ref() == Some(&context.shared.node)
-        && bundle.section(tenant.as_str()).is_some_and(|section| !section.administrators.agents.is_empty())
+        && bundle.section(tenant.as_str()).is_some_and(|section| {
+            // Such a tenant's administrators use the controller's port.
+            !section.administrators.agents.is_empty() && !section.is_sealed_against(&context.shared.node)
+        })
 }
 
 impl Reloader {

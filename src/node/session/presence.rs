@@ -19,14 +19,15 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// Registers a session that uses `bytes` of memory. Refuses it if the tenant has too many sessions or too little
-    /// memory, or if the last places of the node are reserved for other tenants.
+    /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many sessions
+    /// or too little memory, or if the last places of the node are reserved for other tenants.
     pub(super) fn new(context: &Context, session: u64, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
         let refused = |reason| {
             tenant.counters().deny(Access::Read, reason);
             reason
         };
+        tenant.seal().check_read().map_err(refused)?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         if !memory.resize(bytes) {
             return Err(refused(Deny::Memory));

@@ -6,13 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
+use glocal_core::access::bundle::Sealing;
 use glocal_core::access::identity::{LeafName, certificate_facts, leaf_name, put_leaf_first};
 use glocal_core::access::pem::PemError;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, PEM_BYTES_MAX, PEM_CERTIFICATES_MAX};
 use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::seal::TenantSecret;
 use glocal_core::time::UnixTime;
-use glocal_pki::{HeadError, Roots};
+use glocal_pki::wrap::UnwrappingKey;
+use glocal_pki::{HeadError, Roots, tenant_key};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -157,6 +160,8 @@ pub struct NodeIdentity {
     key: Arc<CertifiedKey>,
     /// Key from which other secrets are derived. It depends on the private key alone.
     secrets: hmac::Key,
+    /// The private key for copies of tenant keys; `None` if it is not of P-256.
+    unwrapping: Option<Arc<UnwrappingKey>>,
     not_before: UnixTime,
     not_after: UnixTime,
 }
@@ -191,8 +196,10 @@ impl NodeIdentity {
         let (chain, leaf, node) = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
         let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
         let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());
+        let unwrapping = UnwrappingKey::new(&private).map(Arc::new);
         let key = certified_key(chain, file, private).map_err(|flaw| flaw.of(key_file))?;
-        Ok(Self { node, key: Arc::new(key), secrets, not_before: leaf.not_before, not_after: leaf.not_after })
+        let LeafName { not_before, not_after, .. } = leaf;
+        Ok(Self { node, key: Arc::new(key), secrets, unwrapping, not_before, not_after })
     }
 
     /// Returns the broker to which the certificate belongs.
@@ -227,6 +234,16 @@ impl NodeIdentity {
     /// Returns a secret for one purpose. It is the same after a restart, and reveals nothing about the private key.
     pub(super) fn derive(&self, purpose: &str) -> hmac::Tag {
         hmac::sign(&self.secrets, purpose.as_bytes())
+    }
+
+    /// Decrypts this node's copy of a tenant key.
+    pub(super) fn unwrap_key(
+        &self,
+        fabric: &Label,
+        tenant: &TenantId,
+        sealing: &Sealing,
+    ) -> Option<Box<dyn TenantSecret>> {
+        tenant_key::unwrap(fabric, tenant, sealing, &self.node, self.unwrapping.as_ref()?)
     }
 
     pub(super) fn certified_key(&self) -> Arc<CertifiedKey> {

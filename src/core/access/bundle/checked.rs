@@ -345,6 +345,7 @@ fn index_section(
         }
     }
     section.check_extensions()?;
+    section.check_sealing()?;
     let issuers = index_issuers(&section)?;
     let revocations = RevocationIndex::build(&section.revocations, || format!("'{tenant}'"))?;
     let edges = edges.into_iter().collect();

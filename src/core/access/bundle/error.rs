@@ -111,6 +111,12 @@ pub enum BundleError {
     /// The extension with the tenant's own CAs is not critical, or contains anything but certificates of CAs.
     #[error("the own CAs of tenant '{0}' are malformed")]
     OwnCas(TenantId),
+    /// The extension of a sealed tenant is not critical, or cannot be decoded.
+    #[error("the members of the sealed tenant '{0}' are malformed")]
+    Sealing(TenantId),
+    /// The home of a sealed tenant could not read the messages that it must store.
+    #[error("the home of the sealed tenant '{0}' is {1}, which is not in its sealed_at")]
+    SealedHome(TenantId, NodeId),
     /// A superuser tenant or the operator has an own CA.
     #[error("tenant '{0}' is a superuser or the operator, so it cannot have its own CA")]
     PrivilegedOwnCa(TenantId),

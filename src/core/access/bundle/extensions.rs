@@ -14,8 +14,11 @@ use crate::limits::{EXTENSIONS_MAX, OWN_CAS_MAX};
 /// Type of the critical extension with a tenant's own CAs. Its bytes are their certificates in DER, one after the other.
 pub const OWN_CAS: u16 = 1;
 
+/// Type of the critical extension of a sealed tenant. Its bytes are a [`Sealing`](super::Sealing).
+pub const SEALED: u16 = 2;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;

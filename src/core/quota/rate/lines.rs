@@ -83,6 +83,8 @@ pub struct TenantLines {
     pub connections: LineLimit,
     /// Lines about messages that a rule withholds.
     pub withheld: RareLine,
+    /// Lines about frames with a missing or wrong seal.
+    pub seals: RareLine,
 }
 
 impl Default for TenantLines {
@@ -92,6 +94,7 @@ impl Default for TenantLines {
             allowances: LineLimit::new(DENY_LOGS_PER_SECOND),
             connections: LineLimit::new(CONNECTION_LOGS_PER_SECOND),
             withheld: RareLine::default(),
+            seals: RareLine::default(),
         }
     }
 }

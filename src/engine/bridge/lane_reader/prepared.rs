@@ -122,6 +122,10 @@ impl Lane {
         }
         // Read before the copies are prepared, so that a change in between makes the route outdated.
         let decided_in = decided_in(incoming, message.tenant);
+        // Each frame of a sealed tenant must be checked.
+        if message.tenant.seal().is_on() || message.seal.is_some() {
+            return;
+        }
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
         let Some(relay) = PlainRelay::split(bytes, &limits) else { return };
         let Some(handle) = frame.ext.fields().sender else { return };

@@ -17,7 +17,7 @@ use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
-use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn};
+use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn, sealed};
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::{Piece, members};
 use crate::deliver::reliable::{self, Arrived};
@@ -96,6 +96,7 @@ fn message<'m>(
         redelivered: fields.redelivered,
         groups_only: fields.groups_only,
         shown: fields.shown.filter(|_| class.is_reliable()),
+        seal: fields.seal,
     }
 }
 
@@ -108,12 +109,13 @@ impl Lane {
         // The frame was parsed successfully before.
         let Next::Data { frame, .. } = next_frame(&bytes, &limits)? else { return Ok(()) };
         let Ok(raw) = RawName::parse(frame.name) else { return Ok(()) };
-        let targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
-        let groups: Vec<QueueGroup> = targets
-            .filter(|target| self.broker(target.handle) == Some(incoming.shared.own))
-            .flat_map(|target| target.groups.iter().filter_map(|group| QueueGroup::parse(group).ok()))
-            .collect();
-        let message = message(tenant, self.class, raw, &frame, &sender, incarnation);
+        // Only the first entry for this broker counts, as in the first turn.
+        let mut targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
+        let here = targets.find(|target| self.broker(target.handle) == Some(incoming.shared.own));
+        let groups = here.into_iter().flat_map(|target| target.groups.iter());
+        let groups: Vec<QueueGroup> = groups.filter_map(|group| QueueGroup::parse(group).ok()).collect();
+        // A sealed frame was opened in the first turn.
+        let message = Message { seal: None, ..message(tenant, self.class, raw, &frame, &sender, incarnation) };
 
         turn.arrivals.batch.begin();
         self.deliver(&bytes, &groups, &message, number, local, turn);
@@ -161,6 +163,12 @@ impl Lane {
             return Ok(());
         }
         let fields = frame.ext.fields();
+        if fields.seal.is_some() != tenant.seal().is_on() {
+            // The peer is not blamed: it may have passed the frame on before it got the tenant's newest section.
+            let reason = if fields.seal.is_some() { DropReason::NoKey } else { DropReason::Unsealed };
+            tenant.note_unopened(self.class, reason, incoming.edge.peer(), now);
+            return Ok(());
+        }
         let seq = frame.seq.unwrap_or(0);
         let Some(source) = self.source(incoming, tenant, frame) else {
             counters.dropped(DropReason::BadTarget, 1);
@@ -241,7 +249,7 @@ impl Lane {
         source: &Source,
         turn: &mut Turn<'_>,
     ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
-        let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;
+        let incoming = turn.incoming;
         let shared = &incoming.shared;
         let batch = &mut turn.arrivals.batch;
         let routes = Arc::clone(message.tenant.table().routes());
@@ -250,9 +258,9 @@ impl Lane {
         batch.begin();
         let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();
         let mut here = None;
-        for Addressed { broker, groups, step } in &targets {
+        for target @ Addressed { broker, groups, step } in &targets {
             if *broker == shared.own {
-                here = Some((groups, *step));
+                here = Some(target);
             } else {
                 let groups = groups.iter().collect();
                 onward.push(TargetGroups { groups, step: *step, ..TargetGroups::plain(*broker) });
@@ -260,13 +268,30 @@ impl Lane {
         }
         // Other brokers come first, because the delivery here may pause and continues without them.
         relay_to(shared, &routes, onward, message, batch);
-        let Some((groups, step)) = here else { return Ok(targets) };
+        let Some(here) = here else { return Ok(targets) };
+        if message.seal.is_none() {
+            self.accept(bytes, here, message, source, turn)?;
+        } else if let Some(opened) = sealed::open(bytes, message, &here.groups, here.step, turn) {
+            self.accept(&opened, here, &sealed::clear(&opened, message), source, turn)?;
+        }
+        Ok(targets)
+    }
+
+    /// Processes a clear message for which this broker is a target. `bytes` is its frame.
+    fn accept(
+        &mut self,
+        bytes: &Bytes,
+        here: &Addressed,
+        message: &Message<'_>,
+        source: &Source,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), BridgeFault> {
+        let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;
+        let Addressed { groups, step, .. } = here;
         if self.class.is_reliable() {
-            let arrived = Arrived { shared, message, groups, step, deliverer, turn: number };
-            if !reliable::arrive(&arrived, self.cache.entries.last(), now, batch) {
-                incoming.refuse()?;
-            }
-            return Ok(targets);
+            let arrived = Arrived { shared: &incoming.shared, message, groups, step: *step, deliverer, turn: number };
+            let is_valid = reliable::arrive(&arrived, self.cache.entries.last(), now, &mut turn.arrivals.batch);
+            return if is_valid { Ok(()) } else { incoming.refuse() };
         }
         loss_report::arrived(&source.received, self.class);
         if message.redelivered || source.delivered.note(self.class, message.seq) {
@@ -274,7 +299,7 @@ impl Lane {
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
         }
-        Ok(targets)
+        Ok(())
     }
 
     fn is_for(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {

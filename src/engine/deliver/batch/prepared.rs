@@ -154,7 +154,7 @@ impl Prepared {
     }
 
     /// Adds the copies for brokers behind one edge. Those in `observers` only observe. Returns `None` if the edge does
-    /// not carry the tenant or every plain message, or if a frame cannot be encoded.
+    /// not carry the tenant or every plain message, if the tenant is sealed, or if a frame cannot be encoded.
     pub(crate) fn add_edge(
         &mut self,
         shared: &Shared,
@@ -166,7 +166,7 @@ impl Prepared {
         // Read before the tenant is checked below, so that a change in between makes the copies outdated.
         let version = edge.version();
         let link = shared.link(edge.key())?;
-        if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN {
+        if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN || pattern.tenant.seal().is_on() {
             return None;
         }
         for brokers in brokers.chunks(TARGETS_MAX) {

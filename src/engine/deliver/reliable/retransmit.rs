@@ -132,7 +132,8 @@ impl Retransmitter<'_> {
                 });
             }
         }
-        if incoming.flows() > 0 {
+        // A relay may hold a sealed retransmission back for any time, and only the sequence shows that it is a repeat.
+        if incoming.flows() > 0 && !tenant.seal().is_on() {
             incoming.sweep(now);
         }
     }

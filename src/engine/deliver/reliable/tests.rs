@@ -31,6 +31,7 @@ mod members;
 mod prepared;
 mod pulls;
 mod request;
+mod sealed;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.
 const G: usize = 0;

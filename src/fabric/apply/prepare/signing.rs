@@ -57,6 +57,12 @@ impl Known {
         self.held().into_iter().chain(&self.given)
     }
 
+    /// Returns the bundle with the highest version, unless `--above` names a still higher one.
+    fn newest(&self) -> Option<&Bundle> {
+        let newest = self.bundles().max_by_key(|bundle| (bundle.head().version, bundle.sections().len()))?;
+        (newest.head().version >= self.above).then_some(newest)
+    }
+
     /// Returns the highest version besides that of the directory's bundle.
     fn highest(&self) -> u64 {
         self.given.iter().map(|bundle| bundle.head().version).fold(self.above, u64::max)
@@ -173,6 +179,7 @@ impl Work<'_> {
             revocations.add(&running.revocations);
             contents.revoke(&revocations)?;
         }
+        self.seal(&mut contents, keys, known.newest())?;
 
         if let Some(Held { envelope, bundle, .. }) = &known.held {
             self.warn_of_clock(bundle);

@@ -64,6 +64,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["home", "name of a `[[node]]`, or `\"off\"`", "the only broker; with several brokers, no streams",
          "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant. \
           A default home stays when brokers are added."],
+        ["sealed_at", "list of names of `[[node]]`", "not sealed",
+         "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its agents, at most 64. Its `home` must be \
+          one of them."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
         ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],

@@ -1,0 +1,128 @@
+//! Keys of sealed tenants.
+//!
+//! A tenant keeps the key of the newest bundle while its members and their leaf keys stay. In every other case it gets a new one:
+//! the signer cannot decrypt the old key, and a key that was replaced must never return.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use glocal_core::access::bundle::{Bundle, Revocation, Sealing};
+use glocal_core::access::identity::leaf_name;
+use glocal_core::name::NodeId;
+use glocal_pki::tenant_key;
+use glocal_pki::wrap::WrappingKey;
+use rcgen::PublicKeyData as _;
+use rustls_pki_types::CertificateDer;
+
+use super::Work;
+use crate::apply::{ApplyError, shown_certificate};
+use crate::bundle::{Contents, Issuers, tenants_of};
+use crate::diff::some;
+use crate::files::FileError;
+use crate::pki;
+use crate::plan::{NodePlan, TenantPlan};
+
+const NOT_P256: &str = "has a key that is not of P-256, which a broker in sealed_at needs; give the broker a new key";
+
+/// A member with its leaf key, if it has a valid one.
+type Recipient = (NodeId, Option<WrappingKey>);
+
+impl Work<'_> {
+    /// Adds the keys of sealed tenants to the contents of the next bundle.
+    pub(super) fn seal(
+        &mut self,
+        contents: &mut Contents,
+        issuers: &Issuers,
+        newest: Option<&Bundle>,
+    ) -> Result<(), ApplyError> {
+        let plan = self.plan;
+        let sealed: Vec<&TenantPlan> = plan.tenants.iter().filter(|tenant| tenant.is_sealed()).collect();
+        if let Some(id) = self.options.rotate.iter().find(|id| sealed.iter().all(|tenant| tenant.id != **id)) {
+            let text = format!("the plan has no sealed tenant '{id}'");
+            self.conflicts.push(FileError::at(Path::new("--rotate"))(text));
+        }
+        if sealed.is_empty() {
+            return Ok(());
+        }
+
+        let revocations = contents.revocations_of_brokers(&plan.operator)?;
+        let mut leaf_keys = BTreeMap::new();
+        for node in plan.nodes.iter().filter(|node| sealed.iter().any(|tenant| tenant.is_open_at(&node.id))) {
+            leaf_keys.extend(self.leaf_key(node, issuers, &revocations)?.map(|key| (&node.id, key)));
+        }
+        let mut sealings = BTreeMap::new();
+        for tenant in sealed {
+            let recipient = |node: &NodeId| (node.clone(), leaf_keys.get(node).copied());
+            let members: Vec<Recipient> = tenant.sealed_at.iter().map(recipient).collect();
+            let held = newest.and_then(|bundle| bundle.section(tenant.id.as_str())?.sealing());
+            let kept = held.filter(|held| is_for(held, &members) && !self.options.rotate.contains(&tenant.id));
+            let sealing = match kept {
+                Some(kept) => kept,
+                None => self.new_tenant_key(tenant, &members)?,
+            };
+            sealings.insert(tenant.id.clone(), sealing);
+        }
+        Ok(contents.seal(&sealings)?)
+    }
+
+    fn new_tenant_key(&mut self, tenant: &TenantPlan, members: &[Recipient]) -> Result<Sealing, ApplyError> {
+        let id = &tenant.id;
+        let keyless = some(members.iter().filter(|(_, key)| key.is_none()).map(|(node, _)| node));
+        if !keyless.is_empty() {
+            self.notes.push(format!(
+                "tenant '{id}': the new key is not for {keyless}, because a member needs a certificate that is not revoked; a \
+                 controller replaces the key when the broker joins"
+            ));
+        }
+        let relays = |node: &&NodeId| !tenant.is_open_at(node) && tenants_of(self.plan, node).contains(id);
+        if let Some(resigner) = self.plan.resigner.as_ref().filter(relays) {
+            self.warnings.push(format!(
+                "{resigner} relays the sealed tenant '{id}', but as the re-signer it could make itself a member. Against a takeover \
+                 of that broker, use a re-signer that carries no tenants, or seal end to end"
+            ));
+        }
+        Ok(tenant_key::generate(&self.plan.fabric, id, members)?)
+    }
+
+    /// Returns the key that a broker has after this apply. Returns `None` if the broker has not joined, or is revoked.
+    fn leaf_key(
+        &mut self,
+        node: &NodePlan,
+        issuers: &Issuers,
+        revocations: &[Revocation],
+    ) -> Result<Option<WrappingKey>, ApplyError> {
+        let directory = PathBuf::from("nodes").join(node.directory());
+        // A broker that is about to join may still run with its copied files.
+        let shown = node.join.then(|| shown_certificate(&node.id));
+        for path in shown.into_iter().chain([directory.join("node.pem")]) {
+            let Some(der) = self.certificate(&path)? else { continue };
+            if !is_unrevoked(&der, &node.id, issuers, revocations) {
+                return Ok(None);
+            }
+            return WrappingKey::of(&der).map_or_else(|| self.refuse(&path, NOT_P256), |key| Ok(Some(key)));
+        }
+        if node.join {
+            return Ok(None);
+        }
+
+        // This apply issues the certificate.
+        let path = directory.join("node.key");
+        let spki = match self.key(&path) {
+            Some(key) => key.subject_public_key_info(),
+            None => self.early_keys.entry(path.clone()).or_insert(pki::new_key()?).subject_public_key_info(),
+        };
+        WrappingKey::from_spki(&spki).map_or_else(|| self.refuse(&path, NOT_P256), |key| Ok(Some(key)))
+    }
+}
+
+/// Returns true if a certificate is that of `node`, and is not revoked. Its expiry does not count, because a renewal keeps the key.
+fn is_unrevoked(der: &CertificateDer<'_>, node: &NodeId, issuers: &Issuers, revocations: &[Revocation]) -> bool {
+    let (Ok(name), Some(issuer)) = (leaf_name(der), issuers.regions.get(node.region())) else { return false };
+    name.node.as_ref() == Some(node) && !revocations.iter().any(|revocation| revocation.covers(&name, *issuer))
+}
+
+/// Returns true if a key was made for exactly these members and leaf keys.
+fn is_for(sealing: &Sealing, members: &[Recipient]) -> bool {
+    let held = sealing.members.iter().map(|member| (&member.node, member.copy.as_ref().map(|copy| &copy.public)));
+    held.eq(members.iter().map(|(node, key)| (node, key.as_ref().map(WrappingKey::point))))
+}

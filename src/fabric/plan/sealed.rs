@@ -1,0 +1,75 @@
+//! The key `sealed_at` of a tenant, which names the brokers that may see its payloads.
+
+use glocal_core::limits::SEAL_MEMBERS_MAX;
+use glocal_core::name::NodeId;
+
+use super::names::node_name;
+use super::parse::distinct;
+use super::read::Reader;
+use super::topology::known_node;
+use super::{NodePlan, Plan, TenantPlan};
+use crate::bundle::tenants_of;
+
+const KEY: &str = "sealed_at";
+
+impl TenantPlan {
+    /// Returns true if only some brokers may see its payloads.
+    pub const fn is_sealed(&self) -> bool {
+        !self.sealed_at.is_empty()
+    }
+
+    /// Returns true if a broker may see its payloads.
+    pub fn is_open_at(&self, node: &NodeId) -> bool {
+        !self.is_sealed() || self.sealed_at.contains(node)
+    }
+}
+
+pub(super) fn read_sealed_at(table: &Reader<'_>, nodes: &[NodePlan]) -> Vec<NodeId> {
+    let Some(entries) = table.strings(KEY) else { return Vec::new() };
+    // An empty list must not mean that all brokers see the payloads.
+    if entries.is_empty() {
+        table.at_key(KEY).report("list the brokers that may see the tenant's payloads, or remove the key");
+    }
+    if entries.len() > SEAL_MEMBERS_MAX {
+        table.at_key(KEY).report(format!("lists more than {SEAL_MEMBERS_MAX} brokers"));
+    }
+    let names = entries.into_iter().filter_map(|text| text.name(node_name));
+    let known: Vec<_> = names.filter(|name| known_node(name, nodes).is_some()).collect();
+    let mut members = distinct(&known, "member");
+    members.sort_unstable();
+    members
+}
+
+/// Reports members that cannot serve their tenant, and brokers that must be members.
+pub(super) fn check_sealed(root: &Reader<'_>, plan: &Plan) {
+    for table in root.tables("tenant").iter().filter(|table| table.value(KEY).is_some()) {
+        let id = table.value("id").and_then(|id| id.value.text());
+        let tenant = plan.tenants.iter().find(|tenant| Some(tenant.id.as_str()) == id);
+        for text in tenant.map(|tenant| mistakes(plan, tenant)).unwrap_or_default() {
+            table.at_key(KEY).report_reference(text);
+        }
+    }
+}
+
+fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
+    let id = &tenant.id;
+    if id.is_shared() {
+        return vec!["shared names cannot be sealed; remove the key".to_owned()];
+    }
+    let strangers = tenant.sealed_at.iter().filter(|member| !tenants_of(plan, member).contains(id));
+    let mut mistakes: Vec<String> = strangers
+        .map(|member| format!("node '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
+        .collect();
+    if let Some(home) = tenant.streams.as_ref().map(|terms| &terms.home).filter(|home| !tenant.is_open_at(home)) {
+        mistakes
+            .push(format!("lacks '{home}', the home of the tenant's streams; add it, or first make a member the home"));
+    }
+    let needs_resigner = !tenant.administrators.is_empty() && plan.controller().is_none();
+    if let Some(resigner) = plan.resigner.as_ref().filter(|resigner| needs_resigner && !tenant.is_open_at(resigner)) {
+        mistakes.push(format!(
+            "lacks '{resigner}', the re-signer, which must read the requests of the tenant's administrators; add it, or name a \
+             member as resigner"
+        ));
+    }
+    mistakes
+}
