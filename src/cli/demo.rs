@@ -23,6 +23,7 @@ mod keep;
 mod mesh;
 mod plan;
 mod raw;
+mod sealed;
 mod story;
 mod streams;
 mod traffic;
@@ -161,6 +162,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     // Streams come after the comparison of the counters, because their workers use connections that the cast does not
     // count.
     streams::run(story, &mesh, &fabric, &cast).await?;
+    sealed::run(story, &mesh, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;
     if keep && good {

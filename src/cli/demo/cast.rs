@@ -70,6 +70,11 @@ pub(super) async fn connect(mesh: &Mesh, fabric: &Fabric, agent: Agent, scheme: 
 }
 
 impl Player {
+    /// Returns an agent that only sends.
+    pub(super) fn without_subscription(agent: Agent, client: Client) -> Self {
+        Self { agent, client, subscription: Mutex::default() }
+    }
+
     /// Returns the address, for example `alice@region-a`.
     pub(super) fn name(&self) -> String {
         self.agent.address()
@@ -86,6 +91,17 @@ impl Player {
             Published::Acknowledged { targets } => Ok(Some(targets)),
             _ => Ok(None),
         }
+    }
+
+    /// Publishes a payload until it finds a subscriber.
+    pub(super) async fn send_until_known(&self, subject: &str, payload: &str) -> anyhow::Result<()> {
+        let deadline = Instant::now() + PATIENCE;
+        // The acknowledgement counts the targets, so it tells when the subscription is known.
+        while self.send(Class::Ctrl, subject, payload).await? != Some(1) {
+            anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", PATIENCE.as_secs());
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        Ok(())
     }
 
     /// Waits for the next message that is not a marker of the agent's own tenant.
@@ -159,20 +175,9 @@ impl Cast {
     pub(super) async fn reach(&self, from: &Player, to: &Player) -> anyhow::Result<()> {
         let subject = format!("sync.{}", self.number());
         let last = to.client.subscribe(&subject, None).await?;
-        let reached = self.known(from, &subject).await;
+        let reached = from.send_until_known(&subject, "").await;
         drop(last);
         reached.with_context(|| format!("{} does not reach {}", from.name(), to.name()))
-    }
-
-    /// Waits until the broker of `from` knows a subscriber of `subject`.
-    pub(super) async fn known(&self, from: &Player, subject: &str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        // The acknowledgement counts the targets, so it tells when the subscription is known.
-        while from.send(Class::Ctrl, subject, "").await? != Some(1) {
-            anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", PATIENCE.as_secs());
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Ok(())
     }
 
     /// Checks that an agent has received no unexpected message. Sends a marker of its own tenant in every class. In

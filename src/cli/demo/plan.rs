@@ -46,6 +46,11 @@ pub(super) const CLEO: Agent = agent("cleo", "region-b", "tenantC");
 pub(super) const ADMIN: Agent = agent("admin", "global", SUPERUSER);
 /// All agents, in the order of their connections.
 pub(super) const AGENTS: [Agent; 9] = [ALICE, ANNA, AMOS, BOB, BERTA, CAROL, CHRIS, CLEO, ADMIN];
+/// Tenant that only the brokers of the two regions can read.
+pub(super) const SEALED: &str = "tenantS";
+/// Agents of the sealed tenant. They connect only for their own section.
+pub(super) const SARA: Agent = agent("sara", "region-a", SEALED);
+pub(super) const SVEN: Agent = agent("sven", "region-b", SEALED);
 
 impl Agent {
     /// Returns the address, for example `alice@region-a`.
@@ -85,16 +90,20 @@ fn text() -> String {
     ] {
         text += &format!("\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\nhome = \"{GLOBAL}\"\n");
     }
+    text += &format!(
+        "\n[[tenant]]\nid = \"{SEALED}\"\nregions = [\"region-a\", \"region-b\"]\nhome = \"{REGION_B}\"\n\
+         sealed_at = [\"{REGION_A}\", \"{REGION_B}\"]\n"
+    );
     for (name, dial, tenants) in [
         ("edge-a", REGION_A, "\"*\""),
-        ("edge-b", REGION_B, "\"tenantA\", \"tenantB\", \"tenantD\", \"cresco-system\""),
+        ("edge-b", REGION_B, "\"tenantA\", \"tenantB\", \"tenantD\", \"tenantS\", \"cresco-system\""),
     ] {
         text += &format!(
             "\n[[edge]]\nname = \"{name}\"\ndial = \"{dial}\"\naccept = \"{GLOBAL}\"\ntenants = [{tenants}]\n\
              # The demo puts the port of the running broker into each node.toml.\naddress = \"127.0.0.1:1\"\n"
         );
     }
-    for Agent { name, region, tenant } in AGENTS {
+    for Agent { name, region, tenant } in AGENTS.into_iter().chain([SARA, SVEN]) {
         text += &format!("\n[[agent]]\nname = \"{name}\"\nregion = \"{region}\"\ntenant = \"{tenant}\"\n");
     }
     text

@@ -1,0 +1,48 @@
+//! A sealed tenant: the global broker carries a payload that it cannot read.
+
+use anyhow::{Context as _, ensure};
+use glocal_client::Scheme;
+use glocal_core::deny::Deny;
+
+use super::cast::{Cast, Player, connect, next};
+use super::mesh::{Mesh, class_sum};
+use super::plan::{ADMIN, Fabric, GLOBAL, SARA, SEALED, SVEN};
+use super::story::Story;
+use super::traffic::refused_subscribe;
+use crate::cli::status::list;
+
+const SUBJECT: &str = "payroll.may";
+const PAYLOAD: &str = "for no relay to read";
+
+/// Runs all steps.
+pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+    story.section("A sealed tenant: region-a encrypts, region-b decrypts, the global broker only carries")?;
+    story.step(&format!("{SEALED} {} → '{SUBJECT}'", SARA.address()), &send(mesh, fabric).await)?;
+    story.step(&format!("glocal status: {GLOBAL}"), &relayed(mesh).await)?;
+    let filter = format!("T.{SEALED}.>");
+    let refused = refused_subscribe(mesh, cast.player(ADMIN)?, &filter, Deny::SealedElsewhere.code()).await;
+    story.step(&format!("superuser {} subscribes '{filter}'", ADMIN.address()), &refused)
+}
+
+async fn send(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<String> {
+    let sara = connect(mesh, fabric, SARA, Scheme::Tls).await?;
+    let sven = connect(mesh, fabric, SVEN, Scheme::Tls).await?;
+    let mut inbox = sven.subscribe(SUBJECT, None).await?;
+    let sara = Player::without_subscription(SARA, sara);
+    // Only the last message finds the subscriber.
+    sara.send_until_known(SUBJECT, PAYLOAD).await?;
+    let message = next(&mut inbox).await?;
+    ensure!(message.payload() == PAYLOAD.as_bytes(), "received another payload");
+    sara.client.close().await;
+    sven.close().await;
+    Ok(format!("{} got '{PAYLOAD}'", SVEN.address()))
+}
+
+async fn relayed(mesh: &Mesh) -> anyhow::Result<String> {
+    let status = mesh.status(GLOBAL).await?;
+    let tenant = list(&status, "tenants").iter().find(|tenant| tenant.get("tenant").is_some_and(|id| id == SEALED));
+    let role = tenant.and_then(|tenant| tenant.get("sealed")?.as_str()).context("the tenant is NOT SEALED")?;
+    let count = class_sum(&status, Some(SEALED), "relayed_in");
+    ensure!(role == "relay" && count > 0, "it is a {role}, and has relayed {count} messages");
+    Ok(format!("relayed {count} of {SEALED}, and has no key"))
+}
