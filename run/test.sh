@@ -151,7 +151,7 @@ declare -A NEEDS=(
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl'
-    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python
+    [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
 )
 
 scripts() {

@@ -89,9 +89,12 @@ GROWTH=(
     changes_and_their_own_cost "native,$CHANGES_AND_COST" "native"
 )
 GROWTH_MOST=1.1
+# What sealing from edge to edge adds: name, and the clear case. These have no bound, because the load has no TLS and no sockets,
+# and the instructions of AES depend on the processor. run/bench/sealed.sh measures whole brokers.
+SEALING=(origin "native,far,bytes=1024,origin" both_ends "native,far,bytes=1024")
 
 # Two processes at a time. Those that take long come first in one of them.
-LONG=() SHORT_ONES=("${COSTS[@]}")
+LONG=() SHORT_ONES=("${COSTS[@]}" "${SEALING[1]}" "${SEALING[1]},sealed" "${SEALING[3]},sealed")
 for ((at = 0; at < ${#GROWTH[@]}; at += 3)); do
     for case in "${GROWTH[at + 1]}" "${GROWTH[at + 2]}"; do
         case $case in
@@ -132,6 +135,11 @@ fi
         less=$(instructions "${GROWTH[at + 2]}")
         say "${GROWTH[at + 1]}: $more, ${GROWTH[at + 2]}: $less"
         goal "growth.${GROWTH[at]}" "$(awk -v a="$more" -v b="$less" 'BEGIN { printf "%.3f", a / b }')" most "$GROWTH_MOST"
+    done
+    for ((at = 0; at < ${#SEALING[@]}; at += 2)); do
+        less=$(instructions "${SEALING[at + 1]}")
+        more=$(instructions "${SEALING[at + 1]},sealed")
+        say "1 KiB, ${SEALING[at]}: clear $less, sealed $more, ratio $(awk -v a="$more" -v b="$less" 'BEGIN { printf "%.2f", a / b }')"
     done
 } >"$OUT/goals"
 grep -v '^goal ' "$OUT/goals"

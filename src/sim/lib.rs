@@ -36,4 +36,7 @@ mod truth;
 mod world;
 
 #[cfg(test)]
+#[path = "../pki/test_leaves.rs"]
+mod test_leaves;
+#[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::limits::SESSION_SUBSCRIPTIONS_MAX;
 use glocal_core::queue::session::SessionHandle;
+use glocal_engine::shared::Shared;
 
 use crate::filters::site::Site;
 use crate::graph::Ends;
@@ -84,6 +85,14 @@ impl World {
     /// # Errors
     /// Fails if a message is missing.
     pub fn new(shape: Shape) -> Result<Self, Violation> {
+        Self::prepared(shape, |_| ())
+    }
+
+    /// Like [`Self::new`], but `prepare` may change the brokers before the sessions connect.
+    ///
+    /// # Errors
+    /// Fails if a message is missing.
+    pub fn prepared(shape: Shape, prepare: impl FnOnce(&[&Shared])) -> Result<Self, Violation> {
         let edges: Vec<Ends> = if shape.far { vec![[0, 1]] } else { Vec::new() };
         let mut world = Self {
             shape,
@@ -95,6 +104,7 @@ impl World {
             passed: 0,
             passing: None,
         };
+        prepare(&world.net.sites.iter().map(|site| &*site.shared).collect::<Vec<_>>());
         world.subscribe_others()?;
         for pair in 0..shape.pairs {
             world.join(pair)?;
@@ -177,6 +187,7 @@ impl World {
         let first = input.first().cloned().unwrap_or_default();
         self.batches = pair;
         self.publish(pair, &first)?;
+        self.cross()?;
         let bytes = self.read(pair);
         let messages = self.shape.protocol.count(&self.net.text(), self.shape.payload_bytes)?;
         ensure!(messages == BATCH, "pair {pair}: {messages} of {BATCH} messages have come");
@@ -192,12 +203,30 @@ impl World {
     /// # Errors
     /// Fails if a message is missing.
     pub fn carry(&mut self) -> Result<(), Violation> {
+        self.send()?;
+        self.receive()
+    }
+
+    /// Runs the first half of [`Self::carry`]: the work of the publisher's broker, up to the bytes that it writes to its edge.
+    ///
+    /// # Errors
+    /// Fails if the session does not take the batch.
+    pub fn send(&mut self) -> Result<(), Violation> {
         let pair = self.batches % self.publishers.len().max(1);
         let turn = self.batches / self.publishers.len().max(1);
-        self.batches += 1;
         let input = self.publishers.get(pair).and_then(|(_, input)| input.get(turn % input.len().max(1)));
         let input = input.cloned().ok_or_else(|| Violation("nobody publishes".to_owned()))?;
-        self.publish(pair, &input)?;
+        self.publish(pair, &input)
+    }
+
+    /// Runs the second half of [`Self::carry`].
+    ///
+    /// # Errors
+    /// Fails if a message is missing.
+    pub fn receive(&mut self) -> Result<(), Violation> {
+        let pair = self.batches % self.publishers.len().max(1);
+        self.batches += 1;
+        self.cross()?;
         let read = self.read(pair);
         let expected = self.delivery_bytes * BATCH as u64;
         ensure!(read == expected, "pair {pair}: {read} bytes of {expected} have come");
@@ -220,7 +249,14 @@ impl World {
         ensure!(rest.is_empty() && self.net.effects.commands.is_empty(), "pair {pair}: {} bytes are left", rest.len());
         if self.shape.far {
             self.net.wires.write(site, 0, now);
-            self.net.now = self.net.wires.next().unwrap_or(now);
+        }
+        Ok(())
+    }
+
+    /// Passes the written bytes to the subscribers' broker.
+    fn cross(&mut self) -> Result<(), Violation> {
+        if self.shape.far {
+            self.net.now = self.net.wires.next().unwrap_or(self.net.now);
             self.net.wires.read(&mut self.net.sites, self.net.now)?;
         }
         Ok(())

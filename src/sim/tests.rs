@@ -3,6 +3,7 @@
 use crate::oracle::filter_matches;
 use crate::run::{Report, STEPS_DEFAULT, Stats, run};
 
+mod sealed;
 mod streams;
 
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.

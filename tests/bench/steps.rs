@@ -3,13 +3,20 @@
 //! Usage: `steps CASE…`. A case is a list of words separated by commas: `native` or `nats`, `far` for subscribers at another
 //! broker, and `bytes=`, `tenants=`, `subscriptions=`, `pairs=`, `names=`, `messages=` and `changes=` with a number. With
 //! `changes=N`, a session of the tenant subscribes and unsubscribes once every N messages; with `all` this is counted as well.
+//! With `sealed` the tenants are sealed from edge to edge. With `origin` only the publisher's broker is counted.
 //! The tool must count only functions named `counted`. After each case `finished` is called. See `run/bench/smoke.sh`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
+use glocal_core::time::Time;
+use glocal_engine::shared::Shared;
 use glocal_sim::load::{BATCH, Protocol, Shape, World};
 use glocal_sim::oracle::Violation;
+
+#[path = "../../src/pki/test_leaves.rs"]
+mod test_leaves;
 
 /// Default number of messages in a case.
 const MESSAGES_DEFAULT: u64 = 6_400;
@@ -21,6 +28,9 @@ struct Case {
     changes: u64,
     /// True if these changes are counted as well.
     all: bool,
+    is_sealed: bool,
+    /// True if only the publisher's broker is counted.
+    is_origin_only: bool,
 }
 
 fn main() -> ExitCode {
@@ -38,7 +48,14 @@ fn main() -> ExitCode {
 }
 
 fn parse(text: &str) -> Result<Case, String> {
-    let mut case = Case { shape: Shape::default(), messages: MESSAGES_DEFAULT, changes: 0, all: false };
+    let mut case = Case {
+        shape: Shape::default(),
+        messages: MESSAGES_DEFAULT,
+        changes: 0,
+        all: false,
+        is_sealed: false,
+        is_origin_only: false,
+    };
     for word in text.split(',') {
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
         let number = || value.parse::<u64>().map_err(|_| format!("{key} needs a number, not '{value}'"));
@@ -48,6 +65,8 @@ fn parse(text: &str) -> Result<Case, String> {
             "nats" => case.shape.protocol = Protocol::Nats,
             "far" => case.shape.far = true,
             "all" => case.all = true,
+            "sealed" => case.is_sealed = true,
+            "origin" => case.is_origin_only = true,
             "bytes" => case.shape.payload_bytes = small()?,
             "tenants" => case.shape.tenants = small()?.max(1),
             "subscriptions" => case.shape.subscriptions = number()?,
@@ -63,12 +82,17 @@ fn parse(text: &str) -> Result<Case, String> {
 
 /// Carries the messages of a case. Returns their number.
 fn run(case: &Case) -> Result<u64, Violation> {
-    let mut world = World::new(case.shape)?;
+    let mut world = if case.is_sealed { World::prepared(case.shape, seal) } else { World::new(case.shape) }?;
     let batch = BATCH as u64;
     let mut carried = 0;
     let mut changes = 0;
     while carried < case.messages {
-        counted(&mut world, World::carry)?;
+        if case.is_origin_only {
+            counted(&mut world, World::send)?;
+            world.receive()?;
+        } else {
+            counted(&mut world, World::carry)?;
+        }
         carried += batch;
         while case.changes > 0 && changes < carried / case.changes {
             changes += 1;
@@ -80,6 +104,23 @@ fn run(case: &Case) -> Result<u64, Violation> {
         }
     }
     Ok(carried)
+}
+
+/// Seals all tenants, with all brokers as members.
+fn seal(brokers: &[&Shared]) {
+    let leaves = test_leaves::Leaves::new(brokers.iter().map(|broker| broker.node.clone()));
+    let Some(first) = brokers.first().map(|broker| broker.tenants()) else { return };
+    let sealed = first.iter().map(|tenant| {
+        let mut section = (**tenant.section()).clone();
+        section.set_sealing(&leaves.seal(tenant.id(), |_| true));
+        Arc::new(section)
+    });
+    let sections: Vec<_> = sealed.collect();
+    for broker in brokers {
+        let tenants = broker.tenants();
+        assert!(tenants.renew(sections.iter().cloned()).is_ok());
+        tenants.unlock(&broker.node, Time::default(), |tenant, sealing| leaves.unwrap(&broker.node, tenant, sealing));
+    }
 }
 
 /// Runs the part that the tool counts.

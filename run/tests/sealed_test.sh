@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# A sealed tenant with members at plant and lab. The broker hq between them carries its messages, and cannot read them.
+set -euo pipefail
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/join-lib.sh
+source "$REPO/run/join-lib.sh"
+
+"$REPO/tests/clients/install.sh" python
+temporary_hosts sealed
+PYTHON=$REPO/tests/clients/python/.venv/bin/python
+SEALED=canary-sealed-$SRANDOM
+CLEAR=canary-clear-$SRANDOM
+
+must 'hq starts' start_controller other
+must 'plant/b1 joins' join_broker plant/b1 other
+must 'lab/b2 joins' join_broker lab/b2 other
+must 'acme is added' on hq fabric add tenant acme --regions hq,plant,lab --home lab/b2 --administrators plant/press
+must 'an agent joins at plant' join_agent acme/plant/press press
+must 'an agent joins at lab' join_agent acme/lab/anna anna
+must 'an agent joins at hq' join_agent acme/hq/eve eve
+check 'the home must be a member' fails_with 'must be a member' on hq fabric seal acme --at plant/b1
+must 'acme is sealed' on hq fabric seal acme --at plant/b1,lab/b2
+
+# This shell opens the memory of its own child, because some systems let no other process do so.
+RELAY=$(<"$(broker_file hq)")
+exec {MEMORY}<"/proc/$RELAY/mem"
+
+in_memory() { "$PYTHON" "$REPO/tests/join/search_memory.py" "/proc/$RELAY/maps" "$1" <&"$MEMORY"; }
+memory_has() { [ "$(in_memory "$1")" -gt 0 ]; }
+memory_lacks() { same "$(in_memory "$1")" 0; }
+files_lack() { same "$(grep -rlaF -- "$1" "$(state_of hq)" "$(home_of hq)" "$(log_file hq)")" ''; }
+
+# exchange CANARY
+exchange() {
+    local host arguments=()
+    for host in press anna; do
+        arguments+=("$(joined $host nats)" "$(joined $host root)" "$(joined $host cert)" "$(joined $host key)")
+    done
+    timeout "$CLIENT_SECONDS_MAX" "$PYTHON" "$REPO/tests/join/nats_across.py" "$1" "${arguments[@]}"
+}
+
+check 'nats-py publishes, requests and pulls across hq' exchange "$SEALED"
+check 'the key is replaced' on hq fabric seal acme --rotate
+check 'nats-py does the same with the new key' exchange "$SEALED"
+check 'the memory of hq has the subject' memory_has across.event
+check 'the memory of hq lacks payloads and headers' memory_lacks "$SEALED"
+check 'the files of hq lack them' files_lack "$SEALED"
+check 'hq refuses a client of the tenant' fails_with 'only relays' on eve pub across.event x
+check 'an administrator reaches the controller' on press tenant show
+
+must 'sealing is switched off' on hq fabric seal acme --off
+check 'nats-py does the same in clear' exchange "$CLEAR"
+check 'now the memory of hq has the canary' memory_has "$CLEAR"
+
+summary
