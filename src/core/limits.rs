@@ -368,6 +368,8 @@ pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
 /// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to notice it
 /// and to give the broker its bundle.
 pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
+/// The same time if the successor has other critical extensions, in seconds: long enough for a neighbour to send it after the head.
+pub const BUNDLE_SWITCH_SECONDS_MAX: i64 = 5;
 /// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
 pub const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 /// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, six of the largest.

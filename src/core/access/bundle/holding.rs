@@ -4,19 +4,21 @@
 //! which may be sent over an edge.
 //!
 //! **A newer head can come without a tenant's newer section**, since neighbours that do not carry the tenant pass on the head
-//! alone. Every version of a section has the same [`SectionId`], which the head lists. So there are three cases:
+//! alone. Every version of a section has the same [`SectionId`], which the head lists. So there are four cases:
 //! - The head lists the digest: the section is unchanged.
 //! - It lists the id with another digest: the section has a successor. Until this arrives, the old one stays in force, for at
 //!   most [`BUNDLE_AWAIT_SECONDS_MAX`].
-//! - It does not list the id: the tenant was removed, or has other critical extensions now. Its section ends at once.
+//! - It lists only the id's lineage: the successor has other critical extensions, and this broker may be unable to read it. The old
+//!   section stays for at most [`BUNDLE_SWITCH_SECONDS_MAX`], so that sessions outlive the moment between head and section.
+//! - It lists neither: the tenant was removed. Its section ends at once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{Bundle, BundleError, Head, Section, SectionDigest, SectionId};
-use crate::limits::{BUNDLE_AWAIT_SECONDS_MAX, BUNDLE_EARLIER_BYTES_MAX};
+use crate::limits::{BUNDLE_AWAIT_SECONDS_MAX, BUNDLE_EARLIER_BYTES_MAX, BUNDLE_SWITCH_SECONDS_MAX};
 use crate::name::{Label, TenantId};
 use crate::time::UnixTime;
 
@@ -199,6 +201,7 @@ impl Holding {
             let signed = std::mem::replace(&mut next.signed, Arc::new(signed));
             let pieces = std::mem::take(&mut next.pieces);
             next.earlier.push(Earlier { signed, until: await_until(now), ended: false, pieces });
+            next.shorten_switches(now);
         }
         let listed = pieces.into_iter().filter(|piece| next.signed.head.section(&piece.digest).is_some());
         next.pieces.extend(listed.map(|piece| (piece.section.tenant.clone(), piece)));
@@ -239,14 +242,25 @@ impl Holding {
         Some(next.reassembled())
     }
 
+    /// Moves the earlier sections whose ids the head does not list into groups that end soon.
+    fn shorten_switches(&mut self, now: UnixTime) {
+        let listed: HashSet<SectionId> = self.signed.head.sections.iter().filter_map(|entry| entry.id).collect();
+        let soon = UnixTime(now.0.saturating_add(BUNDLE_SWITCH_SECONDS_MAX));
+        for Earlier { signed, until, ended, pieces } in std::mem::take(&mut self.earlier) {
+            let (steady, switched) = pieces.into_iter().partition(|(_, piece)| listed.contains(&piece.section.id()));
+            self.earlier.push(Earlier { signed: Arc::clone(&signed), until, ended, pieces: steady });
+            self.earlier.push(Earlier { signed, until: until.min(soon), ended, pieces: switched });
+        }
+    }
+
     /// Decides for each earlier section whether it is listed again, awaits its successor, or has ended. Sections that `whole`
     /// lists and that are not held are not meant for this broker.
     fn match_successors(mut self, whole: Option<&Head>) -> Result<Self, BundleError> {
         let head = &self.signed.head;
-        let successors: HashMap<SectionId, SectionDigest> =
-            head.sections.iter().filter_map(|entry| Some((entry.id?, entry.digest))).collect();
+        let successors: HashMap<_, SectionDigest> =
+            head.sections.iter().filter_map(|entry| Some((entry.id?.lineage(), entry.digest))).collect();
         let awaits = |piece: &Piece| {
-            let successor = successors.get(&piece.section.id());
+            let successor = successors.get(&piece.section.id().lineage());
             successor.is_some_and(|digest| whole.is_none_or(|whole| whole.section(digest).is_none()))
         };
         let groups = std::mem::take(&mut self.earlier);

@@ -58,6 +58,21 @@ fn awaited(held: &Holding) -> Vec<(&str, i64, bool)> {
 }
 
 #[test]
+fn a_section_whose_successor_has_other_critical_types_stays_for_seconds() {
+    let held = holding(1, &[piece("acme", &["e1"], 1), piece("beta", &["e1"], 1), piece("gone", &["e1"], 1)]);
+    let mut switched = piece("acme", &["e1"], 2);
+    Arc::make_mut(&mut switched.section).nonce[crate::access::bundle::LINEAGE_BYTES] ^= 1;
+    let next = with_head(&held, 2, &[switched.clone(), piece("beta", &["e1"], 2)], NOW);
+    let soon = NOW.0 + BUNDLE_SWITCH_SECONDS_MAX;
+    assert_eq!(awaited(&next), [("beta", NOW.0 + DAY, false), ("acme", soon, false)]);
+    assert!(next.bundle().section("acme").is_some() && next.bundle().section("gone").is_none());
+    assert_eq!(awaited(&next.with([switched]).unwrap()), [("beta", NOW.0 + DAY, false)]);
+
+    let late = next.expired(UnixTime(soon)).unwrap().unwrap();
+    assert!(late.bundle().section("acme").is_none() && late.bundle().section("beta").is_some());
+}
+
+#[test]
 fn a_tenant_stays_on_the_mesh_until_its_new_section_arrives_and_for_a_day_at_most() {
     let old = piece("acme", &["e1"], 1);
     let new = piece("acme", &["e2"], 2);
