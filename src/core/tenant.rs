@@ -51,6 +51,7 @@ pub struct State {
     counters: Counters,
     replies: ReplyRoutes,
     sessions: AtomicU32,
+    returns: AtomicU32,
     ingress: Arc<Ingress>,
     commands: TenantCommands,
     memory: Arc<Account>,
@@ -110,6 +111,7 @@ impl Tenant {
             counters: Counters::default(),
             replies,
             sessions: AtomicU32::new(0),
+            returns: AtomicU32::new(0),
             lines: OnceLock::new(),
             sweeps: Arc::clone(sweeps),
         };
@@ -189,6 +191,11 @@ impl State {
     /// Returns the generation of the current table. Cached matches are valid for one generation.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns how often the tenant has left the bundle and come back. It has lost its subscriptions each time.
+    pub fn returns(&self) -> u32 {
+        self.returns.load(Ordering::Acquire)
     }
 
     /// The tenant's counters on this node.
@@ -351,6 +358,9 @@ impl Tenants {
 
         // Known tenants are shared with the old set, so they change only after the last step that can fail.
         for (tenant, section) in renewed {
+            if self.removed.contains_key(tenant.id()) {
+                tenant.returns.fetch_add(1, Ordering::Release);
+            }
             tenant.memory.set_own(section.memory_bytes);
             tenant.seal.renew(&section);
             tenant.section.store(section);

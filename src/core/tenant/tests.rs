@@ -85,3 +85,12 @@ fn a_sweep_runs_twice_after_a_request_and_never_without_one() {
     sweep.request();
     assert_eq!([(); 3].map(|()| sweep.take()), [true, true, false]);
 }
+
+#[test]
+fn a_tenant_counts_its_returns_to_the_bundle() {
+    let acme = || [Arc::new(section("acme", &[]))];
+    let stayed = Tenants::new(acme()).renew(acme()).unwrap();
+    assert_eq!(stayed.by_id("acme").unwrap().returns(), 0);
+    let returned = stayed.renew([]).unwrap().renew(acme()).unwrap().renew(acme()).unwrap();
+    assert_eq!(returned.by_id("acme").unwrap().returns(), 1);
+}

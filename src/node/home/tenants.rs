@@ -20,6 +20,8 @@ use crate::os::random::rand_u64;
 pub(super) struct Served {
     pub(super) port: Port,
     generation: u32,
+    /// Value of [`glocal_core::tenant::State::returns`] when the port was opened.
+    returns: u32,
     /// True once the subjects of the tenant's streams were read.
     knows_subjects: bool,
     /// True while the control task changes the subscriptions.
@@ -54,7 +56,7 @@ impl Task {
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
     pub(super) fn follow_bundle(&mut self) {
         let served: Vec<_> = self.served.keys().copied().collect();
-        let left: Vec<_> = served.into_iter().filter(|tenant| !self.open(*tenant)).collect();
+        let left: Vec<_> = served.into_iter().filter(|tenant| self.was_away(*tenant) || !self.open(*tenant)).collect();
         for tenant in &left {
             self.count(*tenant);
             self.ledger.start_again(*tenant);
@@ -88,6 +90,12 @@ impl Task {
             self.listings += 1;
             self.jobs.spawn(async move { Done::Listed(store.tenants().await) });
         }
+    }
+
+    /// Returns true if an open tenant has left the bundle and come back since. This task can miss the bundle in between.
+    fn was_away(&self, key: TenantKey) -> bool {
+        let Some((tenant, _)) = self.terms(key) else { return false };
+        self.served.get(&key).is_some_and(|served| served.returns != tenant.returns())
     }
 
     /// Notes the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
@@ -128,6 +136,7 @@ impl Task {
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
             Box::new(Served {
+                returns: tenant.returns(),
                 port: Port::open(shared, tenant),
                 generation,
                 knows_subjects: false,
