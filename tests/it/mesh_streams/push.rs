@@ -109,7 +109,9 @@ async fn a_thousand_watchers_get_each_message_and_cause_no_commit() {
     let commits = mesh.b.metric("glocal_stream_commits_total", &[]).await;
 
     let watch = async |number: usize| {
-        let config = json!({ "idle_heartbeat": 30_000_000_000_u64, "flow_control": true, "inactive_threshold": 600_000_000_000_u64 });
+        let config = json!({
+            "mem_storage": true, "idle_heartbeat": 30_000_000_000_u64, "flow_control": true, "inactive_threshold": 600_000_000_000_u64,
+        });
         push(&alice, &number.to_string(), config).await;
         let mut watcher = client.subscribe(&format!("_INBOX.{number}"), None).await.unwrap();
         assert_eq!(delivery(&mut watcher).await.payload(), b"old");

@@ -28,7 +28,7 @@ impl Watcher {
         listen.reply = Some(Address { inbox: subject.as_str().into(), origin: BrokerIndex(0), token: self.token });
         let config = json!({
             "deliver_subject": subject, "idle_heartbeat": HEARTBEAT_MS * 1_000_000, "inactive_threshold": 1_000_000_000,
-            "deliver_policy": "by_start_sequence", "opt_start_seq": self.seen.len() + 1,
+            "deliver_policy": "by_start_sequence", "opt_start_seq": self.seen.len() + 1, "mem_storage": true,
         });
         world.send(TENANT, "$JS.API.CONSUMER.CREATE.L", "", &json!({ "config": config }).to_string());
         world.home.offer(TENANT, listen);

@@ -14,11 +14,10 @@ impl ConsumerConfig {
         !self.deliver_subject.is_empty()
     }
 
-    /// Returns true if a new consumer needs no rows. Its client has asked for that, or notices the loss of the consumer by its
-    /// heartbeats and creates it again. With retention by interest, messages depend on the consumer.
+    /// Returns true if a new consumer needs no rows. Its client must ask for that: nats.js needs a minute to notice that a
+    /// consumer is lost. With retention by interest, messages depend on the consumer.
     pub(crate) fn is_transient(&self, stream: &StreamConfig) -> bool {
-        let may_be_lost = self.mem_storage || self.idle_heartbeat > 0;
-        may_be_lost && self.is_plain_reader() && stream.retention != Retention::Interest
+        self.mem_storage && self.is_plain_reader() && stream.retention != Retention::Interest
     }
 
     /// Returns true if the consumer is not durable and has no acknowledgements.

@@ -339,10 +339,12 @@ fn ordered_consumers_never_use_up_the_numbers_of_their_tenant() {
 
 #[test]
 fn other_push_consumers_continue_after_a_restart() {
-    let heartbeats = json!({ "idle_heartbeat": SECOND_NS });
-    for (retention, settings) in
-        [("limits", json!({})), ("limits", json!({ "durable_name": "c" })), ("interest", heartbeats)]
-    {
+    for (retention, settings) in [
+        ("limits", json!({})),
+        ("limits", json!({ "idle_heartbeat": SECOND_NS })),
+        ("limits", json!({ "durable_name": "c" })),
+        ("interest", json!({ "mem_storage": true })),
+    ] {
         let mut home = Home { is_cold: true, ..Home::new() };
         home.create("S", json!({ "subjects": ["q.>"], "retention": retention }));
         configure(&mut home, "c", settings);
