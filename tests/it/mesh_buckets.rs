@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use glocal_client::{
-    BucketConfig, BucketError, BucketKind, Change, Condition, Download, KeyValue, ObjectMeta, ObjectStore, Publish,
-    Streams, Watch, WatchFrom, Watched,
+    BucketConfig, BucketError, BucketKind, Change, Client, Condition, Download, KeyValue, ObjectMeta, ObjectStore,
+    Publish, RequestError, StreamError, Streams, Watch, WatchFrom, Watched,
 };
 use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
 use serde_json::{Value, json};
@@ -26,6 +26,7 @@ fn homed(home: &str) -> Fabric {
 
 /// One broker, which is the home, and a client of it.
 struct Single {
+    client: Client,
     streams: Streams,
     _node: Local,
     _fabric: Fabric,
@@ -35,8 +36,9 @@ impl Single {
     async fn start() -> Self {
         let fabric = homed(REGION_A);
         let node = Local::start(&fabric, REGION_A).await;
-        let streams = fabric.client(node.at(), "alice").await.streams(PATIENCE);
-        Self { streams, _node: node, _fabric: fabric }
+        let client = fabric.client(node.at(), "alice").await;
+        let streams = client.streams(PATIENCE);
+        Self { client, streams, _node: node, _fabric: fabric }
     }
 }
 
@@ -125,6 +127,27 @@ async fn a_change_of_a_key_obeys_its_condition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_object_whose_name_is_in_latin_1_is_listed_read_replaced_and_deleted() {
+    const NAME: &str = "März.pdf";
+    let single = Single::start().await;
+    let store = objects(&single.streams, None).await;
+    store.put(ObjectMeta::new("plain"), b"old".as_slice()).await.unwrap();
+    // The description moves to the subject that nats.js gives this name.
+    let description = single.streams.message("OBJ_b", json!({ "seq": 2 })).await.unwrap();
+    single.streams.publish(Publish::new("$O.b.M.TeRyei5wZGY=", description.payload)).await.unwrap();
+    single.streams.api("STREAM.MSG.DELETE.OBJ_b", json!({ "seq": 2 })).await.unwrap();
+
+    assert_eq!(store.prune(Duration::ZERO).await.unwrap(), 0);
+    assert_eq!(read(&store, NAME).await.unwrap(), b"old");
+    store.put(ObjectMeta::new(NAME), b"new".as_slice()).await.unwrap();
+    let names: Vec<_> = store.list().await.unwrap().into_iter().map(|object| object.meta.name).collect();
+    assert_eq!(names, [NAME]);
+    assert_eq!(read(&store, NAME).await.unwrap(), b"new");
+    store.delete(NAME).await.unwrap();
+    assert!(store.list().await.unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watch_notices_lost_deliveries_and_a_replaced_bucket() {
     let single = Single::start().await;
     let streams = &single.streams;
@@ -148,6 +171,13 @@ async fn a_watch_notices_lost_deliveries_and_a_replaced_bucket() {
     let mut watch = store.watch(">", WatchFrom::Now).await.unwrap();
     assert_eq!(next_revision(&mut watch).await, None);
     streams.delete_bucket(BucketKind::KeyValue, "b").await.unwrap();
+    // A broker that has just started waits for its neighbours before it says that nothing stores a subject.
+    let hasty = single.client.streams(Duration::from_millis(200));
+    eventually("no responders", async || {
+        let answer = hasty.publish(Publish::new("nowhere", "x")).await;
+        matches!(answer, Err(StreamError::Request(RequestError::NoResponders(_)))).then_some(())
+    })
+    .await;
     assert!(matches!(store.put("a", "x").await, Err(BucketError::NoBucket(_))));
     keys(streams, 5).await;
     for _ in 0..4 {

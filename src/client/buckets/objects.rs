@@ -150,7 +150,7 @@ impl ObjectStore {
             Err(_) => None,
         };
         let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
-        match self.describe(name, &marker, old.seq).await {
+        match self.describe(name, &marker, Some(&old)).await {
             Err(error) if error.refusal().is_some_and(|number| NO_ROOM.contains(&number)) => {
                 // A full bucket refuses the marker, so the object goes without one.
                 let description = json!({ "filter": old.subject, "seq": old.seq.saturating_add(1) });
@@ -187,7 +187,13 @@ impl ObjectStore {
 
     /// Reads the message with the description of an object.
     async fn description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
-        self.bucket.latest(&self.description_subject(name)?).await
+        let found = self.bucket.latest(&self.description_subject(name)?).await?;
+        match info::latin_1(name) {
+            Some(bytes) if found.is_none() => {
+                self.bucket.latest(&format!("$O.{}.M.{}", self.bucket.name, URL_SAFE.encode(bytes))).await
+            }
+            _ => Ok(found),
+        }
     }
 
     /// Reads the descriptions of all objects that are not deleted.
@@ -207,9 +213,13 @@ impl ObjectStore {
         Ok(objects.into_values().collect())
     }
 
-    /// Replaces the description with the revision `replaced`, which is 0 for a new name. Returns the new revision.
-    async fn describe(&self, name: &str, description: &Value, replaced: u64) -> Result<u64, BucketError> {
-        let publish = Publish::new(self.description_subject(name)?, description.to_string());
+    /// Stores a description in the place of `old`, which is `None` for a new name. Returns the new revision.
+    async fn describe(&self, name: &str, description: &Value, old: Option<&StoredMessage>) -> Result<u64, BucketError> {
+        let (subject, replaced) = match old {
+            Some(old) => (old.subject.clone(), old.seq),
+            None => (self.description_subject(name)?, 0),
+        };
+        let publish = Publish::new(subject, description.to_string());
         let publish = with_header(publish, "Nats-Rollup", "sub");
         let publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &replaced.to_string());
         match self.bucket.streams.publish(publish).await {

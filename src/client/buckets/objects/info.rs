@@ -98,7 +98,7 @@ impl ObjectInfo {
     pub(super) fn read(bucket: &str, message: &StoredMessage) -> Result<Option<Self>, BucketError> {
         // Clients find an object by its subject, whatever name its JSON has.
         let token = message.subject.rsplit('.').next().unwrap_or_default();
-        let name = decode(token).and_then(|name| String::from_utf8(name).ok());
+        let name = decode(token).map(name_of);
         let damaged = |reason: &str| BucketError::Damaged {
             name: name.clone().unwrap_or_else(|| token.to_owned()),
             reason: reason.to_owned(),
@@ -124,7 +124,7 @@ impl ObjectInfo {
             Values::Many(values) => (name, values),
         });
         let meta = ObjectMeta {
-            name: name.clone().ok_or_else(|| damaged("its name is not a text in base64"))?,
+            name: name.clone().ok_or_else(|| damaged("its name is not in base64"))?,
             description: stored.description.unwrap_or_default(),
             headers: headers.collect(),
             metadata: stored.metadata.unwrap_or_default(),
@@ -180,6 +180,17 @@ fn sha256_of(digest: &str) -> Option<[u8; 32]> {
 /// Decodes base64 for URLs. Some clients leave out the padding.
 fn decode(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+/// Returns the name with these bytes. nats.js encodes names in Latin-1, and other clients in UTF-8.
+fn name_of(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
+}
+
+/// Returns the bytes under which nats.js stores a name. Returns `None` if there are none, or if they are a name in UTF-8.
+pub(super) fn latin_1(name: &str) -> Option<Vec<u8>> {
+    let bytes: Vec<u8> = name.chars().map(|letter| u8::try_from(letter).ok()).collect::<Option<_>>()?;
+    str::from_utf8(&bytes).is_err().then_some(bytes)
 }
 
 #[cfg(test)]

@@ -175,7 +175,8 @@ impl Upload {
         let name = &info.meta.name;
         let current = self.store.description(name).await?;
         let old = current.as_ref().and_then(|message| ObjectInfo::read(&info.bucket, message).ok().flatten());
-        let attempt = Attempt { revision: current.map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
+        let attempt =
+            Attempt { revision: current.as_ref().map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
         if let Some(earlier) = unanswered {
             if attempt.old_id.as_ref() == Some(&info.id) {
                 return Ok(earlier.old_id.take());
@@ -186,7 +187,7 @@ impl Upload {
             }
         }
 
-        match self.store.describe(name, &info.description(self.chunk_bytes), attempt.revision).await {
+        match self.store.describe(name, &info.description(self.chunk_bytes), current.as_ref()).await {
             Ok(_) => Ok(attempt.old_id),
             Err(error) => {
                 if error.may_be_stored() {
