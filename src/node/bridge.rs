@@ -85,7 +85,8 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
         }
     };
     let edge = introduction.edge;
-    let ended = hold_edge(context, &candidate, introduction).await;
+    // The future is large. In a box, it does not enlarge those of all callers.
+    let ended = Box::pin(hold_edge(context, &candidate, introduction)).await;
     if ended.failure == Failure::Clock {
         context.later_incarnation.refused(context.shared.incarnation());
     }
