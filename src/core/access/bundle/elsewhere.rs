@@ -45,6 +45,10 @@ impl Bundle {
                 let other = if edge.a == *node { &edge.b } else { &edge.a };
                 if seen.len() <= OTHER_BROKERS_MAX && seen.insert(other) {
                     queue.push_back(other);
+                    // A broker that only relays a sealed tenant refuses its clients.
+                    if self.section(tenant).is_some_and(|section| section.is_sealed_against(other)) {
+                        continue;
+                    }
                     if let Some(address) = self.node(other).and_then(|entry| address(&entry.clients)) {
                         found.push(address);
                     }
