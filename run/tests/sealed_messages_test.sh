@@ -81,6 +81,15 @@ check 'an incomplete listing fails' fails_with '1 message could not be opened' o
 check 'a worker gets the sealed message, and fails for the clear one' pulls_only_sealed
 check 'the refused message stays in the queue' prints '2 jobs.new in clear' on anna stream get jobs --subject jobs.new
 
+opens_with_earlier_key() {
+    local earlier
+    earlier=$(echo "$(dirname "$(joined anna key)")"/../.replaced/anna-*)
+    prints 'one tea' on anna open --cert "$earlier/agent.pem" --key "$earlier/agent.key" <"$RUN/tea"
+}
+must 'anna joins again' join_agent acme/hq/anna anna
+check 'her earlier key is kept, and opens its messages' opens_with_earlier_key
+cp "$(joined anna cert)" "$RUN/anna.pem"
+
 # ── Names
 
 check 'an unknown name is refused' fails_with 'no valid certificate of hq/nobody' on alice pub orders.new secret --to hq/nobody

@@ -16,12 +16,15 @@ use glocal_fabric::issue::read_certificates;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::context::{Saved, Store};
+use crate::cli::output::note;
 use crate::cli::{owner, usage};
 
 const KEY: &str = "agent.key";
 const CERTIFICATE: &str = "agent.pem";
 const ROOT: &str = "root.pem";
 const ORIGIN: &str = "origin.json";
+/// Folder for the files of agents that have joined again.
+const REPLACED: &str = ".replaced";
 
 /// The folder of joined agents.
 pub(crate) struct Keys {
@@ -161,13 +164,23 @@ impl Keys {
         let dir = self.dir.join(&name);
         // The same agent joins again, for example after a revocation. Its programs keep their paths.
         if dir.exists() {
-            std::fs::remove_dir_all(&dir).with_context(|| format!("cannot replace '{}'", dir.display()))?;
+            let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
+            note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
         }
         std::fs::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
         std::fs::File::open(&self.dir)?.sync_all()?;
         let stored = self.stored(name, brokers.clone())?;
         self.save_context(&stored)?;
         Ok(stored)
+    }
+
+    /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are sealed for it.
+    fn set_aside(&self, name: &str) -> std::io::Result<PathBuf> {
+        let replaced = self.dir.join(REPLACED);
+        files::make_directory(&replaced, SECRET_DIRECTORY)?;
+        let kept = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(replaced)?.keep();
+        std::fs::rename(self.dir.join(name), &kept)?;
+        Ok(kept)
     }
 
     fn free_name(&self, root: &str, chain: &Chain) -> String {
