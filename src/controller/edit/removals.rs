@@ -24,6 +24,9 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         {
             lost.push(format!("home {} of tenant {id}", terms.home));
         }
+        if tenant.is_sealed() && !next.is_sealed() {
+            lost.push(format!("the sealing of tenant {id}: every broker on the way could read its payloads"));
+        }
     }
     lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
     for agent in old.agents.iter().filter(|agent| tenants.contains_key(&agent.tenant) && !new.agents.contains(agent)) {

@@ -205,6 +205,11 @@ fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
     assert!(lacks());
     fabric.edit(|_| ()).unwrap();
     assert_eq!((copies(), lacks()), (2, false));
+
+    let sealed = fabric.directory.applied().unwrap();
+    fabric.edit(|draft| draft.seal(&id("acme"), &[]).unwrap()).unwrap();
+    let lost = removals(&sealed, &fabric.directory.applied().unwrap());
+    assert!(matches!(lost.as_slice(), [only] if only.starts_with("the sealing of tenant acme")), "{lost:?}");
 }
 
 #[test]

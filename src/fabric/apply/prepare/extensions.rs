@@ -34,6 +34,12 @@ impl Work<'_> {
             if before.is_some_and(|before| before != types) {
                 interrupted.push(&section.tenant);
             }
+            if !section.is_sealed() && last.section(section.tenant.as_str()).is_some_and(Section::is_sealed) {
+                self.warnings.push(format!(
+                    "{} is not sealed any more: every broker on the way can read its payloads",
+                    section.tenant
+                ));
+            }
         }
         // A controller knows the releases of its brokers.
         if !extended.is_empty() && self.options.running.is_none() {
@@ -45,8 +51,8 @@ impl Work<'_> {
         }
         if !interrupted.is_empty() {
             self.warnings.push(format!(
-                "the old section of {} ends as soon as a broker learns of this bundle. Until the new one arrives there, the \
-                 broker closes and refuses the tenant's sessions",
+                "the old section of {} ends a few seconds after a broker learns of this bundle. If the new one has not \
+                 arrived there by then, the broker closes and refuses the tenant's sessions",
                 some(interrupted.into_iter())
             ));
         }

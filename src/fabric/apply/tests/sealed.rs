@@ -69,7 +69,8 @@ fn other_members_a_rotation_and_a_revocation_each_make_a_new_key() {
     let revoked = "[[revocation]]\ntenant = 'fabric-ops'\nregion = 'region-a'\nbefore = '2999-01-01T00:00:00Z'\n";
     fabric.apply(&Plan::parse(&format!("{}\n{revoked}", plan_text(BOTH)), "p").unwrap()).unwrap();
     has_new_key_at([false, false, true]);
-    fabric.apply(&fabric.plan).unwrap();
+    let (ended, _) = fabric.apply(&fabric.plan).unwrap();
+    assert!(ended.warnings.iter().any(|warning| warning.starts_with("tenantA is not sealed any more")));
     assert_eq!(fabric.sealing(), None);
 }
 
