@@ -34,6 +34,9 @@ mod pace;
 use member::{Access, Member};
 use pace::Pace;
 
+/// Time for which a tenant without a backlog keeps cycles small after a commit that it has shared, in milliseconds.
+const SHARING_MS: u64 = 1000;
+
 /// Work for the caller of [`Home::poll`].
 #[derive(Debug)]
 pub enum Action {
@@ -99,6 +102,8 @@ pub struct Home {
     /// Start of the last commit.
     commit_began: Time,
     pace: Pace,
+    /// Time until which cycles are [shared](Cycle::is_shared).
+    shared_until: Time,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
     is_full: bool,
@@ -132,6 +137,11 @@ struct Cycle {
     cost: u64,
     /// True if the cycle before had tenants with and without a backlog. The latter wait less if cycles have half the size.
     is_short: bool,
+    /// True if a tenant without a backlog has lately shared a commit. Large messages then count in full towards a short cycle:
+    /// they cost little processor time, but the disk can need 10 ms for a full cycle of them.
+    is_shared: bool,
+    /// Size of the operations.
+    bytes: u64,
     /// Cost of the tenants that have joined the cycle when it was full, see [`Home::join_late`].
     late: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
@@ -141,7 +151,8 @@ struct Cycle {
 impl Cycle {
     const fn is_full(&self) -> bool {
         let bytes_max = if self.is_short { COMMIT_BYTES_MAX / 2 } else { COMMIT_BYTES_MAX };
-        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= bytes_max
+        let is_bulky = self.is_shared && self.bytes >= COMMIT_BYTES_MAX / 2;
+        self.operations >= COMMIT_OPERATIONS_MAX || self.cost >= bytes_max || is_bulky
     }
 }
 
@@ -157,6 +168,7 @@ impl Default for Home {
             running: BTreeMap::new(),
             commit_began: Time::default(),
             pace: Pace::default(),
+            shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,
             faults: Faults::default(),
@@ -307,6 +319,7 @@ impl Home {
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
         self.polled_at = now.time;
+        self.next.is_shared = now.time < self.shared_until;
         while let Some(tenant) = self.timers.pop(now.time) {
             self.woken.insert(tenant);
         }
@@ -422,10 +435,14 @@ impl Home {
         let was_full = self.next.is_full();
         // A turn ends when it fills the cycle. One that joins a full cycle gets its whole quantum.
         while self.next.cost - began < COMMIT_QUANTUM_BYTES && self.next.is_full() == was_full {
+            let bytes = member.first_bytes();
             let step = member.step(now);
             self.next.cost += member.keeper.take_cost();
             match step {
-                Step::Decided => self.next.operations += 1,
+                Step::Decided => {
+                    self.next.operations += 1;
+                    self.next.bytes += bytes;
+                }
                 Step::Worked | Step::SetAside => {}
                 Step::Idle => break,
                 Step::Missing(range) => {
@@ -531,6 +548,9 @@ impl Home {
             self.commit_began = now;
             self.pace.begin(cycle.operations, now);
             self.next.is_short = (1..commit.len()).contains(&backlogs);
+            if commit.len() > backlogs.max(1) {
+                self.shared_until = now.plus_millis(SHARING_MS);
+            }
             self.actions.push(Action::Commit(commit));
         }
     }

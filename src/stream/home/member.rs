@@ -88,6 +88,11 @@ impl Member {
         self.queue.push_back(Queued { arrival, operation });
     }
 
+    /// Returns the size of the next operation, or 0 if none waits.
+    pub(super) fn first_bytes(&self) -> u64 {
+        self.queue.front().map_or(0, |queued| queued.operation.bytes())
+    }
+
     pub(super) fn has_room(&self) -> bool {
         // Two operations always fit, however large they are.
         self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)

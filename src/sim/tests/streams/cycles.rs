@@ -39,6 +39,31 @@ fn a_flood_delays_other_tenants_by_at_most_one_commit() {
 }
 
 #[test]
+fn large_messages_fill_a_commit_only_while_their_tenant_has_the_home_to_itself() {
+    let mut world = World::new(1, 2, &json!({}));
+    let large = "x".repeat(40_000);
+    // Returns the most large messages that one commit has stored.
+    let mut flood = |has_company: bool| {
+        world.pass(2000);
+        world.received.clear();
+        for round in 0..40 {
+            while world.home.has_room(FIRST) {
+                world.send(FIRST, "q.a", "", &large);
+            }
+            if has_company && round % 5 == 0 {
+                world.send(SECOND, "q.a", "", "honest");
+            }
+            world.pass(1);
+        }
+        let commits: Vec<_> = world.received.iter().filter(|got| got.tenant == FIRST).map(|got| got.commits).collect();
+        // The first commits come before the home has met the other tenant.
+        commits.chunk_by(|a, b| a == b).skip(4).map(<[_]>::len).max().unwrap()
+    };
+    assert!(flood(false) > 4);
+    assert_eq!(flood(true), 2);
+}
+
+#[test]
 fn busy_tenants_share_the_commits_by_weight() {
     let mut world = World::new(1, 2, &json!({}));
     world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
