@@ -8,7 +8,7 @@ PATH=$PATH:/usr/sbin:/sbin
 declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
-    [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime
+    [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql
 )
 # Advice for the needs that a package may not meet.
 declare -A ADVICE=(
@@ -18,6 +18,7 @@ declare -A ADVICE=(
     [python]='Python 3.11 or newer: apt-get install python3 python3-venv python3-pip'
     [node]='Node.js 18.18 or newer: apt-get install nodejs npm'
     [node_20]='Node.js 20.11 or newer: https://nodejs.org'
+    [postgres]='PostgreSQL 15 or newer: apt-get install postgresql'
     [nats_server]='apt-get update, or install nats-server 2.9'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
 )
@@ -36,6 +37,7 @@ has_node() { node_is_at_least 18.18 && type -P npm; }
 has_node_20() { node_is_at_least 20.11; }
 # This unpacks Debian's package if the machine has no server. It needs no root.
 has_nats_server() { "$REPO/tests/clients/install.sh" nats-server; }
+has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
 

@@ -93,7 +93,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node)
+    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres)
     $QUICK || others+=(node_20 nats_server ip namespaces curl jq faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"

@@ -30,6 +30,7 @@ mod log;
 mod master;
 mod memtable;
 mod ordered;
+mod role;
 mod segment;
 mod snapshot;
 #[cfg(test)]
@@ -40,3 +41,4 @@ pub use encrypted::{EncryptedStore, Import, Inspection};
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;
+pub use role::Role;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use glocal_core::limits::{STORE_READS_MAX, STORE_RETRY_MS};
 use glocal_core::name::TenantId;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
-use crate::{EncryptedStore, StoreError};
+use crate::{EncryptedStore, Role, StoreError};
 
 /// Encrypted store in a directory of this machine. Dropping it waits for the running commit, and makes a checkpoint.
 #[derive(Debug)]
@@ -24,6 +24,7 @@ pub struct Local {
     reads: Semaphore,
     /// Calls of `own` can wait for a commit, so they must not take the threads of reads.
     owns: Semaphore,
+    role: watch::Sender<Role>,
 }
 
 #[derive(Debug)]
@@ -51,7 +52,18 @@ impl Local {
             commits: Arc::new(Semaphore::new(1)),
             reads: Semaphore::new(STORE_READS_MAX),
             owns: Semaphore::new(STORE_READS_MAX),
+            role: watch::Sender::new(Role::Embedded),
         }
+    }
+
+    /// Returns the role of this broker, and its changes.
+    pub fn role(&self) -> watch::Receiver<Role> {
+        self.role.subscribe()
+    }
+
+    /// Returns true if no other broker can have changed the store, without I/O. The home must check this before each answer.
+    pub fn may_answer(&self) -> bool {
+        *self.role.borrow() == Role::Embedded
     }
 
     /// Sets the generation of a tenant's home, from the bundle. The store refuses rows of other generations.

@@ -1,0 +1,15 @@
+//! Role of a broker for its store.
+
+/// Role of a broker for its store. After each change, all that the broker has read from the store is out of date.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The store is in the broker's own files.
+    Embedded,
+    /// The broker belongs to a cell, and may not use its store.
+    Standby,
+    /// The broker has taken the store of its cell.
+    Active {
+        /// Term of the takeover. It is above 0, and each takeover in the cell has a higher one.
+        term: u64,
+    },
+}
