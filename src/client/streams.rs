@@ -24,6 +24,8 @@
 
 use std::time::Duration;
 
+use glocal_core::headers::HeaderError;
+use glocal_core::home::ACKS_HEADER;
 use glocal_core::name::Class;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -131,6 +133,20 @@ impl Streams {
         self.send(publish).await?.stored().await
     }
 
+    /// Stores a result and acknowledges up to 64 jobs in one step: after a crash, all of it has happened or nothing.
+    ///
+    /// # Errors
+    /// [`StreamError::Stale`] if one of the jobs was delivered again meanwhile. Otherwise as [`Storing::stored`].
+    pub async fn publish_result(&self, jobs: &[Pulled], mut result: Publish) -> Result<Stored, StreamError> {
+        for job in jobs {
+            let subject = job.message.reply().ok_or(StreamError::Malformed)?;
+            // The home refuses too many acknowledgements with the same number.
+            let refused = |error: HeaderError| StreamError::Refused { err_code: 10003, description: error.to_string() };
+            result.headers.add(ACKS_HEADER, subject).map_err(refused)?;
+        }
+        self.publish(result).await
+    }
+
     /// Publishes a message without waiting for the answer, so that many messages can share one commit.
     ///
     /// # Errors
@@ -232,6 +248,10 @@ fn parse(message: &Message) -> Result<Value, StreamError> {
     let answer: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
     let Some(error) = answer.get("error") else { return Ok(answer) };
     let err_code = error.get("err_code").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
+    // A failed expectation has the same number, but the code 400.
+    if err_code == 10071 && error.get("code").and_then(Value::as_u64) == Some(412) {
+        return Err(StreamError::Stale);
+    }
     let description = error.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
     Err(StreamError::Refused { err_code, description })
 }

@@ -35,6 +35,12 @@ pub const LEAVE_SUBJECT: &str = "$JS.FC.LEAVE";
 /// Header of a pull with the number of bytes that the home may send to its session without credit.
 pub const WINDOW_HEADER: &str = "Glocal-Window";
 
+/// Header of a publish with the subjects of acknowledgements that are stored together with it.
+pub const ACKS_HEADER: &str = "Glocal-Acks";
+
+/// Header of an update whose body is a JSON merge patch. Its value is `true`.
+pub const MERGE_HEADER: &str = "Glocal-Merge";
+
 /// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and payload.
 #[must_use]
 pub const fn window_bytes(bytes: u64) -> u64 {

@@ -1,5 +1,6 @@
 //! Errors of the JetStream API, with the numbers and texts of nats-server, which clients compare.
 
+use glocal_core::limits::PUBLISH_ACKS_MAX;
 use serde::Serialize;
 
 /// Error in an answer. Clients fail on any further key.
@@ -77,6 +78,9 @@ errors! {
     too_many_passed_jobs = 400 / 10012, "the new filter matches too many older jobs: repeat the update while no message \
         is open, or delete the consumer and create it again";
     damaged = 500 / 10008, "a stored value is damaged: ask the operator to read the broker's log";
+    no_acknowledgement = 400 / 10003, "'Glocal-Acks' takes the subjects of acknowledgements, which begin with '$JS.ACK.'";
+    acks_not_explicit = 400 / 10003, "'Glocal-Acks' needs a consumer with the ack policy 'explicit'";
+    merge_header = 400 / 10003, "the header 'Glocal-Merge' is 'true' or 'false'";
     bad_reset = 400 / 10204, "invalid reset sequence";
 }
 
@@ -109,6 +113,15 @@ impl ApiError {
             err_code,
             format!("{description}: max_bytes is above the tenant's quota of {quota_bytes} bytes"),
         )
+    }
+
+    /// Acknowledgement in `Glocal-Acks` that is not for the latest delivery of an open message.
+    pub(crate) fn stale_delivery(subject: &str) -> Self {
+        Self::new(412, 10071, format!("stale delivery, so nothing was stored: {subject}"))
+    }
+
+    pub(crate) fn too_many_acks() -> Self {
+        Self::new(400, 10003, format!("'Glocal-Acks' has at most {PUBLISH_ACKS_MAX} subjects"))
     }
 
     pub(crate) fn sequence_not_found(seq: u64) -> Self {

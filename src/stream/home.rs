@@ -32,7 +32,7 @@ mod member;
 mod pace;
 
 use member::{Access, Member};
-use pace::Pace;
+use pace::CommitPace;
 
 /// Time for which a tenant without a backlog keeps cycles small after a commit that it has shared, in milliseconds.
 const SHARING_MS: u64 = 1000;
@@ -101,7 +101,7 @@ pub struct Home {
     running: BTreeMap<TenantKey, Unconfirmed>,
     /// Start of the last commit.
     commit_began: Time,
-    pace: Pace,
+    pace: CommitPace,
     /// Time until which cycles are [shared](Cycle::is_shared).
     shared_until: Time,
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
@@ -167,7 +167,7 @@ impl Default for Home {
             next: Cycle::default(),
             running: BTreeMap::new(),
             commit_began: Time::default(),
-            pace: Pace::default(),
+            pace: CommitPace::default(),
             shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,

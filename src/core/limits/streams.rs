@@ -127,3 +127,5 @@ pub const COMMIT_DELAY_MS_MAX: u64 = 50;
 /// Time after which a running commit counts as slow, in milliseconds. New operations are then refused, because their publishers
 /// would otherwise wait until the mesh closes the home as a slow reader.
 pub const COMMIT_SLOW_MS: u64 = 1000;
+/// Maximum number of acknowledgements in the header of one publish: one step finishes all of them.
+pub const PUBLISH_ACKS_MAX: usize = 64;

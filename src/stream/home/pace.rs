@@ -8,11 +8,11 @@ use glocal_core::limits::{COMMIT_BURST_US, COMMIT_PAUSE_US_MAX, COMMIT_PAUSE_US_
 use glocal_core::time::Time;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct CommitPace {
     next: Time,
 }
 
-impl Pace {
+impl CommitPace {
     /// Returns the earliest start of a commit that is not full.
     pub(super) const fn next(self) -> Time {
         self.next
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_client_that_awaits_each_answer_never_waits() {
-        let mut pace = Pace::default();
+        let mut pace = CommitPace::default();
         for round in 0..10_000 {
             let now = START.plus_micros(round * SYNC_US);
             assert!(pace.next() <= now, "round {round}");
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn heavy_load_gets_five_hundred_commits_in_a_second() {
-        let mut pace = Pace::default();
+        let mut pace = CommitPace::default();
         let mut last = START;
         let mut commits = 0;
         while last < START.plus_millis(10_000) {
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_full_commits_leaves_one_pause() {
-        let mut pace = Pace::default();
+        let mut pace = CommitPace::default();
         for round in 0..1000 {
             pace.begin(512, START.plus_micros(round * SYNC_US));
         }

@@ -32,13 +32,13 @@ enum Word<'b> {
 
 /// Delivery that the subject of an acknowledgement names.
 #[derive(Clone, Copy)]
-struct Delivery {
-    consumer: ConsumerId,
-    seq: u64,
+pub(super) struct Delivery {
+    pub(super) consumer: ConsumerId,
+    pub(super) seq: u64,
     /// Number of the delivery, which is unique in the tenant.
-    number: u64,
+    pub(super) number: u64,
     /// State of the message, if this is its latest delivery.
-    latest: Option<Open>,
+    pub(super) latest: Option<Open>,
 }
 
 #[derive(Default, Deserialize)]
@@ -128,7 +128,7 @@ impl Keeper {
     }
 
     /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`.
-    fn delivery(&self, subject: &str) -> Option<Delivery> {
+    pub(super) fn delivery(&self, subject: &str) -> Option<Delivery> {
         // The tenth token is empty if the subject has no more than nine.
         let mut tokens = subject.split('.');
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
@@ -245,7 +245,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
+    pub(super) fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
         self.finish(id, seq)?;
         self.catalog.tenant.acknowledged += 1;
         self.remember(id, number)

@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::answers::{Page, merged};
 use super::catalog::config_bytes;
 use super::consumer::Consumer;
+use super::patch::{patch_in, patched};
 use super::search::{Search, check_filters};
 use super::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::{self, text_of};
@@ -82,7 +83,7 @@ impl Keeper {
         rest: &[&str],
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
-        let request: Create = read_json(&operation.payload)?;
+        let request = self.read_creation(name, rest, operation)?;
         let stream = self.catalog.stream_id(name)?;
         if request.stream_name != name && !request.stream_name.is_empty() {
             return Err(ApiError::stream_name_differs().into());
@@ -112,6 +113,19 @@ impl Keeper {
         done!(self.await_chosen(id)?);
         let info = self.consumer_info(id)?;
         Ok(Progress::Done(name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config))))
+    }
+
+    /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
+    fn read_creation(&mut self, stream: &str, rest: &[&str], operation: &Operation) -> Result<Create, ApiError> {
+        let request: Create = read_json(&operation.payload)?;
+        let Some(patch) = patch_in(operation)? else { return Ok(request) };
+        let id = self.catalog.consumer_id(stream, rest.first().ok_or_else(ApiError::bad_request)?)?;
+        let old = &self.catalog.consumer(id)?.row.config;
+        let changes = patch.get("config").and_then(Value::as_object).unwrap_or(&request.config);
+        let body = Value::Object(patched(old, changes)).to_string();
+        self.cache.cost += body.len() as u64;
+        // The limit on requests also holds for the result, or patches could grow a configuration without end.
+        Ok(Create { config: read_json(body.as_bytes())?, action: "update".to_owned(), ..request })
     }
 
     /// Returns the complete configuration in a request. It must agree with the names in `rest`.

@@ -94,7 +94,7 @@ impl Keeper {
             None => None,
         };
         let times =
-            [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at, consumer.pulls.pace.heartbeat_at];
+            [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at, consumer.pulls.signals.heartbeat_at];
         self.catalog.recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }

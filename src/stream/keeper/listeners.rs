@@ -210,7 +210,7 @@ impl Keeper {
         if bound == 0 {
             // Requests of flow control for earlier listeners get no answer.
             consumer.pulls = Pulls::default();
-            consumer.pulls.pace.note_activity(&consumer.row.config, self.now);
+            consumer.pulls.signals.note_activity(&consumer.row.config, self.now);
         }
         consumer.pulls.queue.push_back(pull);
         self.note_bound(id);

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
+use glocal_core::home::ACKS_HEADER;
 use glocal_core::name::RawName;
 use serde::Serialize;
 
 use super::dead::DEAD_SUBJECT;
 use super::expiry::{TTL, Ttl};
-use super::headers::{raw_value, without_status};
+use super::headers::raw_value;
 use super::ids::Id;
 use super::room::Allowance;
 use super::{Answer, Keeper, Operation, Progress, StepError, StreamId, done};
@@ -20,9 +21,10 @@ use crate::rows::{Entry, Stored};
 
 /// Beginnings of the headers that ask the home for something.
 const REQUESTS: [&str; 6] =
-    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", "Glocal-Acks"];
+    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER];
 /// Supported headers among these. A message with another one is refused, because an ignored condition would be a lost update.
-const SUPPORTED: [&str; 8] = [
+const SUPPORTED: [&str; 9] = [
+    ACKS_HEADER,
     "Nats-Expected-Stream",
     "Nats-Expected-Last-Sequence",
     "Nats-Expected-Last-Msg-Id",
@@ -84,19 +86,24 @@ impl Keeper {
             done!(self.settle(stream)?);
         }
 
+        let results = self.read_results(&headers, operation)?;
+
         // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made false.
         let ns = self.clock.ns;
         let id = raw_value(&operation.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
         if let Some(hash) = id {
             let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-            if let Some(first) = self.ids.find(stream, hash)
-                && ns - self.clock.past(first.ns) < window_ns
+            if let Some(&Id { seq, ns: first_ns, .. }) = self.ids.find(stream, hash)
+                && ns - self.clock.past(first_ns) < window_ns
             {
-                self.confirm(stream, first.seq, true, operation)?;
+                // Another job may have had the same result. This one must not return for ever.
+                self.finish_jobs(&results)?;
+                self.confirm(stream, seq, true, operation)?;
                 return Ok(Progress::Done(()));
             }
             self.check_memory(0)?;
         }
+        self.check_results(&results)?;
         done!(self.check_sequences(stream, &headers, &operation.subject)?);
         let due_ns = self.check_schedule(stream, &headers, operation)?;
         let cancelled = done!(self.check_cancellation(stream, &headers, operation)?);
@@ -108,12 +115,13 @@ impl Keeper {
         let mut message = Stored {
             subject: Arc::clone(&operation.subject),
             ns,
-            headers: without_status(&operation.headers),
+            headers: results.stored_headers(&operation.headers),
             payload: operation.payload.clone(),
         };
         let config = &self.catalog.stream(stream)?.row.config;
         let ttl = ttl.map(|ttl| ttl.fit(config, &mut message));
-        let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..Allowance::default() };
+        let room = self.room_of_jobs(&results, stream, &message)?;
+        let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..room };
         match self.check_room(stream, &message, allowance) {
             Err(StepError::Refused(error)) if error == ApiError::resource_limits() => {
                 return Err(self.quota_refusal(&*operation.rights, stream).into());
@@ -121,9 +129,16 @@ impl Keeper {
             result => result?,
         }
 
-        if let Some(seq) = cancelled {
-            // The step must not miss the block of the new message after the removal.
+        // The step must miss no row after its first removal.
+        if cancelled.is_some() || !results.is_empty() {
             self.cache.block(stream, self.state(stream)?.last)?;
+        }
+        if let Some(seq) = cancelled {
+            self.prepare_removal(stream, seq)?;
+            self.entries(stream, seq + 1)?;
+        }
+        self.finish_jobs(&results)?;
+        if let Some(seq) = cancelled {
             self.remove(stream, seq)?;
         }
         let marks = Entry { is_rollup: replaces_subject, due_ns, ..Entry::default() };

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::api::check_api_level;
 use super::headers::raw_value;
-use super::push::Pace;
+use super::push::Signals;
 use super::search::check_filters;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
@@ -49,7 +49,7 @@ pub(super) struct Pulls {
     pub(super) wakes_at: Option<Time>,
     /// False if no pull in the queue has `no_wait`.
     has_no_wait: bool,
-    pub(super) pace: Pace,
+    pub(super) signals: Signals,
 }
 
 /// Waiting request for messages.

@@ -20,7 +20,7 @@ use crate::rows::{Open, Phase, PositionRow};
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct Signals {
     pub(super) heartbeat_at: Option<Time>,
     /// Size of the deliveries that no answer has covered.
     unanswered_bytes: u64,
@@ -38,7 +38,7 @@ struct Request {
     bytes: u64,
 }
 
-impl Pace {
+impl Signals {
     /// Puts off the next heartbeat.
     pub(super) fn note_activity(&mut self, config: &ConsumerConfig, now: Time) {
         let period_ns = u64::try_from(config.idle_heartbeat).ok().filter(|ns| *ns > 0);
@@ -59,8 +59,8 @@ impl Consumer {
 
     /// Returns true if the consumer waits for an answer to flow control, or for one of the listeners that need a copy.
     pub(super) fn is_stalled(&self, flow: &Flow) -> bool {
-        let pace = &self.pulls.pace;
-        pace.unanswered_bytes > pace.unanswered_bytes_max()
+        let signals = &self.pulls.signals;
+        signals.unanswered_bytes > signals.unanswered_bytes_max()
             || (self.copies() && !self.pulls.queue.iter().all(|pull| flow.admits(pull)))
     }
 }
@@ -73,9 +73,9 @@ impl Keeper {
         if !config.is_push() {
             return Ok(());
         }
-        consumer.pulls.pace.note_activity(config, self.now);
+        consumer.pulls.signals.note_activity(config, self.now);
         if config.flow_control {
-            consumer.pulls.pace.unanswered_bytes += bytes;
+            consumer.pulls.signals.unanswered_bytes += bytes;
         }
         if consumer.copies() && consumer.pulls.queue.len() > 1 {
             self.copy_delivery(id, bytes)?;
@@ -105,18 +105,18 @@ impl Keeper {
     /// Sends a request of flow control when half of the allowed size is unanswered, so that a fast client never waits.
     fn request_answer(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let consumer = self.catalog.consumer(id)?;
-        let pace = &consumer.pulls.pace;
-        if pace.request.is_some() || pace.unanswered_bytes <= pace.unanswered_bytes_max() / 2 {
+        let signals = &consumer.pulls.signals;
+        if signals.request.is_some() || signals.unanswered_bytes <= signals.unanswered_bytes_max() / 2 {
             return Ok(());
         }
         let stream = &self.catalog.stream(id.stream)?.row.config.name;
         let reply = format!(
             "{FLOW_PREFIX}{stream}.{}.{}-{}",
-            consumer.row.config.name, consumer.position.delivery, pace.answers
+            consumer.row.config.name, consumer.position.delivery, signals.answers
         );
-        let request = Request { reply: reply.clone(), bytes: pace.unanswered_bytes };
+        let request = Request { reply: reply.clone(), bytes: signals.unanswered_bytes };
         self.tell_listeners(id, "100 FlowControl Request", &reply)?;
-        self.catalog.consumer_mut(id)?.pulls.pace.request = Some(request);
+        self.catalog.consumer_mut(id)?.pulls.signals.request = Some(request);
         Ok(())
     }
 
@@ -126,10 +126,12 @@ impl Keeper {
         let id = self.catalog.consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
         // The token can be guessed.
         self.check_reader(id, operation)?;
-        let pace = &mut self.catalog.consumer_mut(id)?.pulls.pace;
-        let Some(request) = pace.request.take_if(|request| *request.reply == *operation.subject) else { return Ok(()) };
-        pace.unanswered_bytes -= request.bytes;
-        pace.answers = pace.answers.saturating_add(1);
+        let signals = &mut self.catalog.consumer_mut(id)?.pulls.signals;
+        let Some(request) = signals.request.take_if(|request| *request.reply == *operation.subject) else {
+            return Ok(());
+        };
+        signals.unanswered_bytes -= request.bytes;
+        signals.answers = signals.answers.saturating_add(1);
         self.agenda.wake(Owner::Consumer(id), self.now);
         self.request_answer(id)
     }
@@ -137,16 +139,16 @@ impl Keeper {
     /// Sends a heartbeat if it is due.
     pub(super) fn beat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let consumer = self.catalog.consumer_mut(id)?;
-        let pace = &mut consumer.pulls.pace;
-        if pace.heartbeat_at.is_none_or(|time| time > self.now) {
+        let signals = &mut consumer.pulls.signals;
+        if signals.heartbeat_at.is_none_or(|time| time > self.now) {
             return Ok(());
         }
-        pace.note_activity(&consumer.row.config, self.now);
+        signals.note_activity(&consumer.row.config, self.now);
         let PositionRow { delivery, delivered, .. } = consumer.position;
         let mut status =
             format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
         // The client answers at once, so a lost request or answer heals.
-        if let Some(request) = &pace.request {
+        if let Some(request) = &signals.request {
             status.push_str("\r\nNats-Consumer-Stalled: ");
             status.push_str(&request.reply);
         }

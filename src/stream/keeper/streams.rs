@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::answers::{Page, merged};
 use super::api::Query;
 use super::catalog::{Stream, config_bytes};
+use super::patch::{patch_in, patched_stream};
 use super::search::{Search, check_filters, check_subject, optional_filter};
 use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::text_of;
@@ -27,7 +28,7 @@ type SubjectCounts = BTreeMap<Arc<str>, u64>;
 
 impl Keeper {
     pub(super) fn create_stream(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        let (config, filters) = read_config(name, operation)?;
+        let (config, filters) = read_config(name, &operation.payload)?;
         let stream_id = match self.catalog.stream_id(name) {
             // Clients create their streams at every start.
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
@@ -72,7 +73,7 @@ impl Keeper {
     }
 
     pub(super) fn update_stream(&mut self, name: &str, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        let (config, filters) = read_config(name, operation)?;
+        let (config, filters) = self.read_update(name, operation)?;
         let stream_id = self.catalog.stream_id(name)?;
         // Another update may follow while this one waits aside, and must not be undone.
         let is_applied = self.job().may_step_aside;
@@ -111,6 +112,15 @@ impl Keeper {
         }
         // The next steps find the new configuration, apply its limits, and answer.
         Ok(Progress::More)
+    }
+
+    /// Returns the configuration that an update asks for.
+    fn read_update(&mut self, name: &str, operation: &Operation) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+        let Some(patch) = patch_in(operation)? else { return read_config(name, &operation.payload) };
+        let old = &self.catalog.stream(self.catalog.stream_id(name)?)?.row.config;
+        let body = patched_stream(old, &patch);
+        self.cache.cost += body.len() as u64;
+        read_config(name, &body)
     }
 
     /// Checks that the subjects of a stream overlap those of no other stream. `own` is `None` for a new stream.
@@ -273,7 +283,7 @@ fn item_bytes(subject: &str) -> usize {
     subject.len() + 5 * escapes + 24
 }
 
-fn read_config(name: &str, operation: &Operation) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
-    let (config, filters) = StreamConfig::read(&operation.payload)?;
+fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+    let (config, filters) = StreamConfig::read(body)?;
     if config.name == name { Ok((config, filters)) } else { Err(ApiError::stream_name_differs()) }
 }
