@@ -428,6 +428,13 @@ impl Control {
         self.mesh.now >= until || self.interest.is_home_known(&self.mesh, tenant)
     }
 
+    /// Sets [`crate::table::Table::is_unopened`]. While it is true, other brokers get no interest from here, so they send every
+    /// message.
+    pub fn set_unopened(&mut self, tenant: TenantKey, is_unopened: bool) {
+        self.mesh.tables.set_unopened(tenant, is_unopened);
+        self.interest.resume(tenant);
+    }
+
     /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not known yet; the
     /// broker will ask again.
     ///

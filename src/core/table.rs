@@ -41,6 +41,7 @@ pub struct Table {
     routes: Arc<Routes>,
     in_sync: bool,
     unsynced: Arc<[BrokerIndex]>,
+    is_unopened: bool,
     /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other lists,
     /// which are added and removed step by step.
     lists: Arc<BTreeMap<BrokerIndex, u8>>,
@@ -61,6 +62,12 @@ impl Table {
     /// Returns the brokers that have subscribers whose filters are not known here. They receive every message.
     pub fn unsynced(&self) -> &[BrokerIndex] {
         &self.unsynced
+    }
+
+    /// Returns true if this broker is the tenant's home, and has not read the subjects of its stored streams yet. The home then
+    /// gets every message that a stream could store.
+    pub const fn is_unopened(&self) -> bool {
+        self.is_unopened
     }
 
     /// Returns the next hops of this tenant.
@@ -101,6 +108,10 @@ impl Table {
     pub(crate) fn set_sync(&mut self, unsynced: Vec<BrokerIndex>, in_sync: bool) {
         self.unsynced = unsynced.into();
         self.in_sync = in_sync;
+    }
+
+    pub(crate) const fn set_unopened(&mut self, is_unopened: bool) {
+        self.is_unopened = is_unopened;
     }
 
     pub(crate) fn add_local(&mut self, filter: &RawFilter, sub: Arc<Subscription>) {

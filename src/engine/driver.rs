@@ -135,6 +135,13 @@ pub enum Command {
         /// End of the wait.
         until: Time,
     },
+    /// The home here has stored streams of a tenant whose subjects it has not read, or has read them now.
+    SetUnopened {
+        /// Tenant.
+        tenant: TenantKey,
+        /// True while the subjects are unknown.
+        is_unopened: bool,
+    },
     /// A control message for this broker has arrived from another broker of the tenant's mesh.
     RoutedControl(RoutedControl),
     /// The bundle, the configuration or the tenants of an edge have changed.
@@ -298,6 +305,7 @@ impl Driver {
                 return Outcome::Awaits(tenant);
             }
             Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
+            Command::SetUnopened { tenant, is_unopened } => self.control.set_unopened(tenant, is_unopened),
             Command::RoutedControl(routed) => self.on_routed_control(&routed),
             Command::EndStartup => self.control.end_startup(),
         }
@@ -312,6 +320,9 @@ impl Driver {
         match &routed.control {
             wire::Control::InterestPull(body) => {
                 let _counted_there = self.control.pull(tenant, origin, incarnation, interest::pull(body));
+                if routed.tenant.table().is_unopened() {
+                    self.shared.reliable.home.note_wanted(tenant.own());
+                }
             }
             wire::Control::InterestUpdate(body) => match interest::update(body) {
                 Some(update) => self.control.update(tenant, origin, incarnation, update),

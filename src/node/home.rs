@@ -3,7 +3,8 @@
 //! [`Home`] makes the decisions. This task gives it the messages from the mesh, carries out its actions on the store, and sends its
 //! answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further input.
 //!
-//! A tenant is opened at the start if it has stored rows, and otherwise by its first request. So an idle tenant costs nothing.
+//! A tenant is opened by its first message. Those with stored rows are also opened in the background, because their streams may have
+//! timed work. So a tenant without streams costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -28,6 +29,7 @@ mod jobs;
 mod ledger;
 mod messages;
 mod tenants;
+mod unopened;
 
 use jobs::Done;
 use ledger::Ledger;
@@ -50,8 +52,12 @@ struct Task {
     opening: BTreeSet<TenantKey>,
     /// Tenants with stored rows that are opened next.
     unopened: BTreeSet<TenantKey>,
-    /// Number of running jobs that list the tenants of the store.
+    /// Tenants that have left `unopened`, and whose tables are still marked.
+    marked: BTreeSet<TenantKey>,
+    /// Number of listings of the store's tenants whose marks are not in force yet.
     listings: usize,
+    /// Number of running jobs that remove marks.
+    unmarkings: usize,
     /// Callers that wait until no tenant is being opened.
     waiters: Vec<oneshot::Sender<()>>,
     jobs: JoinSet<Done>,
@@ -122,7 +128,9 @@ impl Task {
             retry_at: Time::default(),
             opening: BTreeSet::new(),
             unopened: BTreeSet::new(),
+            marked: BTreeSet::new(),
             listings: 0,
+            unmarkings: 0,
             waiters: Vec::new(),
             jobs: JoinSet::new(),
             batch: Batch::default(),
@@ -157,7 +165,7 @@ impl Task {
 
         self.act(now);
         self.open_stored();
-        if self.opening.is_empty() && self.listings == 0 {
+        if self.opening.is_empty() && self.listings == 0 && self.unmarkings == 0 {
             for waiter in self.waiters.drain(..) {
                 let _ = waiter.send(());
             }

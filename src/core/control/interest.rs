@@ -490,12 +490,21 @@ impl Interests {
         }
     }
 
+    /// Makes the next call of [`Self::take_routed`] send the lists that were held back for a tenant.
+    pub(super) fn resume(&mut self, tenant: TenantKey) {
+        self.busy.insert(tenant);
+    }
+
     /// Returns the messages for brokers of the mesh.
     pub(super) fn take_routed(&mut self, mesh: &mut Mesh, presences: &Presences) -> Vec<RoutedControl> {
         for tenant in std::mem::take(&mut self.curious) {
             self.ask(mesh, presences, tenant);
         }
         for tenant in std::mem::take(&mut self.busy) {
+            // A list without the subjects of stored streams would keep their messages from the home.
+            if mesh.tables.is_unopened(tenant) {
+                continue;
+            }
             let Some(state) = self.tenants.get_mut(&tenant) else { continue };
             for (target, update) in state.streams.send(&state.local, mesh.now) {
                 self.routed.push(RoutedControl { tenant, target, message: Message::Update(update) });

@@ -107,6 +107,17 @@ impl Tables {
         }
     }
 
+    /// Returns [`Table::is_unopened`] of the newest table.
+    pub(super) fn is_unopened(&self, tenant: TenantKey) -> bool {
+        self.read(tenant, Table::is_unopened).unwrap_or(false)
+    }
+
+    pub(super) fn set_unopened(&mut self, tenant: TenantKey, is_unopened: bool) {
+        if let Some(table) = self.change(tenant) {
+            table.set_unopened(is_unopened);
+        }
+    }
+
     /// Adds an announcement of a deliver subject.
     pub(super) fn announce_deliver_subject(&mut self, key: TenantKey, subject: &RawFilter) {
         let Some(tenant) = self.tenants.by_key(key) else { return };

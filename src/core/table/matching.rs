@@ -395,6 +395,9 @@ impl<'t> Search<'t> {
         if section.streams.is_some() {
             matched.homes.extend(unsynced.iter().map(|broker| (Some(*broker), HomeGroup::Serves)));
         }
+        if table.is_unopened() {
+            matched.homes.push((None, HomeGroup::Serves));
+        }
         brokers.extend(&unsynced);
         responding.extend(unsynced);
         let routes = &table.routes;

@@ -142,6 +142,11 @@ impl Queues {
         self.0.push_batch(|tenants| tenants.news.is_rerouted = true);
     }
 
+    /// Makes the home open a tenant, as a message would. Another broker waits for the subjects of its streams.
+    pub(crate) fn note_wanted(&self, tenant: TenantKey) {
+        self.0.push_batch(|tenants| tenants.news.tenants.push(tenant));
+    }
+
     /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.
     pub fn take(&self, tenant: TenantKey) -> Taken {
         let mut taken = Taken::default();

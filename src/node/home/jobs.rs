@@ -18,6 +18,9 @@ use super::tenants::Subjects;
 /// Result of a job.
 pub(super) enum Done {
     Listed(Result<Vec<TenantId>, OwnError>),
+    /// The tables of these tenants are marked as unopened.
+    Marked(Vec<TenantKey>),
+    Unmarked,
     Owned(TenantKey, Result<Term, OwnError>),
     Read(TenantKey, Result<Rows, ReadError>),
     Stored(Result<(), CommitError>),
@@ -91,6 +94,8 @@ impl Task {
     pub(super) fn on_done(&mut self, done: Done) {
         match done {
             Done::Listed(listed) => self.on_listed(listed),
+            Done::Marked(tenants) => self.on_marked(tenants),
+            Done::Unmarked => self.unmarkings -= 1,
             Done::Owned(tenant, result) => {
                 if result.is_err() {
                     self.subscribe(tenant, Subjects::Unreadable);

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::StreamTerms;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{HOME_INTEREST_MS_MAX, HOME_OPENING_MAX};
+use glocal_core::limits::HOME_INTEREST_MS_MAX;
 use glocal_core::name::{RawFilter, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
 use glocal_stream::keeper::{Answer, Quota};
-use glocal_stream::store::OwnError;
 
 use super::{Done, Task};
 use crate::os::random::rand_u64;
@@ -47,7 +46,7 @@ impl Task {
     }
 
     /// Returns a tenant of the bundle with its terms, if this broker is its home.
-    fn terms(&self, key: TenantKey) -> Option<(Arc<Tenant>, StreamTerms)> {
+    pub(super) fn terms(&self, key: TenantKey) -> Option<(Arc<Tenant>, StreamTerms)> {
         let tenant = self.context.shared.tenant(self.id(key)?.as_str())?;
         let terms = tenant.section().streams.clone().filter(|terms| terms.home == self.context.shared.node)?;
         Some((tenant, terms))
@@ -98,28 +97,9 @@ impl Task {
         self.served.get(&key).is_some_and(|served| served.returns != tenant.returns())
     }
 
-    /// Notes the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
-    pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
-        self.listings -= 1;
-        let tenants = self.context.shared.tenants();
-        let stored: Vec<_> = match listed {
-            Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).collect(),
-            Err(_) => tenants.iter().collect(),
-        };
-        self.unopened = stored.iter().map(|tenant| tenant.key()).filter(|key| !self.served.contains_key(key)).collect();
-    }
-
-    /// Opens the next stored tenants, up to [`HOME_OPENING_MAX`] at once.
-    pub(super) fn open_stored(&mut self) {
-        while self.opening.len() < HOME_OPENING_MAX
-            && let Some(tenant) = self.unopened.pop_first()
-        {
-            self.open(tenant);
-        }
-    }
-
     /// Opens a tenant, or gives it its current terms. Returns false if this broker is not its home.
     pub(super) fn open(&mut self, key: TenantKey) -> bool {
+        self.skip_unopened(key);
         let Some((tenant, terms)) = self.terms(key) else { return false };
         let shared = &self.context.shared;
         let generation = terms.generation;

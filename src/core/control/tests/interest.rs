@@ -247,3 +247,26 @@ fn a_broker_in_a_new_incarnation_observes_nothing_until_it_announces_that() {
     assert_eq!(world.nodes[2].topology().observing().count(), 0);
     assert!(world.remote_targets(2, "tenantA", "x").is_empty());
 }
+
+#[test]
+fn a_home_that_has_not_opened_a_tenant_gets_all_messages_until_it_knows_its_subjects() {
+    let mut world = World::ring();
+    let tenant = world.key("tenantA");
+    world.subscriber(2, "tenantA", "known");
+    assert!(world.nodes[1].close_session(7));
+    world.pass(PUBLISHER_IDLE_MS);
+
+    world.nodes[2].set_unopened(tenant, true);
+    world.nodes[1].publish_from(8, tenant);
+    world.run();
+    world.pass(PUBLISH_WAIT_MS);
+    assert_eq!(world.find(2, "tenantA", "stored").homes, [(None, crate::home::HomeGroup::Serves)]);
+    let far = world.find(1, "tenantA", "stored");
+    assert!(far.edges.len() == 1 && !far.in_sync, "the list without the streams' subjects is held back");
+
+    world.nodes[2].set_unopened(tenant, false);
+    world.run();
+    assert!(world.find(2, "tenantA", "stored").homes.is_empty());
+    let far = world.find(1, "tenantA", "stored");
+    assert!(far.edges.is_empty() && far.in_sync);
+}

@@ -1,0 +1,76 @@
+//! Tenants with stored rows that the home has not opened yet.
+//!
+//! The home opens them in the background, which takes about 20 s for 100,000. Meanwhile nobody knows the subjects of their streams.
+//! So their tables are marked: the home gets every message that a stream could store, and the first one opens its tenant.
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::HOME_OPENING_MAX;
+use glocal_core::name::TenantId;
+use glocal_engine::driver::Command;
+use glocal_stream::store::OwnError;
+
+use super::{Done, Task};
+
+impl Task {
+    /// Marks the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
+    pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
+        let tenants = self.context.shared.tenants();
+        let mut stored: Vec<_> = match listed {
+            Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).map(|tenant| tenant.key()).collect(),
+            Err(_) => tenants.iter().map(|tenant| tenant.key()).collect(),
+        };
+        stored.retain(|key| !self.served.contains_key(key) && !self.unopened.contains(key));
+        stored.retain(|key| self.terms(*key).is_some());
+
+        let control = self.context.control.clone();
+        self.jobs.spawn(async move {
+            control.apply(marks(&stored, true)).await;
+            Done::Marked(stored)
+        });
+    }
+
+    /// Notes that the marks are in force. From now on, no message for a stream can pass the home.
+    pub(super) fn on_marked(&mut self, tenants: Vec<TenantKey>) {
+        self.listings -= 1;
+        for tenant in tenants {
+            if self.served.contains_key(&tenant) {
+                self.marked.insert(tenant);
+            } else {
+                self.unopened.insert(tenant);
+            }
+        }
+    }
+
+    /// Notes that a tenant needs no opening in the background.
+    pub(super) fn skip_unopened(&mut self, tenant: TenantKey) {
+        if self.unopened.remove(&tenant) {
+            self.marked.insert(tenant);
+        }
+    }
+
+    /// Opens the next stored tenants, up to [`HOME_OPENING_MAX`] at once, and removes the marks of those that are open.
+    pub(super) fn open_stored(&mut self) {
+        while self.opening.len() < HOME_OPENING_MAX
+            && let Some(&tenant) = self.unopened.first()
+        {
+            self.open(tenant);
+        }
+
+        // A tenant that has got another home meanwhile is not opening either.
+        let known: Vec<_> = self.marked.iter().copied().filter(|tenant| !self.opening.contains(tenant)).collect();
+        if known.is_empty() {
+            return;
+        }
+        self.marked.retain(|tenant| self.opening.contains(tenant));
+        self.unmarkings += 1;
+        let control = self.context.control.clone();
+        self.jobs.spawn(async move {
+            control.apply(marks(&known, false)).await;
+            Done::Unmarked
+        });
+    }
+}
+
+fn marks(tenants: &[TenantKey], is_unopened: bool) -> Vec<Command> {
+    tenants.iter().map(|&tenant| Command::SetUnopened { tenant, is_unopened }).collect()
+}
