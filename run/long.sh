@@ -37,6 +37,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
+  cellsoak   the same on a cell and over HTTP, with a takeover every five minutes (run/tests/streams_soak.sh --cell)
   differential
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
@@ -46,7 +47,7 @@ binaries to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover join turns power flips cost kills timing modes matrix models soak differential)
+PARTS=(release clients upgrade failover join turns power flips cost kills timing modes matrix models soak cellsoak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -197,6 +198,9 @@ part_models() {
 
 # shellcheck disable=SC2329
 part_soak() { run/tests/streams_soak.sh --minutes 60; }
+
+# shellcheck disable=SC2329
+part_cellsoak() { run/tests/streams_soak.sh --minutes 60 --cell; }
 
 # shellcheck disable=SC2329
 part_differential() {

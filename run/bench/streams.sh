@@ -25,6 +25,8 @@ Parts; without --part, all of them:
   searches   METRICS, a new consumer and the last message of a subject, in three large logs with gaps and after a restart
   idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
+  cell       the work queue on a cell, over HTTP and NATS, beside a plain PostgreSQL queue and with an open snapshot
+  takeover   time until a publish succeeds after the active broker of a cell with idle tenants is killed
 
   --server NAME   speed: glocal, nats-2.15 or postgres; may be repeated (default: all)
   --load NAME     rates: only this load; may be repeated
@@ -33,7 +35,7 @@ Parts; without --part, all of them:
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
   --rounds N      fairness: rounds (default 10). Rates have three
   --messages N    long: messages in the other stream (default 2000000); searches: in each log (default 1000000)
-  --tenants N     idle: tenants, each with a stream (default 100000)
+  --tenants N     idle and takeover: tenants, each with a stream (default 100000)
   --subjects N    idle: subjects, each with a message (default 1000000)
   --streams N     memory: streams in each of three steps (default 50000); below 25000 the store's cache distorts the result
 
@@ -46,6 +48,7 @@ PARTS=() SERVERS=() LOADS=() BASELINE='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
         --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
+        --part=cell | --part=takeover) PARTS+=("$2") ;;
         --server=glocal | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
@@ -61,7 +64,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell takeover)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
@@ -72,8 +75,10 @@ need_binary
 # /tmp is often in memory.
 WORK=$(mktemp -d "${TMPDIR:-/var/tmp}/glocal-streams.XXXXXX")
 HOME_NODE=region-a-broker
+DATABASES=()
 finish() {
     stop_brokers
+    stop_databases
     cat "$WORK/goals"
     if [ -n "${KEEP:-}" ]; then say "logs are kept in $WORK"; else rm -rf "$WORK"; fi
 }
@@ -171,14 +176,17 @@ commits() { metric $HOME_NODE glocal_stream_commits_total || die '/metrics has n
 row() { printf '%-20s %-10s %10s %11s %14s %13s %13s %6s %5s %12s\n' "$@"; }
 heading() { row load server messages/s 'stored p99' 'delivered p99' 'finished p50' 'finished p99' cores load commits/msg; }
 
+is_ours() { [[ $1 == glocal || $1 == cell* ]]; }
+
 # queue SERVER NAME OPTION…: measures the run SERVER.NAME, prints its row, and sets COMMITS per message.
 queue() {
     local run=$1.$2 kind=(--broker "broker=${PID[$1]}") before cores=-
     COMMITS=-
     [ "$1" != postgres ] || kind=(--postgres)
-    [ "$1" != glocal ] || before=$(commits)
+    [[ $1 != *-http ]] || kind+=(--http)
+    ! is_ours "$1" || before=$(commits)
     load "$1" "$run" queue "${kind[@]}" --seconds "$LENGTH_S" "${@:3}"
-    if [ "$1" = glocal ]; then
+    if is_ours "$1"; then
         [ "$(commits)" -gt "$before" ] || die '/metrics has counted no commit'
         COMMITS=$(calculate "($(commits) - $before) / $(result "$run" count)" 3)
     fi
@@ -187,10 +195,10 @@ queue() {
         "$(result "$run" finished_p50_ms) ms" "$(result "$run" finished_p99_ms) ms" "$cores" "$(result "$run" load_busy 2)" "$COMMITS"
 }
 
-# steady SERVER NAME OPTION…: the workers pull one message at a time.
+# steady SERVER NAME OPTION…: by default, the workers pull one message at a time.
 steady() {
     queue "$@" --rate "$RATE"
-    [ "$1" = glocal ] || return 0
+    is_ours "$1" || return 0
     # The measured time includes the last messages' latency.
     judge "$2.per_s" "$(result "$1.$2" per_s 0)" least "$((RATE * 97 / 100))"
     judge "$2.cores" "$(result "$1.$2" broker_busy 2)" most 1
@@ -205,6 +213,8 @@ disk() { "$REPO/run/bench/disk.py" "$WORK/disk" "${@:2}" >>"$WORK/$1.json"; }
 
 # shellcheck source=run/bench/streams-rates-lib.sh
 source "$REPO/run/bench/streams-rates-lib.sh"
+# shellcheck source=run/bench/streams-cell-lib.sh
+source "$REPO/run/bench/streams-cell-lib.sh"
 
 # Payloads of the mixed loads in bytes, 2.3 KiB on average. These loads have no goals.
 MIXED=32,256,64,1024,256,128,4096,256,1024,16384
@@ -445,6 +455,7 @@ for part in "${PARTS[@]}"; do
     printf '\n== %s, after %d s\n' "$part" "$SECONDS"
     "part_$part"
     stop_brokers
+    stop_databases
 done
 printf '\n== goals, after %d s\n' "$SECONDS"
 [ "$SHORT" -eq 0 ]

@@ -5,6 +5,8 @@ The number decides the fate of a message: some jobs fail once, lose their worker
 
 Each tenant has a ledger with the state of every message, made only from the answers that its clients got. The checker compares the
 ledger with each delivery, and with the usage that the home reports. At the end, real faults show that the checker detects them.
+
+A takeover loses answers. A publish is then repeated with its id, and a lost delivery shows in the count of the next one.
 """
 
 import argparse
@@ -13,7 +15,6 @@ import base64
 import collections
 import contextlib
 import itertools
-import json
 import logging
 import os
 import pathlib
@@ -22,7 +23,7 @@ import sys
 import time
 import tomllib
 
-import nats
+from links import PATIENCE_S, UNAVAILABLE, Http, Nats
 
 RATE = 70
 WORKERS = 3
@@ -32,12 +33,10 @@ WINDOW = 64
 DELIVERIES = 3
 LOG_MESSAGES = 100
 LEASE_S = 10
-# Longest wait for a condition.
-PATIENCE_S = 60
 # A busy machine breaks bounds on speed.
 CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
 SECOND = 10**9
-OVER_QUOTA, UNAVAILABLE = 10002, 10008
+OVER_QUOTA = 10002
 
 # States of a publish.
 UNKNOWN, REFUSED, ANSWERED = range(3)
@@ -54,11 +53,14 @@ def subject(n):
 class Tenant:
     """The clients and the ledger of one tenant."""
 
-    def __init__(self, plan):
+    def __init__(self, plan, loses_answers):
         self.name, self.rate_max, self.quota = plan["id"], plan.get("messages_per_s"), plan.get("stream_bytes")
         # By message number: the state of its publish, the count of its deliveries, and the count of its ends.
         self.state, self.deliveries, self.ends = bytearray(), bytearray(), bytearray()
         self.counts, self.refusals = collections.Counter(), collections.Counter()
+        self.loses_answers = loses_answers
+        # Counts of deliveries of dead letters, and the jobs and letters whose acknowledgement has lost its answer.
+        self.letters, self.presumed = collections.Counter(), set()
         self.log = {}
         self.findings = {}
         self.working, self.abandons_until = False, 0
@@ -77,23 +79,24 @@ class Tenant:
     def size(self, n):
         return len(subject(n)) + len(f"NATS/1.0\r\nNats-Msg-Id: {n}\r\n\r\n") + len(self.payload(n)) + 34
 
-    async def connect(self, mesh, region, port):
-        agents = mesh / "agents" / self.name
+    async def connect(self, options, region, port):
+        agents = options.mesh / "agents" / self.name
         tls = ssl.create_default_context(cafile=agents / "root.pem")
         tls.load_cert_chain(agents / f"agent@{region}.pem", agents / f"agent@{region}.key")
 
         async def failed(error):
             self.expect(False, "connection", repr(error))
 
-        return await nats.connect(
-            f"tls://127.0.0.1:{port}", tls=tls, allow_reconnect=False, connect_timeout=PATIENCE_S, error_cb=failed
-        )
+        return await (Http if options.http else Nats).connect(port, tls, failed)
 
     async def set_up(self, options, connections):
-        places = [("global", options.home), ("region-a", options.publishers), *WORKERS * [("region-b", options.workers)]]
-        self.auditor, self.publisher, *self.workers = [
-            await connections.enter_async_context(await self.connect(options.mesh, *place)) for place in places
-        ]
+        # The brokers of a cell get killed, so no client connects to them.
+        auditor = ("region-b", options.workers) if options.cell else ("global", options.home)
+        places = [auditor, ("region-a", options.publishers), *WORKERS * [("region-b", options.workers)]]
+        links = [await self.connect(options, *place) for place in places]
+        for link in links:
+            connections.push_async_callback(link.close)
+        self.auditor, self.publisher, *self.workers = links
         await self.api("STREAM.CREATE.events", name="events", max_msgs=LOG_MESSAGES)
         letters = {"max_deliver": DELIVERIES, "metadata": {"glocal.dead_letter": "dead"}}
         for stream, subjects, more in ("dead", ["dead"], {}), ("jobs", ["jobs.*"], letters):
@@ -104,8 +107,7 @@ class Tenant:
     async def api(self, request, **body):
         async with asyncio.timeout(PATIENCE_S):
             while True:
-                reply = await self.auditor.request(f"$JS.API.{request}", json.dumps(body).encode(), PATIENCE_S)
-                answer = json.loads(reply.data)
+                answer = await self.auditor.api(request, body)
                 if "error" not in answer:
                     return answer
                 # A slow disk makes the home refuse requests for a while.
@@ -134,17 +136,17 @@ class Tenant:
         return len(self.state) - 1
 
     async def send(self, n, payload=None):
-        reply = await self.publisher.request(subject(n), payload or self.payload(n), PATIENCE_S, headers={"Nats-Msg-Id": str(n)})
-        return json.loads(reply.data)
+        return await self.publisher.publish(subject(n), payload or self.payload(n), {"Nats-Msg-Id": str(n)})
 
     async def publish(self, n):
-        answer = await self.send(n)
-        self.expect(not answer.get("duplicate"), "duplicate", f"the new id {n} got {answer}")
+        answer, was_unknown = await self.send(n)
+        self.counts["unknown"] += was_unknown
+        self.expect(was_unknown or not answer.get("duplicate"), "duplicate", f"the new id {n} got {answer}")
         if n % 200 == 7:
             # The publisher acts as if the answer were lost. Only a repetition with the same id tells it the outcome.
             self.counts["unknown"] += 1
             lost = answer
-            while (answer := await self.send(n)).get("error", {}).get("err_code") == UNAVAILABLE:
+            while (answer := (await self.send(n))[0]).get("error", {}).get("err_code") == UNAVAILABLE:
                 await asyncio.sleep(0.1)
             self.expect("error" in lost or answer == lost | {"duplicate": True}, "duplicate", f"{lost}, then {answer}")
         if error := answer.get("error"):
@@ -168,20 +170,10 @@ class Tenant:
         group.create_task(self.work(self.auditor, "dead", self.bury))
 
     async def work(self, connection, stream, handle):
-        """Reads each pull to its end, so that no delivery escapes the count."""
-        inbox = await connection.subscribe(connection.new_inbox())
-        request = json.dumps({"batch": BATCH, "no_wait": True, "expires": SECOND}).encode()
         while self.working:
-            await connection.publish(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.workers", request, reply=inbox.subject)
-            batch = []
-            # A home with a slow disk drops pulls.
-            with contextlib.suppress(TimeoutError):
-                while len(batch) < BATCH and (message := await inbox.next_msg(LEASE_S)).reply:
-                    batch.append(message)
-            self.counts["delivered"] += len(batch)
+            batch = await connection.pull(stream, BATCH, LEASE_S)
             await asyncio.gather(*(handle(connection, message) for message in batch))
             await asyncio.sleep(len(batch) * self.job_s)
-        await inbox.unsubscribe()
 
     def identify(self, data):
         """Returns the number of a message, if this tenant has published exactly these bytes."""
@@ -189,35 +181,59 @@ class Tenant:
         return n if self.expect(n < len(self.state) and data == self.payload(n), "foreign", f"got {data[:24]}") else None
 
     async def process(self, connection, message):
-        n, delivery = self.identify(message.data), int(message.reply.split(".")[4])
+        n = self.identify(message.data)
         if n is None:
-            await self.acknowledge(connection, message)
+            await connection.acknowledge(message, "ack", LEASE_S)
             return
-        self.deliveries[n] += 1
+        delivery = self.count_delivery(self.deliveries, n, message)
+        self.revoke(n, "done")
         self.expect(message.subject == subject(n), "subject", f"job {n} came as {message.subject}")
-        self.expect(self.deliveries[n] == delivery <= DELIVERIES, "deliveries", f"{message.reply} came as {self.deliveries[n]}.")
+        self.expect(delivery <= DELIVERIES, "deliveries", f"{message.reply} is one too many")
         if n % 500 == 3 or (n % 100 == 1 and delivery == 1):
-            await self.acknowledge(connection, message, b"-NAK")
+            await connection.acknowledge(message, "nak", LEASE_S)
         elif n % 500 == 2 and delivery == 1 and time.monotonic() < self.abandons_until:
             self.counts["abandoned"] += 1
-        elif await self.acknowledge(connection, message):
-            self.ends[n] += 1
-            self.counts["done"] += 1
+        else:
+            await self.finish(connection, message, n, "done")
 
     async def bury(self, connection, letter):
         n = self.identify(letter.data)
-        if await self.acknowledge(connection, letter) and n is not None:
-            self.expect(self.deliveries[n] == DELIVERIES, "deliveries", f"job {n} is dead after {self.deliveries[n]}")
-            self.ends[n] += 1
-            self.counts["dead"] += 1
+        if n is None:
+            await connection.acknowledge(letter, "ack", LEASE_S)
+            return
+        self.count_delivery(self.letters, n, letter)
+        self.revoke(n, "done")
+        self.revoke(n, "dead")
+        missed = DELIVERIES - self.deliveries[n]
+        self.expect(self.loses_answers or not missed, "deliveries", f"job {n} is dead after {self.deliveries[n]}")
+        self.counts["delivered"] += missed
+        self.deliveries[n] = DELIVERIES
+        await self.finish(connection, letter, n, "dead")
 
-    async def acknowledge(self, connection, message, word=b"+ACK"):
-        """Returns false for a stale lease. Repeats an acknowledgement that has no answer."""
-        async with asyncio.timeout(PATIENCE_S):
-            while True:
-                with contextlib.suppress(nats.errors.TimeoutError):
-                    reply = await connection.request(message.reply, word, LEASE_S / 3, headers={"Glocal-Tell": "stale"})
-                    return not reply.headers
+    def count_delivery(self, counts, n, message):
+        """Counts a delivery, and the lost ones before it. Returns its number."""
+        delivery = int(message.reply.split(".")[4])
+        step = delivery - counts[n]
+        self.expect(step == 1 or (self.loses_answers and step > 1), "deliveries", f"{message.reply} came after {counts[n]}")
+        self.counts["delivered"] += step
+        self.counts["missed"] += step - 1
+        counts[n] = delivery
+        return delivery
+
+    async def finish(self, connection, message, n, end):
+        is_valid, was_unknown = await connection.acknowledge(message, "ack", LEASE_S)
+        if not is_valid and was_unknown:
+            # The first attempt has counted, unless the message comes again.
+            self.presumed.add((n, end))
+        if is_valid or was_unknown:
+            self.ends[n] += 1
+            self.counts[end] += 1
+
+    def revoke(self, n, end):
+        if (n, end) in self.presumed:
+            self.presumed.remove((n, end))
+            self.ends[n] -= 1
+            self.counts[end] -= 1
 
     async def drain(self):
         """Lets the workers empty both queues at full speed, and then stops them."""
@@ -322,7 +338,7 @@ class Tenant:
             await self.api("STREAM.PURGE.jobs")
         elif kind == "twice":
             await self.publish(n)
-            await self.publisher.request(subject(n), self.payload(n), PATIENCE_S)
+            await self.publisher.publish(subject(n), self.payload(n), None)
         elif kind == "phantom":
             self.state[n] = REFUSED
             await self.send(n)
@@ -342,19 +358,27 @@ def file_bytes(path):
         return 0
 
 
+def resident_mib(pid_file):
+    try:
+        status = pathlib.Path(f"/proc/{pid_file.read_text().strip()}/status").read_text()
+        return int(status.split("VmRSS:")[1].split()[0]) >> 10
+    except (OSError, IndexError):
+        # The broker has just been killed.
+        return 0
+
+
 async def report_progress(tenants, mesh):
     state = mesh / "nodes/global-broker/state"
-    pid = (mesh / "run/global-broker.pid").read_text().strip()
     for minute in itertools.count(1):
         await asyncio.sleep(60)
-        resident = int(pathlib.Path(f"/proc/{pid}/status").read_text().split("VmRSS:")[1].split()[0]) >> 10
+        resident = max(map(resident_mib, mesh.glob("run/global-*.pid")))
         file = sum(map(file_bytes, [state / "streams.redb", *state.glob("streams.values/*")])) >> 20
         answered, findings = sum(t.counts["answered"] for t in tenants), sum(len(t.findings) for t in tenants)
         print(f"minute {minute}: {answered} answered, {findings} findings; home: {resident} MiB memory, {file} MiB files")
 
 
 def report(tenants):
-    columns = ["sent/s", "answered", "unknown", "delivered", "abandoned", "done", "dead"]
+    columns = ["sent/s", "answered", "unknown", "delivered", "missed", "abandoned", "done", "dead"]
     print(f"{'tenant':10}{'limit':>10}", *(f"{column:>10}" for column in columns), " refused, by error")
     for t in tenants:
         limit = f"{t.rate_max}/s" if t.rate_max else f"{t.quota >> 10} KiB" if t.quota else "-"
@@ -381,7 +405,8 @@ async def judge(tenants, options):
 
 
 async def main(options):
-    tenants = [Tenant(plan) for plan in tomllib.loads((options.mesh / "fabric.toml").read_text())["tenant"]]
+    plans = tomllib.loads((options.mesh / "fabric.toml").read_text())["tenant"]
+    tenants = [Tenant(plan, options.cell) for plan in plans]
     async with contextlib.AsyncExitStack() as connections:
         # One after the other: on a busy machine, handshakes that share this thread miss the broker's deadline.
         for tenant in tenants:
@@ -396,5 +421,7 @@ if __name__ == "__main__":
     parser.add_argument("mesh", type=pathlib.Path, help="directory with the plan and the certificates")
     parser.add_argument("minutes", type=float)
     for role in "home", "publishers", "workers":
-        parser.add_argument(role, type=int, help=f"NATS port for the {role}")
+        parser.add_argument(role, type=int, help=f"port for the {role}")
+    parser.add_argument("--http", action="store_true", help="the ports are those of HTTP, not of NATS")
+    parser.add_argument("--cell", action="store_true", help="the home is a cell with takeovers")
     sys.exit(0 if asyncio.run(main(parser.parse_args())) else 1)

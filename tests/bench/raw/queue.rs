@@ -4,6 +4,7 @@
 //! The run fails if a publish is refused, if a message is lost or delivered twice, or if the queue is not empty at the end.
 
 mod background;
+mod http;
 mod jetstream;
 mod link;
 mod postgres;
@@ -43,6 +44,9 @@ pub(crate) struct Queue {
     /// The server is PostgreSQL, and the queue is a table.
     #[arg(long)]
     postgres: bool,
+    /// The server is the HTTP port of a broker. Each message is one request, on as many connections as there are workers.
+    #[arg(long, conflicts_with = "postgres")]
+    http: bool,
     /// Broker to read the CPU time of, `<name>=<pid>`.
     #[arg(long = "broker", value_parser = named_process)]
     brokers: Vec<(String, u32)>,
@@ -94,6 +98,7 @@ struct Ledger {
     messages: RefCell<Vec<(Instant, bool)>>,
     finished: Cell<usize>,
     progress: Notify,
+    unsent: http::Unsent,
 }
 
 /// Runs a future and its local tasks on this thread.
@@ -113,16 +118,20 @@ pub(crate) async fn run(options: Queue) -> Result<()> {
         let ledger = Rc::new(Ledger::new(&options, &times));
         let link = if options.postgres {
             postgres::prepare(&agent, &ledger, &mut workers).await?
+        } else if options.http {
+            http::prepare(&agent, &ledger, &mut workers).await?
         } else {
             jetstream::prepare(&agent, &ledger, &mut workers).await?
         };
         prepared.push((link, ledger));
     }
-    let measured = Measured::begin(if options.postgres { "postgres" } else { "nats" }, &options.brokers);
+    let measured = Measured::begin(options.protocol(), &options.brokers);
     for (mut link, ledger) in prepared {
         publishers.spawn_local(async move {
             if ledger.options.postgres {
                 postgres::publish(&mut link, &ledger).await?;
+            } else if ledger.options.http {
+                http::publish(&ledger).await?;
             } else {
                 jetstream::publish(&mut link, &ledger).await?;
             }
@@ -138,8 +147,13 @@ pub(crate) async fn run(options: Queue) -> Result<()> {
     let mut report = measured.end(times.finished.count());
     workers.shutdown().await;
     for mut link in links.into_iter().filter(|_| options.workers > 0) {
-        let left =
-            if options.postgres { postgres::remove(&mut link).await? } else { jetstream::remove(&mut link).await? };
+        let left = if options.postgres {
+            postgres::remove(&mut link).await?
+        } else if options.http {
+            http::remove(&mut link).await?
+        } else {
+            jetstream::remove(&mut link).await?
+        };
         ensure!(left == 0, "{left} acknowledged messages are still in the queue");
     }
     for (name, latency) in [("stored", times.stored), ("delivered", times.delivered), ("finished", times.finished)] {
@@ -150,11 +164,28 @@ pub(crate) async fn run(options: Queue) -> Result<()> {
     report.print()
 }
 
+impl Queue {
+    const fn protocol(&self) -> &'static str {
+        match self {
+            Self { postgres: true, .. } => "postgres",
+            Self { http: true, .. } => "http",
+            _ => "nats",
+        }
+    }
+}
+
 impl Ledger {
     fn new(options: &Rc<Queue>, times: &Rc<RefCell<Times>>) -> Self {
         let options = Rc::clone(options);
         let times = Rc::clone(times);
-        Self { options, times, messages: RefCell::default(), finished: Cell::new(0), progress: Notify::new() }
+        Self {
+            options,
+            times,
+            messages: RefCell::default(),
+            finished: Cell::new(0),
+            progress: Notify::new(),
+            unsent: http::Unsent::new(),
+        }
     }
 
     fn published(&self) -> usize {

@@ -162,7 +162,7 @@ async fn work(mut link: Link, inbox: String, ledger: Rc<Ledger>) -> Result<()> {
 }
 
 pub(super) async fn connect(agent: &Agent, inbox: &str) -> Result<Link> {
-    let mut link = agent.connect(b"", b'\n').await?;
+    let mut link = agent.connect(b"", Some(b'\n')).await?;
     link.output.extend_from_slice(NATS_CONNECT);
     write!(link.output, "SUB {inbox} 1\r\n")?;
     Ok(link)

@@ -88,13 +88,13 @@ impl Authority<'_> {
 }
 
 impl Agent {
-    /// Sends `opening` in clear, reads up to the byte `last`, and starts TLS.
-    pub(super) async fn connect(&self, opening: &[u8], last: u8) -> Result<Link> {
+    /// Sends `opening` in clear, reads up to the byte `last`, and starts TLS. With `None`, TLS starts at once.
+    pub(super) async fn connect(&self, opening: &[u8], last: Option<u8>) -> Result<Link> {
         let connecting = async {
             let mut tcp = BufReader::with_capacity(BUFFER_BYTES, TcpStream::connect(&self.server).await?);
             tcp.get_ref().set_nodelay(true)?;
             tcp.write_all(opening).await?;
-            while tcp.read_u8().await? != last {}
+            while last.is_some() && Some(tcp.read_u8().await?) != last {}
             anyhow::Ok(TlsConnector::from(Arc::clone(&self.tls)).connect(tls::server_name()?, tcp).await?)
         };
         let stream = timeout(SILENCE, connecting).await?.with_context(|| self.server.clone())?;

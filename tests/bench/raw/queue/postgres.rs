@@ -81,7 +81,7 @@ async fn work(mut link: Link, ledger: Rc<Ledger>) -> Result<()> {
 }
 
 async fn connect(agent: &Agent, statements: &str) -> Result<Link> {
-    let mut link = agent.connect(TLS_REQUEST, b'S').await?;
+    let mut link = agent.connect(TLS_REQUEST, Some(b'S')).await?;
     request(&mut link, STARTUP).await?;
     query(&mut link, statements).await?;
     Ok(link)

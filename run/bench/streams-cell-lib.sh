@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# The parts 'cell' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
+# shellcheck disable=SC2034,SC2153,SC2317 # variables and parts are shared with the script that sources this
+
+# shellcheck source=run/postgres-lib.sh
+source "$REPO/run/postgres-lib.sh"
+
+declare -gA AT PID
+CELL_NODES=(region-a-broker region-a-second)
+
+# new_cell TENANTS: a database and two brokers, of which the first is active. The last tenant has the agent 'late'.
+new_cell() {
+    local name last
+    last=$(printf 'tenant%06d' "$(($1 - 1))")
+    MESH_DIR=$(mktemp -d "$WORK/mesh.XXXXXX")
+    NODE=$MESH_DIR/nodes/$HOME_NODE
+    chmod o+x "$WORK"
+    DATABASES+=("$MESH_DIR/db")
+    postgres_create "$MESH_DIR/db" 'shared_buffers = 512MB' 'max_wal_size = 4GB'
+    {
+        printf 'fabric = "streams"\noperator = "operator"\nsuperusers = []\n[[region]]\nname = "region-a"\n'
+        for name in broker second; do
+            printf '[[node]]\nname = "region-a/%s"\nrole = "region"\nhosts = ["localhost"]\nlisten = "127.0.0.1"\n' "$name"
+            printf 'nats_port = 0\nhttp_port = 0\nstream_key_file = "%s"\n' "$MESH_DIR/stream-key"
+            postgres_keys "$MESH_DIR/db"
+        done
+        printf '[[edge]]\nname = "pair"\ndial = "region-a/second"\naccept = "region-a/broker"\ntenants = ["*"]\n'
+        seq -f $'[[tenant]]\nid = "tenant%06.0f"\nregions = ["region-a"]\nhome = ["region-a/broker", "region-a/second"]' 0 "$(($1 - 1))"
+        printf '[[agent]]\nname = "late"\nregion = "region-a"\ntenant = "%s"\n' "$last"
+    } >"$MESH_DIR/plan.toml"
+    plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
+    make_fabric
+    "$MESH_BIN" stream init --config "$NODE/node.toml" >/dev/null
+
+    serve_in_cell "$HOME_NODE"
+    wait_for 60 metric_is "$HOME_NODE" 1 glocal_cell_answers >/dev/null || did_not_start 'the cell' "$MESH_DIR/$HOME_NODE.log"
+    serve_in_cell "${CELL_NODES[1]}"
+    AT[cell]=127.0.0.1:$(node_key "$HOME_NODE" nats_port) PID[cell]=${PID[$HOME_NODE]}
+    AT[cell-http]=127.0.0.1:$(node_key "$HOME_NODE" http_port) PID[cell-http]=${PID[cell]}
+}
+
+# serve_in_cell NODE
+serve_in_cell() {
+    rm -f "$WORK/ready"
+    broker "$MESH_DIR/$1.log" "$MESH_BIN" run -c "$MESH_DIR/nodes/$1/node.toml" -D ready_file="$WORK/ready"
+    wait_for 60 test -s "$WORK/ready" || did_not_start "$1" "$MESH_DIR/$1.log"
+    PID[$1]=$BROKER_PID
+}
+
+stop_databases() {
+    local directory
+    for directory in "${DATABASES[@]}"; do postgres_stop "$directory"; done
+    DATABASES=()
+}
+
+# hold_snapshot: keeps a transaction open, as pg_dump does. The database then cannot remove dead rows.
+hold_snapshot() {
+    postgres_psql "$MESH_DIR/db" glocal --command 'BEGIN ISOLATION LEVEL REPEATABLE READ' \
+        --command 'SELECT count(*) FROM glocal_rows' --command 'SELECT pg_sleep(86400)' >/dev/null 2>&1 &
+}
+
+part_cell() {
+    # Brokers and databases may use both processors.
+    local BROKER_IN=(exec) server name
+    new_cell 1
+    install_peers postgres
+    [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"
+    serve_postgres postgres
+    sync -f "$WORK"
+    heading
+    steady cell-http http_steady --subjects 100000 --batch 10
+    steady cell-http http_steady_ids --subjects 100000 --batch 10 --ids
+    queue cell-http http_steady_single --rate "$RATE" --subjects 100000
+    queue cell-http http_maximum --subjects 100000 --batch 100
+    steady cell cell_steady --subjects 100000 --ids
+    for server in cell postgres; do queue "$server" cell_maximum --batch 100; done
+    for server in cell postgres; do queue "$server" cell_maximum_ids --batch 100 --subjects 100000 --ids; done
+    for server in cell postgres; do queue "$server" cell_maximum_mixed --batch 100 --subjects 100000 --ids --size "$MIXED"; done
+    for name in cell_maximum cell_maximum_ids; do
+        judge "$name.times_postgres" "$(calculate "$(result "cell.$name" per_s) / $(result "postgres.$name" per_s)")" least 1
+    done
+    hold_snapshot
+    LENGTH_S=$((10 * LENGTH_S)) steady cell-http http_snapshot --subjects 100000 --batch 10 --ids
+}
+
+put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.late x >/dev/null 2>&1; }
+
+# The last tenant is the last one that the new home would open by itself.
+part_takeover() {
+    local BROKER_IN=(exec) last began
+    last=$(printf 'tenant%06d' "$((TENANTS - 1))")
+    new_cell "$TENANTS"
+    load cell tenants create-streams --tenants "$TENANTS"
+    say "$(result tenants count 0) tenants have connected and created a stream in $(result tenants seconds) s"
+    put_late "$last" || die 'a publish at the standby has failed'
+    # A tenant is idle one minute after its last publisher has gone.
+    sleep 70
+    began=$(now_ms)
+    kill -KILL "${PID[cell]}"
+    poll_for 120 put_late "$last" || die 'no publish has succeeded after the takeover'
+    judge takeover.ms "$(($(now_ms) - began))" most 5000
+}
