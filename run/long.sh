@@ -34,7 +34,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
   matrix     no message leaks and none is refused without a reason, in all 68,000 cells of the isolation matrix
              (run/tests/isolation_matrix_test.sh)
-  models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories
+  models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
+             no two brokers of a cell may answer at once, for 5,000 seeds
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
   cellsoak   the same on a cell and over HTTP, with a takeover every five minutes (run/tests/streams_soak.sh --cell)
@@ -193,6 +194,7 @@ part_models() {
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
         GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
+        GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
 

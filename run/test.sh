@@ -132,6 +132,7 @@ tests() {
     local skipped=()
     can_run 'the commands and charts in the documents' python || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
+    can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)
     # Most tests with brokers wait more than they compute.
     run_tests "$(($(nproc) + 3))" "${skipped[@]}"
 }

@@ -195,6 +195,12 @@ pub(crate) fn show(out: &mut Out, status: &Value) -> anyhow::Result<()> {
         text(&bundle, "state"),
         if status.get("lame_duck") == Some(&Value::Bool(true)) { ", LEAVING" } else { "" },
     ))?;
+    if let Some(cell) = status.get("cell").filter(|cell| cell.is_object()) {
+        out.line(&format!("cell: {}", text(cell, "summary")))?;
+        if cell.get("problem").is_some_and(Value::is_string) {
+            out.line(&format!("not ready: {}", text(cell, "problem")))?;
+        }
+    }
     out.lines(troubles(status))?;
     let awaited: Vec<Vec<String>> = list(&bundle, "awaited").iter().map(awaited_row).collect();
     further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;

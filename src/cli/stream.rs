@@ -4,6 +4,7 @@
 
 use std::process::ExitCode;
 
+mod cell;
 mod check;
 mod consumer;
 mod create;
@@ -37,7 +38,7 @@ Examples:
   glocal stream dead orders                   lists the messages that the workers gave up
   glocal stream redrive orders                puts them back into the queue
 
-A tenant's streams are stored on one broker, its home. The commands work from any broker.";
+A tenant's streams are stored at its home: one broker, or a cell of brokers. The commands work from any broker.";
 
 /// Arguments of `glocal stream`.
 #[derive(Debug, clap::Args)]
@@ -87,6 +88,10 @@ enum Command {
     Rotate(operate::Rotate),
     /// For operators: deletes the keys and all streams of a tenant.
     Erase(operate::Erase),
+    /// For operators: prepares the PostgreSQL database of a cell.
+    Init(cell::Init),
+    /// For operators: lets another broker of the cell take over.
+    Handover(cell::Handover),
 }
 
 /// Runs the command.
@@ -111,5 +116,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Import(args) => operate::import(args),
         Command::Rotate(args) => operate::rotate(args),
         Command::Erase(args) => operate::erase(args),
+        Command::Init(args) => cell::init(args),
+        Command::Handover(args) => cell::handover(args),
     }
 }

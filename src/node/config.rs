@@ -121,6 +121,8 @@ pub struct Config {
     pub tenant_memory_bytes: Option<usize>,
     /// `stream_key_file`: master keys of stored streams; by default, a file in `state_dir`.
     pub stream_key_file: Option<PathBuf>,
+    /// `stream_store` with its files: the database of this broker's cell.
+    pub stream_store: Option<StreamStore>,
     /// `ready_file`: written when all listeners are bound.
     pub ready_file: Option<PathBuf>,
     /// `runtime_threads`: worker threads; 0 means one per core.
@@ -146,6 +148,17 @@ pub struct ControllerConfig {
     pub fabric_dir: PathBuf,
     /// `listen_address` with `enroll_port`.
     pub listen: SocketAddr,
+}
+
+/// Database of a cell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamStore {
+    /// `stream_store`.
+    pub url: glocal_store::DatabaseUrl,
+    /// `stream_store_ca`.
+    pub ca: PathBuf,
+    /// `stream_store_password_file`.
+    pub password_file: PathBuf,
 }
 
 /// Key and certificate with which a node signs bundles.

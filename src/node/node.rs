@@ -130,6 +130,8 @@ impl Node {
         };
         let tls = tls::native_tcp_server_config(&context.trust)?;
         let broken = start_owners(&context, driver, queue, requests).await;
+        // The home has told the store by now whether a tenant names this broker.
+        context.streams.store().start().map_err(StartError::Store).inspect_err(|_| context.stop.cancel())?;
         // This is the last step that can fail. Until the tasks below run, connections wait in the queues of the ports.
         announce(&context, &listening).inspect_err(|_| context.stop.cancel())?;
         traces.ready_file.clone_from(&context.config().ready_file);
@@ -162,13 +164,16 @@ impl Node {
         self.broken.cancelled().await;
     }
 
-    /// Shuts the node down: refuses new sessions, informs clients, waits for them during the grace period, then ends all tasks.
+    /// Shuts the node down: refuses new sessions, informs clients, hands the streams of a cell over, waits for the clients during the
+    /// grace period, then ends all tasks.
     pub async fn leave(self) {
         let grace = Duration::from_millis(self.context.config().lame_duck_ms);
         tracing::info!(grace_ms = self.context.config().lame_duck_ms, "shutting down: no new sessions");
         self.context.lame_duck.cancel();
         self.context.changes.announce();
         let until = tokio::time::Instant::now() + grace + Duration::from_millis(200);
+        // The bridges still run, so the clients of this broker reach the successor.
+        self.context.streams.store().retire().await;
         while self.context.counters.sessions.value() > 0 && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

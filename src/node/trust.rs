@@ -7,6 +7,7 @@
 
 mod chain_cache;
 mod credential;
+pub(crate) mod database;
 mod link;
 mod peer;
 mod provider;

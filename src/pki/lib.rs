@@ -151,6 +151,14 @@ pub fn verify(roots: &Roots, chain: &[CertificateDer<'_>], usage: Usage, now: Un
     })
 }
 
+/// Verifies the chain of a server outside the fabric, such as a database. The caller must also check [`names_host`].
+///
+/// # Errors
+/// Reason why no path leads to a root.
+pub fn verify_foreign_server(roots: &Roots, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Deny> {
+    Path::find(roots, chain, KeyUsage::server_auth(), now).map(drop)
+}
+
 /// A currently valid path from a certificate to a root. The dates cover the authorities only.
 struct Path<'c> {
     leaf: &'c CertificateDer<'c>,

@@ -1,4 +1,4 @@
-//! Tenants in the embedded database: terms, generations, and the encryption of each value.
+//! Tenants in a database: terms, generations, and the encryption of each value.
 //!
 //! Each read and commit takes the tenant's data keys from the same snapshot as its rows, so no cache can be out of date after a
 //! rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads never do. The other
@@ -6,15 +6,16 @@
 
 mod check;
 mod chores;
+mod handover;
 mod transfer;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
-use glocal_core::limits::{STORE_RESERVE_BYTES, STORE_RETRY_MS};
+use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{CommitError, KeyRange, Row, Rows, TenantChanges, Term};
@@ -25,17 +26,16 @@ use self::check::Space;
 use self::chores::Chore;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
+use crate::backend::{Backend, Snapshot};
 use crate::edit::Edit;
-use crate::embedded::Embedded;
 use crate::heads::TenantHead;
 use crate::master::Master;
-use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
 /// Encrypted database. Its public methods are the operator's commands; they block their thread.
 #[derive(Debug)]
 pub struct EncryptedStore {
-    pub(crate) tables: Embedded,
+    pub(crate) tables: Backend,
     pub(crate) master: Master,
     tenants: Mutex<Tenants>,
     writer: FairMutex<Writer>,
@@ -123,13 +123,8 @@ struct Newcomers {
 }
 
 impl EncryptedStore {
-    pub(crate) fn new(state_dir: &Path, key_file: PathBuf) -> Self {
-        Self {
-            tables: Embedded::new(state_dir),
-            master: Master::new(key_file),
-            tenants: Mutex::default(),
-            writer: FairMutex::default(),
-        }
+    pub(crate) fn new(tables: Backend, key_file: PathBuf) -> Self {
+        Self { tables, master: Master::new(key_file), tenants: Mutex::default(), writer: FairMutex::default() }
     }
 
     pub(crate) fn set_generation(&self, tenant: &TenantId, generation: u32) {
@@ -143,12 +138,12 @@ impl EncryptedStore {
 
     /// Returns true if a tenant certainly has no rows, without I/O.
     pub(crate) fn is_empty(&self, tenant: &TenantId) -> bool {
-        self.tenants.lock().is_empty(tenant)
+        !self.stands_by() && self.tenants.lock().is_empty(tenant)
     }
 
     /// Begins a term of a tenant without rows. Returns `None` if I/O is necessary.
     pub(crate) fn own_empty(&self, tenant: &TenantId) -> Option<Result<Term, StoreError>> {
-        let verdict = self.master.recent()?;
+        let verdict = self.master.recent().filter(|_| !self.stands_by())?;
         let mut tenants = self.tenants.lock();
         if !tenants.is_empty(tenant) {
             return None;
@@ -209,10 +204,9 @@ impl EncryptedStore {
 
     pub(crate) fn commit(&self, changes: &[TenantChanges]) -> Result<(), CommitError> {
         let mut writer = self.writer()?;
-        // The second half of the reserve is for acknowledgements and deletions alone.
         let has_messages =
             || changes.iter().flat_map(|change| &change.written).any(|row| row.key.kind == Kind::Message);
-        if self.tables.is_full() && self.tables.disk.reserve.bytes() < STORE_RESERVE_BYTES / 2 && has_messages() {
+        if self.tables.is_at_reserve() && has_messages() {
             return Err(CommitError::Full);
         }
         let result = self.seal_and_write(&mut writer, changes);
@@ -230,7 +224,7 @@ impl EncryptedStore {
             // The term is read under the same lock that marks the tenant as writing, so no new term can begin unnoticed.
             let state = *self.tenants.lock().begin_write(tenant);
             let stored = match snapshot.head(tenant) {
-                Err(StoreError::DamagedHead(_)) => {
+                Err(StoreError::DamagedHead(..)) => {
                     deposed.push(tenant.clone());
                     continue;
                 }
@@ -324,14 +318,23 @@ impl EncryptedStore {
             for backlog in writer.exports.values_mut() {
                 backlog.abandon();
             }
-            if let Err(error) = self.tables.open() {
-                writer.failed_at = Some(Instant::now());
-                return Err(error);
+            match self.tables.open() {
+                Ok(true) => self.forget(&mut writer),
+                Ok(false) => {}
+                // This answer costs nothing, and a takeover must not wait.
+                Err(error @ StoreError::Standby(_)) => return Err(error),
+                Err(error) => {
+                    writer.failed_at = Some(Instant::now());
+                    return Err(error);
+                }
             }
             self.tables.measure();
         }
         if !self.tenants.lock().are_listed {
             self.list(&mut writer)?;
+            if let Some(cell) = self.tables.cell() {
+                cell.serve();
+            }
         }
         Ok(writer)
     }
@@ -359,7 +362,7 @@ impl EncryptedStore {
         }
 
         // A new space must be empty, so spaces with rows count even if no head names them.
-        let used = named.into_iter().chain(garbage).chain(snapshot.spaces()?);
+        let used = named.into_iter().chain(garbage).chain([snapshot.last_space()?]);
         writer.last_space = used.fold(writer.last_space, u64::max);
         self.tenants.lock().are_listed = true;
         Ok(())

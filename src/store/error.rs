@@ -33,12 +33,12 @@ pub enum StoreError {
     /// The value of a row does not decrypt.
     #[error("the row {0} is damaged; import a backup")]
     Damaged(Key),
-    /// The head of a tenant does not match its checksum.
+    /// The head of a tenant does not match its checksum. The text names the database.
     #[error(
-        "the head of '{0}' in streams.redb is damaged; its rows are kept; restore a backup with 'glocal stream import --replace', \
+        "the head of '{0}' in {1} is damaged; its rows are kept; restore a backup with 'glocal stream import --replace', \
          or start without streams with 'glocal stream erase'"
     )]
-    DamagedHead(TenantId),
+    DamagedHead(TenantId, &'static str),
     /// The structure of the database is damaged.
     #[error("{0}")]
     Corrupted(String),
@@ -59,6 +59,15 @@ pub enum StoreError {
         /// Error of redb.
         source: Arc<redb::Error>,
     },
+    /// The database of a cell cannot be reached, or has refused a statement. Nothing was stored.
+    #[error("{0}")]
+    Postgres(String),
+    /// This broker is not the active one of its cell. Nothing was stored. The value is the active broker, if there is one.
+    #[error("this broker stands by; {}", match .0 {
+        Some(active) => format!("'{active}' is active; run the command there"),
+        None => "it knows no active broker; see 'glocal status'".to_owned(),
+    })]
+    Standby(Option<String>),
     /// The log or a segment failed. Nothing was stored.
     #[error("{}", path.display())]
     File {
@@ -126,7 +135,7 @@ impl From<StoreError> for OwnError {
         match error {
             StoreError::Key { .. } => Self::NoKey(Arc::new(error)),
             StoreError::Moved(reason) => Self::Moved(reason),
-            StoreError::DamagedHead(_) | StoreError::Corrupted(_) => Self::Damaged(error.report()),
+            StoreError::DamagedHead(..) | StoreError::Corrupted(_) => Self::Damaged(error.report()),
             _ => Self::Unavailable(Arc::new(error)),
         }
     }
@@ -136,7 +145,7 @@ impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Damaged(key) => Self::Damaged(key),
-            StoreError::DamagedHead(_) => Self::Corrupted(error.report()),
+            StoreError::DamagedHead(..) => Self::Corrupted(error.report()),
             StoreError::Corrupted(cause) => Self::Corrupted(format!("{cause}; run 'glocal stream check'")),
             _ => Self::Unavailable(Arc::new(error)),
         }

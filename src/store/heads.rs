@@ -43,7 +43,7 @@ impl TenantHead {
         Self { space, generation, is_closed, is_rotating, keys: Bytes::copy_from_slice(keys) }
     }
 
-    fn checksum(&self, tenant: &str) -> u64 {
+    pub(crate) fn checksum(&self, tenant: &str) -> u64 {
         let flags = [u8::from(self.is_closed), u8::from(self.is_rotating)];
         let parts =
             [tenant.as_bytes(), &[0], &self.space.to_be_bytes(), &self.generation.to_be_bytes(), &flags, &self.keys];

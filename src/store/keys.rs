@@ -143,6 +143,14 @@ impl Keys {
         newest.and_then(|secret| Self::from_secrets(secret.to_vec().into())).ok_or(StoreError::Cryptography)
     }
 
+    /// Returns the same keys, of which the one with this label encrypts.
+    pub(crate) fn preferring(&self, label: &[u8]) -> Result<Self, StoreError> {
+        let mut labelled: Vec<_> = self.secrets.chunks(KEY_BYTES).zip(&self.ciphers).collect();
+        labelled.sort_by_key(|(_, (other, _))| other == label);
+        let secrets: Vec<_> = labelled.into_iter().map(|(secret, _)| secret).collect();
+        Self::from_secrets(secrets.concat().into()).ok_or(StoreError::Cryptography)
+    }
+
     pub(crate) fn has_old(&self) -> bool {
         self.ciphers.len() > 1
     }

@@ -1,4 +1,4 @@
-//! Database for durable streams, and the encryption in front of it.
+//! Databases for durable streams, and the encryption in front of them.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -6,6 +6,8 @@
 //! | `encrypted` | tenants: terms, generations, encryption of each value, and the operator's commands |
 //! | `keys`, `master` | the cipher, and the file with the master key |
 //! | `archive` | format of exports |
+//! | `backend`, `role` | the choice between the two databases below, and the role of a broker for its store |
+//! | `postgres` | the database of a cell: lease, takeover, commits and reads |
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
 //! | `edit`, `memtable`, `log` | changes since the last checkpoint: in memory, and on the disk |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
@@ -14,6 +16,7 @@
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
+mod backend;
 mod bookkeeping;
 mod disk;
 mod edit;
@@ -30,6 +33,7 @@ mod log;
 mod master;
 mod memtable;
 mod ordered;
+mod postgres;
 mod role;
 mod segment;
 mod snapshot;
@@ -41,4 +45,5 @@ pub use encrypted::{EncryptedStore, Import, Inspection};
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;
+pub use postgres::{CellStatus, Database, DatabaseUrl, Setup, TlsSource};
 pub use role::Role;

@@ -1,4 +1,4 @@
-//! Limits of the log, the memtable and the segments. Those that a home knows, too, are in [`glocal_core::limits`].
+//! Limits of the log, the memtable, the segments and a cell. Those that a home knows, too, are in [`glocal_core::limits`].
 
 /// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with answered data.
 pub(crate) const BLOCK_BYTES: usize = 4096;
@@ -55,3 +55,40 @@ impl Limits {
         compaction_step_bytes: 1024 * 1024,
     };
 }
+
+/// Time for which the active broker of a cell may answer after it sent a successful write, in milliseconds.
+pub(crate) const LEASE_MS: u64 = 2500;
+/// Time for which a standby must see the owner row unchanged, in milliseconds. The excess over the lease allows for clocks that drift.
+pub(crate) const TAKEOVER_MS: u64 = 3000;
+/// Time without a write after which the active broker renews its lease, in milliseconds.
+pub(crate) const RENEW_MS: u64 = 500;
+/// Time between a standby's looks at the owner row, and after a failed step of the lease, in milliseconds.
+pub(crate) const LOOK_MS: u64 = 250;
+/// Longest wait for a connection or a short statement, in milliseconds.
+pub(crate) const SILENCE_MS_MAX: u64 = 3000;
+/// Longest wait for a checkpoint or a read while the lease is being renewed, in milliseconds.
+pub(crate) const STATEMENT_MS_MAX: u64 = 60_000;
+/// Time in which a failed commit or read is sent again, in milliseconds. It hides a short restart of the database from clients.
+pub(crate) const RETRIES_MS_MAX: u64 = 5000;
+/// Time between two attempts, and between two checks whether a statement is still wanted, in milliseconds.
+pub(crate) const STATEMENT_PAUSE_MS: u64 = 100;
+/// Time that the home gets to send the answers of its last commit before a handover, in milliseconds.
+pub(crate) const HANDOVER_PAUSE_MS: u64 = 50;
+/// Longest wait of an operator for the successor, in milliseconds.
+pub(crate) const HANDOVER_MS_MAX: u64 = 10_000;
+/// Longest wait of a broker that leaves, first for its running commit and then for the database, in milliseconds.
+pub(crate) const RELEASE_MS_MAX: u64 = 1000;
+/// Number of commits in the log of a cell that causes a checkpoint. With the size of the log, it bounds the work of a takeover.
+pub(crate) const LOG_ROWS_MAX: u64 = 1024;
+/// Maximum number of open connections without a statement: one for each read that can run, and one for commits.
+pub(crate) const IDLE_CONNECTIONS_MAX: usize = glocal_core::limits::STORE_READS_MAX + 1;
+/// Size of the values after which one statement reads no further row, in bytes.
+pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of rows that one statement reads.
+pub(crate) const PAGE_ROWS_MAX: usize = 8192;
+/// Maximum number of ranges that one statement reads.
+pub(crate) const PAGE_RANGES_MAX: usize = 256;
+/// Maximum number of hosts in the URL of a database. Each silent one delays a connection.
+pub(crate) const DATABASE_HOSTS_MAX: usize = 8;
+/// Maximum length of the database's password, in bytes. Tokens of cloud providers have about a thousand.
+pub(crate) const PASSWORD_BYTES_MAX: usize = 8192;

@@ -1,4 +1,4 @@
-//! Threads of the embedded store: one for commits, one for chores, and a few of the runtime's blocking threads for reads.
+//! Threads of a store: one for commits, one for chores, one for the lease in a cell, and a few of the runtime's blocking threads for reads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -11,9 +11,14 @@ use glocal_core::name::TenantId;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
-use crate::{EncryptedStore, Role, StoreError};
+use crate::backend::Backend;
+use crate::embedded::Embedded;
+use crate::postgres::Postgres;
+use crate::{CellStatus, Database, EncryptedStore, Role, StoreError};
 
-/// Encrypted store in a directory of this machine. Dropping it waits for the running commit, and makes a checkpoint.
+/// This broker's encrypted store: in a directory of this machine, or in the database of its cell.
+///
+/// Dropping it waits for the running commit. An embedded store then makes a checkpoint.
 #[derive(Debug)]
 pub struct Local {
     pub(crate) encrypted: Arc<EncryptedStore>,
@@ -30,9 +35,9 @@ pub struct Local {
 #[derive(Debug)]
 struct Threads {
     queue: SyncSender<Commit>,
-    /// Chores end when this is dropped.
+    /// A message ends the pause of the chores. They end when this is dropped.
     chores: SyncSender<()>,
-    handles: [JoinHandle<()>; 2],
+    handles: Vec<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
@@ -46,14 +51,60 @@ impl Local {
     /// Returns the store in `state_dir`, without I/O. The first commit creates the database and the master key.
     #[must_use]
     pub fn new(state_dir: impl AsRef<Path>, key_file: impl AsRef<Path>) -> Self {
+        let tables = Backend::Embedded(Box::new(Embedded::new(state_dir.as_ref())));
+        Self::with(tables, key_file.as_ref(), watch::Sender::new(Role::Embedded))
+    }
+
+    /// Returns the store of a cell for the broker with this name, without I/O. It stands by until after [`Self::start`].
+    #[must_use]
+    pub fn in_cell(database: Database, broker: String, key_file: &Path) -> Self {
+        let role = watch::Sender::new(Role::Standby);
+        let cell = Postgres::new(database, broker, key_file.to_owned(), role.clone());
+        Self::with(Backend::Postgres(Box::new(cell)), key_file, role)
+    }
+
+    pub(crate) fn with(tables: Backend, key_file: &Path, role: watch::Sender<Role>) -> Self {
         Self {
-            encrypted: Arc::new(EncryptedStore::new(state_dir.as_ref(), key_file.as_ref().to_owned())),
+            encrypted: Arc::new(EncryptedStore::new(tables, key_file.to_owned())),
             threads: OnceLock::new(),
             commits: Arc::new(Semaphore::new(1)),
             reads: Semaphore::new(STORE_READS_MAX),
             owns: Semaphore::new(STORE_READS_MAX),
-            role: watch::Sender::new(Role::Embedded),
+            role,
         }
+    }
+
+    /// Joins the cell, so that this broker takes over when it is needed. An embedded store needs no start.
+    ///
+    /// # Errors
+    /// The lack of a thread.
+    pub fn start(&self) -> Result<(), StoreError> {
+        if self.encrypted.tables.cell().is_some() {
+            self.queue()?;
+        }
+        Ok(())
+    }
+
+    /// Tells whether a tenant names this broker in its cell. Otherwise it hands over, and takes the store only while no such broker
+    /// runs, for the commands of operators. Its role then stays [`Role::Standby`].
+    pub fn set_candidate(&self, is_candidate: bool) {
+        if let Some(cell) = self.encrypted.tables.cell() {
+            cell.set_spare(!is_candidate);
+        }
+    }
+
+    /// Hands the streams of a cell over for good, before the broker stops. It does not wait for the successor.
+    pub async fn retire(&self) {
+        if self.encrypted.tables.cell().is_some() {
+            let encrypted = Arc::clone(&self.encrypted);
+            // After a failure, the other brokers take over as from a dead one.
+            let _ = tokio::task::spawn_blocking(move || encrypted.retire()).await;
+        }
+    }
+
+    /// Returns the state of the cell, without I/O. Returns `None` for an embedded store.
+    pub fn cell_status(&self) -> Option<CellStatus> {
+        self.encrypted.tables.cell().map(Postgres::status)
     }
 
     /// Returns the role of this broker, and its changes.
@@ -63,7 +114,7 @@ impl Local {
 
     /// Returns true if no other broker can have changed the store, without I/O. The home must check this before each answer.
     pub fn may_answer(&self) -> bool {
-        *self.role.borrow() == Role::Embedded
+        self.encrypted.tables.cell().is_none_or(Postgres::may_answer)
     }
 
     /// Sets the generation of a tenant's home, from the bundle. The store refuses rows of other generations.
@@ -115,11 +166,15 @@ impl Local {
 
     fn start_threads(&self) -> Result<Threads, StoreError> {
         let (queue, commits) = sync_channel(1);
-        let (chores, end) = sync_channel(0);
-        let handles = [
+        let (chores, end) = sync_channel(1);
+        let mut handles = vec![
             self.spawn("store", move |store| serve(store, &commits))?,
             self.spawn("store-chores", move |store| tend(store, &end))?,
         ];
+        if self.encrypted.tables.cell().is_some() {
+            let chores = chores.clone();
+            handles.push(self.spawn("store-lease", move |store| hold(store, &chores))?);
+        }
         Ok(Threads { queue, chores, handles })
     }
 
@@ -174,7 +229,10 @@ impl Store for Local {
 impl Drop for Local {
     fn drop(&mut self) {
         if let Some(Ok(Threads { queue, chores, handles })) = self.threads.take() {
-            // Each thread ends when its channel is closed.
+            if let Some(cell) = self.encrypted.tables.cell() {
+                cell.stop();
+            }
+            // The other threads end when their channels are closed.
             drop(queue);
             drop(chores);
             for handle in handles {
@@ -194,11 +252,18 @@ fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>) {
     }
 }
 
+/// Keeps the lease until the store is dropped. After a takeover, the thread of the chores opens the store.
+fn hold(encrypted: &EncryptedStore, chores: &SyncSender<()>) {
+    if let Some(cell) = encrypted.tables.cell() {
+        cell.hold(|| _ = chores.try_send(()));
+    }
+}
+
 /// Runs chores until the store is dropped. They take at most a quarter of the time, however busy the home is.
 fn tend(encrypted: &EncryptedStore, end: &Receiver<()>) {
     let rest = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;
-    while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+    while end.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
         let began = Instant::now();
         pause = if encrypted.tend() { rest.min(3 * began.elapsed()) } else { rest };
     }

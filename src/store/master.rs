@@ -2,6 +2,9 @@
 //!
 //! The file is read again before a tenant is opened and before data keys are stored. So a repaired file needs no restart, and no new
 //! data key depends on a master key that exists only in memory. Open tenants continue with the last usable content of the file.
+//!
+//! The database of a cell names its master key. A key that was added to the file encrypts nothing before the rotation, because the
+//! other brokers may lack it.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -14,8 +17,9 @@ use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
-use crate::embedded::Embedded;
+use crate::backend::{Backend, Snapshot};
 use crate::heads::TenantHead;
+use crate::postgres::cell_keys;
 use crate::{Keys, StoreError, disk};
 
 #[derive(Debug)]
@@ -60,7 +64,7 @@ impl Master {
     }
 
     /// Checks that the file is usable, or that the store needs none yet.
-    pub(crate) fn check(&self, tables: &Embedded) -> Result<(), StoreError> {
+    pub(crate) fn check(&self, tables: &Backend) -> Result<(), StoreError> {
         self.recent().unwrap_or_else(|| self.note(self.load(tables)).map(drop))
     }
 
@@ -75,12 +79,21 @@ impl Master {
         }
     }
 
-    /// Returns the keys that are in the file now, on stable storage. Creates the file for a store without data keys.
-    pub(crate) fn durable(&self, tables: &Embedded) -> Result<Arc<Keys>, StoreError> {
+    /// Returns the keys for new data keys and exports, on stable storage.
+    pub(crate) fn durable(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
+        let keys = self.newest(tables)?;
+        match tables.cell() {
+            Some(cell) => keys.preferring(&cell.snapshot()?.view.master_id).map(Arc::new),
+            None => Ok(keys),
+        }
+    }
+
+    /// Returns the keys that are in the file now, on stable storage. Creates the file for an embedded store without data keys.
+    pub(crate) fn newest(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
         self.note(self.load_durably(tables))
     }
 
-    fn load_durably(&self, tables: &Embedded) -> Result<Arc<Keys>, StoreError> {
+    fn load_durably(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
         let keys = match self.load(tables)? {
             Some(keys) => keys,
             None => {
@@ -121,9 +134,18 @@ impl Master {
         result
     }
 
-    fn load(&self, tables: &Embedded) -> Result<Option<Arc<Keys>>, StoreError> {
+    fn load(&self, tables: &Backend) -> Result<Option<Arc<Keys>>, StoreError> {
         let _loading = self.loading.lock();
-        let snapshot = tables.snapshot()?;
+        let keys = match tables.snapshot()? {
+            Snapshot::Embedded(files) => self.of_files(&files)?,
+            Snapshot::Postgres(cell) => Some(cell_keys(&self.path, &cell.view.master_id)?),
+        };
+        let Some(keys) = keys.map(Arc::new) else { return Ok(None) };
+        *self.keys.lock() = Some(Arc::clone(&keys));
+        Ok(Some(keys))
+    }
+
+    fn of_files(&self, snapshot: &crate::snapshot::Snapshot<'_>) -> Result<Option<Keys>, StoreError> {
         let is_needed = snapshot.any_head(TenantHead::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
@@ -132,8 +154,6 @@ impl Master {
         if is_needed && !snapshot.any_head(|head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
             return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
         }
-        let keys = Arc::new(keys);
-        *self.keys.lock() = Some(Arc::clone(&keys));
         Ok(Some(keys))
     }
 

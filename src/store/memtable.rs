@@ -96,6 +96,19 @@ impl Memtable {
         is_deleted || (range.start.next() == range.end && self.rows.contains_key(&(space, range.start)))
     }
 
+    /// Returns a range that is not empty without the deleted keys at its beginning. Returns `None` if no stored row can be visible.
+    pub(crate) fn unhidden(&self, space: u64, mut range: KeyRange) -> Option<KeyRange> {
+        if self.hides_all(space, range) {
+            return None;
+        }
+        if !range.is_backward {
+            range.start = self.last_deleted(space, range.start).map_or(range.start, |gap| gap.end.max(range.start));
+        } else if let Some(gap) = self.last_deleted(space, range.end).filter(|gap| gap.end >= range.end) {
+            range.end = gap.start;
+        }
+        Some(range)
+    }
+
     /// Returns the space of each row.
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
         self.rows.keys().map(|(space, _)| *space)

@@ -76,14 +76,6 @@ impl Snapshot<'_> {
         self.look(|tables| tables.heads.find(tenant.as_str()))
     }
 
-    pub(crate) fn head(&self, tenant: &TenantId) -> Result<Option<TenantHead>, StoreError> {
-        match self.entry(tenant)? {
-            Entry::Absent => Ok(None),
-            Entry::Sound(head) => Ok(Some(head)),
-            Entry::Damaged => Err(StoreError::DamagedHead(tenant.clone())),
-        }
-    }
-
     /// Returns true if a sound head is wanted.
     pub(crate) fn any_head(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, StoreError> {
         self.look(|tables| tables.heads.any(is_wanted))
@@ -92,12 +84,6 @@ impl Snapshot<'_> {
     /// Returns all entries by their stored names.
     pub(crate) fn named_entries(&self) -> Result<BTreeMap<String, Entry>, StoreError> {
         self.look(|tables| tables.heads.all())
-    }
-
-    /// Returns the entries of all tenants.
-    pub(crate) fn entries(&self) -> Result<Vec<(TenantId, Entry)>, StoreError> {
-        let parsed = |(name, entry): (String, Entry)| Some((TenantId::parse_namespace(&name).ok()?, entry));
-        Ok(self.named_entries()?.into_iter().filter_map(parsed).collect())
     }
 
     /// Returns the spaces whose rows must be deleted.
@@ -286,7 +272,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Shortens a range to the keys that follow one in its direction.
-const fn pass(range: &mut KeyRange, key: Key) {
+pub(crate) const fn pass(range: &mut KeyRange, key: Key) {
     if range.is_backward {
         range.end = key;
     } else {

@@ -1,11 +1,15 @@
-//! Tests of the store on real files. `tests/it/stream_store.rs` has those with brokers.
+//! Tests of the store on real files and on a real PostgreSQL. `tests/it/stream_store.rs` has those with brokers.
 
+mod cluster;
 mod commands;
 mod conformance;
 mod damage;
 mod fences;
 mod keys;
+mod lease;
 mod log;
+mod memory;
+mod postgres;
 mod power;
 mod recorder;
 mod segments;
@@ -22,6 +26,8 @@ use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term, repo
 use tempfile::TempDir;
 
 pub(crate) use self::recorder::{Recorder, Tap};
+use crate::backend::Backend;
+use crate::embedded::Embedded;
 use crate::limits::Limits;
 use crate::segment::{self, Pointer};
 use crate::{EncryptedStore, Import};
@@ -81,6 +87,12 @@ impl Image {
     }
 }
 
+impl EncryptedStore {
+    fn files(&self) -> &Embedded {
+        self.tables.embedded().unwrap()
+    }
+}
+
 /// Store without threads in a temporary directory. Chores run only when the test asks for them.
 struct Site {
     store: EncryptedStore,
@@ -97,14 +109,15 @@ impl Site {
     }
 
     fn at(dir: TempDir, limits: Limits) -> Self {
-        let mut store = EncryptedStore::new(dir.path(), dir.path().join("stream-key"));
-        store.tables.limits = limits;
+        let mut files = Embedded::new(dir.path());
+        files.limits = limits;
+        let store = EncryptedStore::new(Backend::Embedded(Box::new(files)), dir.path().join("stream-key"));
         Self { store, dir }
     }
 
     /// Starts again without a last checkpoint, as after a kill.
     fn restart(self) -> Self {
-        let limits = self.store.tables.limits;
+        let limits = self.store.files().limits;
         drop(self.store);
         Self::at(self.dir, limits)
     }
@@ -126,7 +139,7 @@ impl Site {
     }
 
     fn recorder(&self) -> &Recorder {
-        &self.store.tables.disk.recorder
+        &self.store.files().disk.recorder
     }
 
     fn syncs(&self) -> u64 {
@@ -135,7 +148,7 @@ impl Site {
 
     /// Returns the lengths of the segments by their numbers.
     fn segments(&self) -> BTreeMap<u64, u64> {
-        segment::list(&self.store.tables.disk).unwrap().unwrap_or_default()
+        segment::list(&self.store.files().disk).unwrap().unwrap_or_default()
     }
 
     fn key_file(&self) -> PathBuf {
@@ -150,7 +163,7 @@ impl Site {
 
     /// Makes the disk look full: a directory in the place of the reserve cannot be filled.
     fn lose_reserve(&self) {
-        let reserve = &self.store.tables.disk.reserve.0;
+        let reserve = &self.store.files().disk.reserve.0;
         std::fs::remove_file(reserve).and_then(|()| std::fs::create_dir(reserve)).unwrap();
     }
 
@@ -194,13 +207,13 @@ impl Site {
     fn settle(&self) -> usize {
         self.store.finish();
         while self.store.tend() {}
-        self.store.tables.snapshot().unwrap().spaces().unwrap().len()
+        self.store.files().snapshot().unwrap().spaces().unwrap().len()
     }
 
     /// Checks that each segment has a count, and that it is the sum of the pointers to it.
     fn recount(&self) {
-        self.store.tables.checkpoint().unwrap();
-        let snapshot = self.store.tables.snapshot().unwrap();
+        self.store.files().checkpoint().unwrap();
+        let snapshot = self.store.files().snapshot().unwrap();
         let mut live: BTreeMap<_, _> = self.segments().into_keys().map(|number| (number, 0)).collect();
         for space in snapshot.spaces().unwrap() {
             for row in snapshot.stored_rows(space, &[KeyRange::ALL], usize::MAX).unwrap().rows {
@@ -209,7 +222,7 @@ impl Site {
                 }
             }
         }
-        let mut counted = self.store.tables.live_bytes();
+        let mut counted = self.store.files().live_bytes();
         counted.retain(|number, bytes| *bytes > 0 || live.contains_key(number));
         assert_eq!(counted, live);
     }

@@ -15,7 +15,7 @@ use super::table::Table;
 use super::walk::Walker;
 use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, LogFormat,
-    NodeRole, Note, Place, Problem, SOCKET, TenantCertificate,
+    NodeRole, Note, Place, Problem, SOCKET, StreamStore, TenantCertificate,
 };
 
 /// Cresco's default for `global_controller_port`.
@@ -36,6 +36,7 @@ pub(super) fn build(table: &Table, walker: Walker<'_>) -> Result<Loaded, ConfigE
     rules.shared();
     rules.ports();
     rules.signing();
+    rules.stream_store();
     rules.controller();
     rules.state_dir();
     let Walker { problems, mut notes, .. } = rules.walker;
@@ -279,6 +280,17 @@ impl Rules<'_> {
         }
     }
 
+    fn stream_store(&mut self) {
+        let key = "stream_store";
+        for file in ["stream_store_ca", "stream_store_password_file"] {
+            match (self.table.given(key).is_some(), self.table.given(file).is_some()) {
+                (true, false) => self.report(key, format!("needs {file}, too")),
+                (false, true) => self.report(file, format!("needs {key}, too")),
+                _ => {}
+            }
+        }
+    }
+
     /// Checks that a controller has its port, its directory and a key for bundles.
     fn controller(&mut self) {
         let is_given = |key| self.table.given(key).is_some();
@@ -407,6 +419,7 @@ fn assemble(
         memory_bytes: table.integer("memory_bytes"),
         tenant_memory_bytes: table.integer("tenant_memory_bytes"),
         stream_key_file: table.get("stream_key_file"),
+        stream_store: stream_store(table),
         ready_file: table.get("ready_file"),
         runtime_threads: table.integer("runtime_threads")?,
         bridge_threads: table.integer("bridge_threads")?,
@@ -415,6 +428,14 @@ fn assemble(
         uses_edges_of_bundle: table.given("edges").is_none(),
         unknown_edges: Vec::new(),
         fetched_addresses: std::collections::BTreeMap::new(),
+    })
+}
+
+fn stream_store(table: &Table) -> Option<StreamStore> {
+    Some(StreamStore {
+        url: table.get("stream_store")?,
+        ca: table.get("stream_store_ca")?,
+        password_file: table.get("stream_store_password_file")?,
     })
 }
 

@@ -8,6 +8,7 @@ use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BIT
 use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{UnitError, parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{Raw, RawValue, shown, suggest};
+use glocal_store::DatabaseUrl;
 
 use super::glob::TenantGlob;
 use super::schema::{Key, Kind};
@@ -57,7 +58,8 @@ pub(super) fn convert(key: &Key, raw: &Raw, path: &str, context: &mut Context<'_
         Ok(value) => return Some(value),
         Err(wrong) => wrong,
     };
-    let found = raw.value.describe(key.is_secret());
+    // A refused URL may contain a password.
+    let found = raw.value.describe(key.is_secret() || matches!(key.kind, Kind::Database));
     let message = match wrong {
         Wrong::Type => format!("expected {}, found {found}", key.kind.expected()),
         Wrong::Value(message) => format!("{found} {message}"),
@@ -123,6 +125,7 @@ fn textual(kind: &Kind, text: &str, context: &Context<'_>) -> Result<Value, Wron
         Kind::Host => {
             check_host(text).map(|host| Value::Text(host.to_owned())).map_err(|e| Wrong::Value(e.to_string()))
         }
+        Kind::Database => DatabaseUrl::parse(text).map(Value::Database).map_err(Wrong::Value),
         Kind::Path if text.is_empty() => Err(Wrong::Type),
         Kind::Path => context.join(text).map(Value::Path),
         Kind::SecretPem if text.is_empty() => Err(Wrong::Type),

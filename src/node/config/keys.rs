@@ -241,7 +241,29 @@ pub const KEYS: &[Key] = &[
         Kind::Path,
         Presence::Absent("`stream-key` in `state_dir`"),
         "Master key that encrypts stored streams. The home creates it with mode 0600 before it stores the first \
-         stream. Keep a copy, apart from backups: nothing can be read without it.",
+         stream. Keep a copy, apart from backups: nothing can be read without it. In a cell, `glocal stream init` \
+         creates it, and every broker needs a copy.",
+    ),
+    Key::new(
+        "stream_store",
+        Kind::Database,
+        Presence::Absent("the embedded store in `state_dir`"),
+        "Database of this broker's cell: PostgreSQL 15 or later. Several hosts are separated by commas, and the one that \
+         accepts writes is used. The URL has neither a password nor parameters.",
+    ),
+    Key::new(
+        "stream_store_ca",
+        Kind::Path,
+        Presence::Absent("required with `stream_store`"),
+        "PEM file of the CAs that may issue the database's certificate, which must name the host of the URL. \
+         Connections always use TLS 1.3. Each one reads the file again.",
+    ),
+    Key::new(
+        "stream_store_password_file",
+        Kind::Path,
+        Presence::Absent("required with `stream_store`"),
+        "File whose first line is the password of the role in `stream_store`. It must not be open to everybody. Each \
+         connection reads it again.",
     ),
     Key::new("fabric_root", Kind::Path, Presence::Default("root.pem"), "PEM file of the trusted root certificates."),
     Key::new(

@@ -109,6 +109,8 @@ pub enum Kind {
     Path,
     /// Secret PEM text, or the path of a file with it. `<key>_file` always contains a path.
     SecretPem,
+    /// The URL of a PostgreSQL database.
+    Database,
     /// A list of tables with these keys.
     Tables {
         /// Header of each table, without brackets.
@@ -151,6 +153,7 @@ impl Kind {
             ),
             Self::Path => "a path".to_owned(),
             Self::SecretPem => "a path or PEM text".to_owned(),
+            Self::Database => "a URL such as postgresql://glocal@db.example:5432/glocal".to_owned(),
             Self::Tables { header, .. } => format!("tables, [[{header}]]"),
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use glocal_core::access::sink::Sink;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
+use glocal_store::DatabaseUrl;
 
 use super::Place;
 use super::glob::TenantGlob;
@@ -82,6 +83,7 @@ values! {
     Address: HostPort;
     Path: PathBuf;
     Secret: SecretSource;
+    Database: DatabaseUrl;
     Table: Table;
 }
 

@@ -1,18 +1,22 @@
 //! Requests to the task of the home, which serves streams.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX};
-use glocal_store::Local;
+use glocal_store::{Database, Local};
 use glocal_stream::home::Faults;
 use glocal_stream::keeper::Totals;
+use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::Config;
+use crate::config::{Config, StreamStore};
+use crate::trust::database::DatabaseVerifier;
+use crate::trust::tls::database_client_config;
 
 /// Handle of the home's task.
 #[derive(Debug)]
@@ -98,6 +102,25 @@ impl Streams {
 
 /// Returns the store of a configuration, without I/O.
 pub(crate) fn store(config: &Config) -> Local {
-    let key_file = config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"));
-    Local::new(&config.state_dir, key_file)
+    match database(config) {
+        Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config)),
+        None => Local::new(&config.state_dir, key_file(config)),
+    }
+}
+
+/// Returns the path of the master key.
+#[must_use]
+pub fn key_file(config: &Config) -> PathBuf {
+    config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"))
+}
+
+/// Returns the database of the broker's cell, if it has one, without I/O.
+#[must_use]
+pub fn database(config: &Config) -> Option<Database> {
+    let StreamStore { url, ca, password_file } = config.stream_store.clone()?;
+    let tls = move || {
+        let verifier = DatabaseVerifier::load(&ca).map_err(|error| format!("stream_store_ca: {}", report(&error)))?;
+        database_client_config(verifier).map_err(|error| report(&error))
+    };
+    Some(Database { url, password_file, tls: Arc::new(tls) })
 }

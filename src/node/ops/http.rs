@@ -11,6 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use glocal_core::limits::{OPS_CONNECTIONS_MAX, OPS_REQUEST_MS_MAX};
+use glocal_store::CellStatus;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -69,7 +70,8 @@ async fn metrics_page(State(context): State<Context>) -> Response {
 
 /// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
 /// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
-/// A home that refuses the streams of a tenant is not ready, nor is a node whose certificate has expired.
+/// A home that refuses the streams of a tenant is not ready, nor is a node whose certificate has expired, nor a broker of
+/// a cell that could not serve its streams. A standby is ready.
 async fn ready(State(context): State<Context>) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
@@ -79,11 +81,18 @@ async fn ready(State(context): State<Context>) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("certificate expired at {}\n", trust.identity_ends()))
             .into_response();
     }
+    let cell = match context.streams.store().cell_status() {
+        Some(CellStatus { problem: Some(problem), .. }) => {
+            return (StatusCode::SERVICE_UNAVAILABLE, format!("cell: {problem}\n")).into_response();
+        }
+        Some(cell) => format!("cell: {cell}\n"),
+        None => String::new(),
+    };
     let refusals = context.streams.refusals().await;
     if !refusals.is_empty() {
         return (StatusCode::SERVICE_UNAVAILABLE, refusals.join("\n") + "\n").into_response();
     }
     let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
     let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();
-    (StatusCode::OK, format!("ready, edges down: {down}\n{awaited}")).into_response()
+    (StatusCode::OK, format!("ready, edges down: {down}\n{cell}{awaited}")).into_response()
 }

@@ -71,6 +71,7 @@ impl Collector for NodeCollector {
         self.node(&mut encoder)?;
         self.edges(&mut encoder)?;
         self.streams(&mut encoder)?;
+        self.cell(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }
@@ -137,6 +138,21 @@ impl NodeCollector {
     }
 
     /// Adds the sums over all tenants whose home this broker is.
+    fn cell(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let Some(cell) = self.context.streams.store().cell_status() else { return Ok(()) };
+        let is_active = cell.role != glocal_store::Role::Standby;
+        gauges(e, "cell_active", "1 if this broker is the active one of its cell", one(is_active.into()))?;
+        gauges(e, "cell_answers", "1 if it is active and its lease holds", one(cell.may_answer.into()))?;
+        gauges(
+            e,
+            "cell_ready",
+            "1 if it serves the streams or could take them over",
+            one(cell.problem.is_none().into()),
+        )?;
+        counters(e, "cell_takeovers", "Times that this broker has become active", one(cell.takeovers))?;
+        counters(e, "cell_errors", "Failed calls of the database", one(cell.errors))
+    }
+
     fn streams(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let streams = &self.context.streams;
         let Figures { totals, faults } = self.streams;

@@ -14,6 +14,7 @@ use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_engine::bridge::handshake::mode;
 use glocal_engine::shared::link::Link;
+use glocal_store::{CellStatus, Role};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -82,6 +83,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "settling": context.enrolment.is_settling(),
         // A line for each tenant whose streams this home cannot serve, as in `/readyz`.
         "refused_streams": refused_streams,
+        // Null unless the broker has `stream_store`.
+        "cell": context.streams.store().cell_status().as_ref().map(cell),
         "sessions": context.counters.sessions.value(),
         // Queued bytes that are charged. A report for one tenant contains only its own.
         "memory_used_bytes": one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -92,6 +95,20 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "edges": status_of_edges(context, &tenants),
         // Tenants that have been active on this node.
         "tenants": reports.collect::<Vec<_>>(),
+    })
+}
+
+fn cell(status: &CellStatus) -> Value {
+    let term = if let Role::Active { term } = status.role { Some(term) } else { None };
+    json!({
+        "role": if term.is_some() { "active" } else { "standby" },
+        "term": term,
+        "active": status.active,
+        "answers": status.may_answer,
+        "spare": status.is_spare,
+        "takeovers": status.takeovers,
+        "summary": status.to_string(),
+        "problem": status.problem,
     })
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use glocal_core::access::bundle::Bundle;
+use glocal_store::{Database, Keys};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::stored::newest;
@@ -71,7 +72,9 @@ pub fn check_files(config: &Config) -> Findings {
     if lacks_files {
         errors.extend(further_missing(config, &errors));
     }
-    if has_state_dir {
+    if let Some(database) = streams::database(config) {
+        errors.extend(check_cell(config, &database));
+    } else if has_state_dir {
         for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
             let Err(text) = checked else { continue };
             let what = Problem::new(Place::file(&config.file), key, text);
@@ -111,6 +114,23 @@ fn check_ready_file(config: &Config) -> Result<(), StartError> {
     let Some(file) = &config.ready_file else { return Ok(()) };
     let checked = if file.is_dir() { Err(ErrorKind::IsADirectory.into()) } else { may_create(config, file) };
     checked.map_err(|source| StartError::ReadyFile { file: file.clone(), source })
+}
+
+/// Checks the files of a cell's broker. `glocal stream init` also checks the database.
+fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
+    let key_file = streams::key_file(config);
+    let advice = "copy it from another broker of the cell, or run 'glocal stream init' for a new cell";
+    let key = match Keys::read(&key_file) {
+        Ok(Some(_)) => None,
+        Ok(None) => Some(format!("the key file {} is missing; {advice}", key_file.display())),
+        Err(error) => Some(error.report()),
+    };
+    let found = [
+        ("stream_store_ca", (database.tls)().err().map(|text| text.replacen("stream_store_ca: ", "", 1))),
+        ("stream_store_password_file", database.password().err().map(|error| error.report())),
+        ("stream_key_file", key),
+    ];
+    found.into_iter().filter_map(|(key, text)| Some(Problem::new(Place::file(&config.file), key, text?))).collect()
 }
 
 fn check_stream_key(config: &Config) -> Result<(), String> {

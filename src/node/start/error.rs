@@ -12,6 +12,9 @@ pub enum StartError {
     /// The system cannot start a thread for bridges.
     #[error("bridge_threads: no thread can be started")]
     Threads(#[source] std::io::Error),
+    /// The store of a cell cannot start its threads.
+    #[error("stream_store")]
+    Store(#[source] glocal_store::StoreError),
     /// A certificate or key file cannot be used.
     #[error("{key}")]
     Credential {

@@ -28,6 +28,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 
+use super::database::DatabaseVerifier;
 pub use super::provider::provider;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
@@ -178,6 +179,18 @@ fn client_config(
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     config.enable_sni = false;
+    Ok(config)
+}
+
+/// Configures connections to the database of a cell. The broker shows no certificate there, because it has a password.
+pub(crate) fn database_client_config(verifier: DatabaseVerifier) -> Result<rustls::ClientConfig, TlsError> {
+    let mut config = rustls::ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    config.enable_early_data = false;
     Ok(config)
 }
 

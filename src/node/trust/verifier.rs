@@ -106,6 +106,7 @@ macro_rules! handshake_signatures {
         }
     };
 }
+pub(super) use handshake_signatures;
 
 impl ClientCertVerifier for PeerVerifier {
     fn client_auth_mandatory(&self) -> bool {

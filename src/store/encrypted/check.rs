@@ -7,9 +7,10 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Rows};
 
 use super::{EncryptedStore, associated_data, open_row};
+use crate::backend::Snapshot;
 use crate::heads::{Entry, TenantHead};
 use crate::segment::Pointer;
-use crate::snapshot::{ADDRESS_BYTES, Neighbour, Snapshot, key_in};
+use crate::snapshot::{ADDRESS_BYTES, Neighbour, key_in};
 use crate::{Keys, StoreError};
 
 /// Result of a check or an export.
@@ -119,7 +120,10 @@ fn check_step(
     for row in &scan.rows.rows {
         inspection.rows += 1;
         // A scan walks along the rows, but the home searches for them. A damaged key can mislead only the search.
-        let is_found = snapshot.stored_value(space.head.space, row.key)?.is_some();
+        let is_found = match snapshot {
+            Snapshot::Embedded(files) => files.stored_value(space.head.space, row.key)?.is_some(),
+            Snapshot::Postgres(_) => true,
+        };
         let value = match open_row(space.keys, space.tenant, row) {
             Ok(row) if is_found => Some(row.value),
             _ => None,
@@ -141,8 +145,10 @@ pub(super) struct Space<'a> {
 impl Space<'_> {
     /// Checks that no damaged key hides rows at the ends of a range, from which `read` was read.
     ///
-    /// Ranges of messages need no check, because the index shows which ones must exist.
+    /// Ranges of messages need no check, because the index shows which ones must exist. PostgreSQL verifies its pages itself,
+    /// if it has data checksums.
     pub(super) fn check_bounds(&self, snapshot: &Snapshot<'_>, range: KeyRange, read: &Rows) -> Result<(), StoreError> {
+        let Snapshot::Embedded(snapshot) = snapshot else { return Ok(()) };
         if range.start >= range.end || (range.start.kind == Kind::Message && range.end.kind == Kind::Message) {
             return Ok(());
         }

@@ -55,7 +55,7 @@ impl EncryptedStore {
     /// The file has no new key or lacks the key of a tenant, or the database is not usable.
     pub fn rotate_master(&self) -> Result<usize, StoreError> {
         let _writer = self.writer()?;
-        let master = self.master.durable(&self.tables)?;
+        let master = self.master.newest(&self.tables)?;
         if !master.has_old() {
             return Err(self.master.refused("has only one key; append the output of 'openssl rand -hex 32' to it"));
         }
@@ -70,7 +70,7 @@ impl EncryptedStore {
                 heads.push((tenant, head));
             }
         }
-        self.tables.write(&heads, Vec::new())?;
+        self.tables.write_rotated(&heads, &master)?;
         Ok(heads.len())
     }
 
@@ -99,14 +99,17 @@ impl EncryptedStore {
     /// steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
         let has_chores = self.do_chore();
-        let has_reclaimed = self.tables.reclaim(|| self.writer()).unwrap_or(false);
+        let has_reclaimed =
+            self.tables.embedded().is_some_and(|files| files.reclaim(|| self.writer()).unwrap_or(false));
         has_chores || has_reclaimed
     }
 
     /// Empties the log, so that the next start needs none of it. After a failure, that start replays it.
     pub(crate) fn finish(&self) {
         let _writer = self.writer.lock();
-        let _ = self.tables.checkpoint();
+        if let Some(files) = self.tables.embedded() {
+            let _ = files.checkpoint();
+        }
     }
 
     fn do_chore(&self) -> bool {
@@ -138,7 +141,8 @@ impl EncryptedStore {
         if self.tables.is_full() {
             return Err(StoreError::Full);
         }
-        let Some(head) = self.tables.snapshot()?.head(tenant)?.filter(|head| head.is_rotating) else { return Ok(None) };
+        let head = self.tables.snapshot()?.head(tenant)?;
+        let Some(head) = head.filter(|head| head.is_rotating) else { return Ok(None) };
         self.master.check(&self.tables)?;
         let keys = self.master.open(tenant, &head)?;
         let snapshot = self.tables.snapshot()?;

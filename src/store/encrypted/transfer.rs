@@ -15,9 +15,9 @@ use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
 use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
 use crate::archive::Archive;
+use crate::backend::Snapshot;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
-use crate::snapshot::Snapshot;
 use crate::{Keys, StoreError};
 
 /// Settings of an import.
@@ -152,7 +152,7 @@ impl EncryptedStore {
 
             // The backlog is taken after the read, so it has every commit that the rows lack.
             let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
-            let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the disk failed"))?;
+            let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the store failed"))?;
             let mut step = Edit::default();
             let mut bytes = 0;
             for row in rows {
@@ -188,7 +188,9 @@ impl EncryptedStore {
         let filled = archive.and_then(|archive| self.copy_in(tenant, space, archive));
         // From here on the lock is held. If the last commit fails, opening the database decides which space is garbage.
         let mut writer = self.writer.lock();
-        writer.imports.remove(&space);
+        if !writer.imports.remove(&space) {
+            return Err(interrupted(tenant));
+        }
         let result = filled.and_then(|keys| {
             // The tenant may have got rows while the lock was free.
             let old = self.replaced(&writer, tenant, import)?;
@@ -235,7 +237,10 @@ impl EncryptedStore {
             }
 
             // The lock is taken only now, so that a slow input does not stop the home.
-            let _writer = self.writer()?;
+            let writer = self.writer()?;
+            if !writer.imports.contains(&space) {
+                return Err(interrupted(tenant));
+            }
             if self.tables.is_full() {
                 return Err(StoreError::Full);
             }
@@ -246,6 +251,10 @@ impl EncryptedStore {
             }
         }
     }
+}
+
+fn interrupted(tenant: &TenantId) -> StoreError {
+    StoreError::Command(format!("a takeover has interrupted the import of '{tenant}'; repeat it at the active broker"))
 }
 
 /// Returns the memory that changes take, in bytes.

@@ -192,7 +192,7 @@ fn messages_leave_half_of_the_reserve_to_deletions() {
     refused(site.store.import(&a, REPLACE, &mut &site.export("a")[..]), "disk is full");
     refused(site.commit(writes("a", Term(0), &[row(2, "x")])), "disk is full");
     site.commit(TenantChanges { deleted: vec![KeyRange::new(key(0), key(1))], ..writes("a", Term(0), &[]) }).unwrap();
-    std::fs::remove_dir(&site.store.tables.disk.reserve.0).unwrap();
+    std::fs::remove_dir(&site.store.files().disk.reserve.0).unwrap();
     site.settle();
     site.commit(writes("a", Term(0), &[row(2, "x")])).unwrap();
     assert!(!site.store.is_rotating(&a).unwrap());

@@ -1,5 +1,6 @@
 //! Rules of the interface [`Store`], and the promises of [`Local`] beyond them.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -7,15 +8,18 @@ use std::time::Duration;
 use glocal_core::limits::STORE_READS_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges, Term};
 
+use super::cluster::{Cluster, await_active, started};
+use super::memory::Memory;
 use super::{INLINE, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
 use crate::Local;
+use crate::limits::Limits;
 
 fn local(site: &Site) -> Local {
     Local::new(site.dir.path(), site.key_file())
 }
 
 /// Reads ranges to their end, in pieces.
-async fn read(store: &impl Store, name: &str, ranges: &[KeyRange], bytes_max: usize) -> Vec<Row> {
+pub(super) async fn read(store: &impl Store, name: &str, ranges: &[KeyRange], bytes_max: usize) -> Vec<Row> {
     let mut all = Vec::new();
     let mut ranges = ranges.to_vec();
     while !ranges.is_empty() {
@@ -70,12 +74,90 @@ async fn refuses_old_terms(store: impl Store) {
     assert_eq!(read(&store, "b", &[KeyRange::ALL], 1).await, rows);
 }
 
+/// Reads many short ranges behind and between deleted ones, while the last commits are in a memtable.
+async fn skips_deleted_rows(store: impl Store) {
+    let term = store.own(&tenant("gaps")).await.unwrap();
+    let mut kept: Vec<_> = (0..600).map(|number| row(number, "value")).collect();
+    store.commit(&[writes("gaps", term, &kept)]).await.unwrap();
+    let deleted = [(0, 50), (51, 52), (53, 100), (570, 600)].map(|(start, end)| KeyRange::new(key(start), key(end)));
+    let changes = TenantChanges { deleted: deleted.to_vec(), ..writes("gaps", term, &[row(60, "value")]) };
+    store.commit(&[changes]).await.unwrap();
+    kept.retain(|row| row.key == key(60) || !deleted.iter().any(|range| range.contains(&row.key)));
+    let singles: Vec<_> = (0..600).map(|number| KeyRange::new(key(number), key(number).next())).collect();
+    let whole = KeyRange::new(key(0), key(600));
+    for bytes_max in [100, usize::MAX] {
+        assert_eq!(read(&store, "gaps", &singles, bytes_max).await, kept);
+        assert_eq!(read(&store, "gaps", &[whole], bytes_max).await, kept);
+        let backward = read(&store, "gaps", &[KeyRange { is_backward: true, ..whole }], bytes_max).await;
+        assert!(backward.iter().eq(kept.iter().rev()));
+    }
+}
+
+/// Runs all rules. Each call of `open` is a restart.
+async fn conforms<S: Store>(open: impl Fn() -> S) {
+    refuses_old_terms(open()).await;
+    let store = open();
+    for name in ["a", "b"] {
+        let term = store.own(&tenant(name)).await.unwrap();
+        store.commit(&[TenantChanges { deleted: vec![KeyRange::ALL], ..writes(name, term, &[]) }]).await.unwrap();
+    }
+    skips_deleted_rows(store).await;
+    agrees_with_a_map(open).await;
+}
+
+const SECRET: &[u8] = b"a secret of the tenant";
+
+/// Stores a secret in small and large values, in the log and in the tables, and searches all files below `dir`.
+async fn keeps_no_clear_text(store: Local, dir: &Path) {
+    let term = store.own(&tenant("canary-name")).await.unwrap();
+    for (number, repeats) in [1, 100, 100_000, 1, 100].into_iter().enumerate() {
+        store.commit(&[writes("canary-name", term, &[row(number as u64, SECRET.repeat(repeats))])]).await.unwrap();
+    }
+    let is_found = |text: &[u8]| {
+        let text = String::from_utf8_lossy(text).into_owned();
+        std::process::Command::new("grep")
+            .args(["-rqaF", &text])
+            .arg(dir)
+            .env("LC_ALL", "C")
+            .status()
+            .unwrap()
+            .success()
+    };
+    assert!(is_found(b"canary-name"), "the search finds what is not encrypted");
+    assert!(!is_found(SECRET));
+}
+
+#[tokio::test]
+async fn the_memory_store_conforms() {
+    let memory = Memory::default();
+    conforms(|| memory.clone()).await;
+}
+
 #[tokio::test]
 async fn the_local_store_conforms() {
     let site = Site::new();
-    agrees_with_a_map(|| local(&site)).await;
-    assert_eq!(local(&site).tenants().await.unwrap(), ["a", "ab", "b"].map(tenant));
-    refuses_old_terms(local(&Site::new())).await;
+    conforms(|| local(&site)).await;
+    assert_eq!(local(&site).tenants().await.unwrap(), ["a", "ab", "b", "gaps"].map(tenant));
+    keeps_no_clear_text(local(&site), site.dir.path()).await;
+}
+
+#[tokio::test]
+async fn on_postgres_the_store_conforms() {
+    let cluster = Cluster::new();
+    let opened = std::cell::Cell::new(0);
+    let open = || {
+        // The last broker has ended without a word. The next one need not wait to be sure of that.
+        cluster.sql("UPDATE glocal_owner SET broker = NULL");
+        let limits = if opened.replace(opened.get() + 1) % 2 == 0 { SMALL } else { Limits::DEFAULT };
+        let store = started(cluster.broker_with("r/a", cluster.port, cluster.key_file(), limits));
+        await_active(&store);
+        store
+    };
+    conforms(open).await;
+    let store = open();
+    assert_eq!(store.tenants().await.unwrap(), ["a", "ab", "b", "gaps"].map(tenant));
+    // The directory has the tables, the write-ahead log and the server's own log.
+    keeps_no_clear_text(store, &cluster.dir.path().join("db")).await;
 }
 
 #[tokio::test]
@@ -108,7 +190,7 @@ async fn only_the_next_term_of_its_tenants_waits_for_a_commit() {
     let term = store.own(&a).await.unwrap();
     let other = store.own(&b).await.unwrap();
     store.commit(&[writes("a", term, &[row(1, "old")]), writes("b", other, &[])]).await.unwrap();
-    let recorder = &store.encrypted.tables.disk.recorder;
+    let recorder = &store.encrypted.files().disk.recorder;
     let gate = recorder.gate.lock();
     let syncs = recorder.syncs.load(Ordering::SeqCst);
     let held = store.clone();

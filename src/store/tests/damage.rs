@@ -61,7 +61,7 @@ impl Original {
                     row.value = random.bytes(if is_large { 600 } else { 32 }).into();
                 }
                 site.commit(writes(name, Term(0), &rows)).unwrap();
-                site.store.tables.checkpoint().unwrap();
+                site.store.files().checkpoint().unwrap();
             }
             rows.into_iter().map(|row| (row.key, row.value)).collect()
         });
@@ -118,7 +118,7 @@ impl Original {
         let is_deleted = site.store.own(&deletion.tenant).is_ok() && site.commit(deletion).is_ok();
         if is_deleted {
             // The deletion is answered, so its checkpoint must not stop the store.
-            site.store.tables.checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
+            site.store.files().checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
             for _ in 0..3 {
                 site.store.tend();
             }
@@ -140,7 +140,7 @@ impl Original {
             let appended: Vec<_> = (41..60).map(|number| row(number, "new")).collect();
             for rows in [appended, replaced].iter().filter(|_| site.store.own(&tenant(name)).is_ok()) {
                 site.commit(writes(name, Term(0), rows)).unwrap_or_else(|error| panic!("bit {bit}: {error:?}"));
-                site.store.tables.checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
+                site.store.files().checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
             }
         }
     }
@@ -183,7 +183,7 @@ fn damage_in_the_lists_of_free_pages_is_repaired_without_loss() {
     let original = Original::new();
     let find_damage = |site: &Site| {
         let path = site.path("streams.redb");
-        let file = site.store.tables.disk.wrap(crate::disk::options().open(&path).unwrap(), &path);
+        let file = site.store.files().disk.wrap(crate::disk::options().open(&path).unwrap(), &path);
         let backend = crate::disk::Backend::new(file).unwrap();
         crate::bookkeeping::find_damage(&backend).unwrap().is_some()
     };

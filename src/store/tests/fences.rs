@@ -84,7 +84,7 @@ fn held_changes_have_a_limit_that_refuses_only_rows_behind_the_fence() {
     let site = damaged().site(Limits { held_bytes: 1000, ..SMALL });
     let rows: Vec<_> = (498..503).map(|number| row(number, vec![1; 300])).collect();
     site.commit(writes("b", Term(0), &rows)).unwrap();
-    site.store.tables.checkpoint().unwrap();
+    site.store.files().checkpoint().unwrap();
 
     let changes = TENANTS.map(|name| writes(name, site.store.own(&tenant(name)).unwrap(), &rows));
     let result = site.store.commit(&changes);
@@ -93,6 +93,6 @@ fn held_changes_have_a_limit_that_refuses_only_rows_behind_the_fence() {
     let state = Row { key: Key::new(Kind::State, 1, 0, 0), value: "state".into() };
     site.commit(writes("b", Term(0), &[state, row(2000, "new")])).unwrap();
     site.delete("b", 490..510);
-    site.store.tables.checkpoint().unwrap();
+    site.store.files().checkpoint().unwrap();
     site.commit(writes("b", Term(0), &rows)).unwrap();
 }

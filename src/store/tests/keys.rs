@@ -87,7 +87,10 @@ fn a_key_that_disappears_stops_only_new_tenants() {
 #[test]
 fn nothing_is_stored_if_the_key_cannot_be_created() {
     let mut site = Site::new();
-    site.store = EncryptedStore::new(site.dir.path(), site.dir.path().join("missing/key"));
+    site.store = EncryptedStore::new(
+        crate::backend::Backend::Embedded(Box::new(crate::embedded::Embedded::new(site.dir.path()))),
+        site.dir.path().join("missing/key"),
+    );
     assert!(site.commit(writes("a", Term(0), &[row(1, "x")])).is_err());
     assert_eq!(fs::read_dir(site.dir.path()).unwrap().count(), 0);
 }

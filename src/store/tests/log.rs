@@ -19,7 +19,7 @@ fn killed() -> (Image, Vec<Model>) {
 }
 
 fn load(site: &Site) -> Load {
-    site.store.tables.snapshot().unwrap().view.memtable.load()
+    site.store.files().snapshot().unwrap().view.memtable.load()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn each_limit_of_the_memtable_causes_a_checkpoint() {
     let site = Site::with(SMALL);
     site.fill("a", 1);
     let is_logged = |rows: &[Row]| {
-        site.store.tables.checkpoint().unwrap();
+        site.store.files().checkpoint().unwrap();
         site.commit(writes("a", Term(0), rows)).unwrap();
         load(&site) != Load::default()
     };

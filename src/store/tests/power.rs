@@ -36,7 +36,7 @@ fn an_upgrade_survives_a_fault_and_a_power_cut_at_each_sync() {
     for version in [1, 2].into_iter().take(seeds() as usize) {
         let site = Site::with(INLINE);
         let state = [site.fill("a", 3), site.fill("b", 1)];
-        let syncs = fail_each_sync("upgrade", &downgrade(site, version), &state, |site| _ = site.store.tables.open());
+        let syncs = fail_each_sync("upgrade", &downgrade(site, version), &state, |site| _ = site.store.files().open());
         assert!(syncs >= 5, "{syncs}");
     }
 }
@@ -48,7 +48,7 @@ fn a_replay_survives_a_fault_and_a_power_cut_at_each_sync() {
     site.fill("b", 1);
     // The log gets pointers to a batch, and a large value of its own.
     let state = [site.fill("a", 4), site.fill("b", 2)];
-    let syncs = fail_each_sync("replay", &site.kill(), &state, |site| _ = site.store.tables.open());
+    let syncs = fail_each_sync("replay", &site.kill(), &state, |site| _ = site.store.files().open());
     assert!(syncs >= 4, "{syncs}");
 }
 
@@ -77,7 +77,7 @@ fn no_cut_shows_a_value_in_an_upgrade_commit_checkpoint_replay_or_compaction() {
     record(&site, 1);
     site.commit(writes("a", Term(0), &secrets(2..30))).unwrap();
     site.commit(writes("a", Term(0), &secrets(30..32))).unwrap();
-    site.store.tables.open().unwrap();
+    site.store.files().open().unwrap();
     site.delete("a", 4..28);
     site.settle();
     assert!(!site.segments().contains_key(&1), "the first segment was compacted");
@@ -107,7 +107,7 @@ fn shrink(good_syncs: u64) -> bool {
     site.recorder().with(|platter| platter.skips_cuts = true);
     site.lose_reserve();
     site.store.tables.measure();
-    let is_complete = !with_fault(&site, Fault::Sync, good_syncs, || _ = site.store.tables.open());
+    let is_complete = !with_fault(&site, Fault::Sync, good_syncs, || _ = site.store.files().open());
     assert!(site.rows("a") == state[0] && (!is_complete || length() < 2_000_000));
     Trial::default().check_until_now(&site, "shrinking", &state);
     is_complete
@@ -147,7 +147,7 @@ fn fail_each_sync(moment: &'static str, image: &Image, state: &State, work: impl
             site.recorder().with(|platter| platter.skips_cuts = true);
             with_fault(&site, fault, good_syncs, || work(&site));
             // The store recovers without a restart, and builds on nothing that the fault has lost.
-            site.store.tables.open().unwrap();
+            site.store.files().open().unwrap();
             site.settle();
             assert!(TENANTS.map(|name| site.rows(name)) == *state, "{:?}", fault(good_syncs));
             trial.check_until_now(&site, moment, state);
@@ -184,7 +184,7 @@ impl Trial {
                     self.check_cuts(&site, "erasure", &[&before, &state]);
                 }
                 14 => {
-                    with_fault(&site, Fault::Sync, self.random.below(10), || _ = site.store.tables.open());
+                    with_fault(&site, Fault::Sync, self.random.below(10), || _ = site.store.files().open());
                     assert!(TENANTS.map(|name| site.rows(name)) == state);
                     self.check_cuts(&site, "restart", &[&state]);
                 }
@@ -219,7 +219,7 @@ impl Trial {
         }
         if result.is_err() {
             assert!(fault.is_some(), "{result:?}");
-            with_fault(site, Fault::Sync, self.random.below(8), || _ = site.store.tables.open());
+            with_fault(site, Fault::Sync, self.random.below(8), || _ = site.store.files().open());
         }
         let found = TENANTS.map(|name| site.rows(name));
         match result {

@@ -18,7 +18,7 @@ fn thin_out(site: &Site, count: u64) -> Model {
     }
     let deleted = (0..count).step_by(10).map(|kept| KeyRange::new(key(kept + 1), key(kept + 10))).collect();
     site.commit(TenantChanges { deleted, ..writes("a", Term(0), &[]) }).unwrap();
-    site.store.tables.checkpoint().unwrap();
+    site.store.files().checkpoint().unwrap();
     rows.into_iter().step_by(10).map(|row| (row.key, row.value)).collect()
 }
 
@@ -140,7 +140,7 @@ fn a_compaction_does_not_bring_back_rows_that_change_during_its_copy() {
         }
         Ok(())
     };
-    while site.store.tables.reclaim(writer).unwrap() {}
+    while site.store.files().reclaim(writer).unwrap() {}
     assert!(is_deleted.get() && site.rows("a").is_empty());
     site.recount();
 }
@@ -162,7 +162,7 @@ fn commits_do_not_wait_while_a_compaction_copies_or_deletes() {
         changed_between_turns.update(|sum| sum + after_turn.get().cast_signed() - stored_bytes(&site).cast_signed());
         Ok(Turn(&site, &after_turn))
     };
-    while site.store.tables.reclaim(writer).unwrap() {}
+    while site.store.files().reclaim(writer).unwrap() {}
     assert!(stored_bytes(&site) < before / 2);
     assert_eq!(changed_between_turns.get(), (before - stored_bytes(&site)).cast_signed());
 }

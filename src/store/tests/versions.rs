@@ -43,7 +43,7 @@ fn an_upgrade_keeps_rows_in_place_continues_an_erasure_and_locks_out_older_relea
 
         site.store.rotate(&tenant("acme")).unwrap();
         site.settle();
-        assert!(site.store.tables.live_bytes().values().sum::<u64>() > 30_000, "a rotation moves large values");
+        assert!(site.store.files().live_bytes().values().sum::<u64>() > 30_000, "a rotation moves large values");
         let site = site.restart();
         assert_eq!(site.rows("acme"), rows);
 

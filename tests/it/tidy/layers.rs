@@ -76,8 +76,8 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
     ("quinn", &["glocal-client", "glocal-node", "glocal"], "sockets belong to node and client"),
     (
         "rustls",
-        &["glocal-client", "glocal-enroll", "glocal-node", "glocal-pki", "glocal"],
-        "TLS belongs to node and clients; pki uses only HPKE",
+        &["glocal-client", "glocal-enroll", "glocal-node", "glocal-pki", "glocal-store", "glocal"],
+        "TLS belongs to node and clients; pki uses only HPKE, and store passes on the node's settings",
     ),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
     ("redb", &["glocal-store"], "databases belong to one crate"),

@@ -52,6 +52,8 @@ pub enum Action {
     Replace,
     /// Verify the stored rows.
     Check,
+    /// Let another broker of the cell take over.
+    Handover,
 }
 
 /// Carries out a request, however long it takes, and answers it.
@@ -69,6 +71,10 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     super::permit(context, None).map_err(refused)?;
     let Request { action, tenant, key } = serde_json::from_str(request).map_err(refused)?;
     let store = context.streams.store();
+    if action == Action::Handover {
+        tracing::info!("an operator has asked for a handover");
+        return Ok(json!({ "active": store.run(EncryptedStore::hand_over).await? }));
+    }
     if action == Action::Rotate && tenant.is_none() {
         let tenants = store.run(EncryptedStore::rotate_master).await?;
         tracing::info!(tenants, "an operator has rotated the master key of streams");
@@ -92,6 +98,7 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
+        Action::Handover => return Err(refused("a handover concerns all tenants")),
         Action::Erase => subject.depose(move |store, tenant| store.erase(tenant, generation)).await?,
         Action::Export | Action::Close => {
             if action == Action::Close {
@@ -126,7 +133,8 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
 
 fn describe(context: &Context, inspection: &Inspection) -> Value {
     let Inspection { tenants, rows, damaged, .. } = inspection;
-    let has_store = *tenants > 0 || context.config().state_dir.join(STORE_FILE).exists();
+    let config = context.config();
+    let has_store = *tenants > 0 || config.stream_store.is_some() || config.state_dir.join(STORE_FILE).exists();
     let findings = findings(inspection);
     json!({ "tenants": tenants, "rows": rows, "damaged": damaged, "findings": findings, "has_store": has_store })
 }
@@ -159,8 +167,13 @@ impl Subject<'_> {
         work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
         let result = self.run(work).await;
-        if !matches!(result, Err(StoreError::Command(_) | StoreError::ExportInterrupted(_) | StoreError::Key { .. }))
-            && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str())
+        if !matches!(
+            result,
+            Err(StoreError::Command(_)
+                | StoreError::ExportInterrupted(_)
+                | StoreError::Key { .. }
+                | StoreError::Standby(_))
+        ) && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str())
         {
             self.context.streams.reopen(tenant.key()).await;
         }

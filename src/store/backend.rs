@@ -1,0 +1,200 @@
+//! The two databases below the encryption, behind one interface.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::STORE_RESERVE_BYTES;
+use glocal_core::name::TenantId;
+use glocal_stream::store::{KeyRange, Row, Rows};
+
+use crate::edit::Edits;
+use crate::embedded::Embedded;
+use crate::heads::{Entry, TenantHead};
+use crate::postgres::{self, Changes, Postgres};
+use crate::snapshot::{self, Scan};
+use crate::{Keys, StoreError};
+
+/// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at once.
+#[derive(Debug)]
+pub(crate) enum Backend {
+    Embedded(Box<Embedded>),
+    Postgres(Box<Postgres>),
+}
+
+impl Backend {
+    pub(crate) fn embedded(&self) -> Option<&Embedded> {
+        if let Self::Embedded(files) = self { Some(files) } else { None }
+    }
+
+    pub(crate) fn cell(&self) -> Option<&Postgres> {
+        if let Self::Postgres(cell) = self { Some(cell) } else { None }
+    }
+
+    /// Returns an error if the store must be opened.
+    pub(crate) fn health(&self) -> Result<(), StoreError> {
+        match self {
+            Self::Embedded(files) => files.health(),
+            Self::Postgres(cell) => cell.snapshot().map(drop),
+        }
+    }
+
+    /// Opens the store. Returns true if another broker may have used it since it was last open.
+    pub(crate) fn open(&self) -> Result<bool, StoreError> {
+        match self {
+            Self::Embedded(files) => files.open().map(|()| false),
+            Self::Postgres(cell) => cell.open(),
+        }
+    }
+
+    /// Returns true if the store certainly has no files.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.embedded().is_some_and(Embedded::is_absent)
+    }
+
+    /// Returns true if new messages must be refused. PostgreSQL tells of a full disk only by a failed commit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.embedded().is_some_and(Embedded::is_full)
+    }
+
+    /// Returns true if the rest of the reserve is for acknowledgements and deletions alone.
+    pub(crate) fn is_at_reserve(&self) -> bool {
+        self.embedded().is_some_and(|files| files.is_full() && files.disk.reserve.bytes() < STORE_RESERVE_BYTES / 2)
+    }
+
+    /// Finds out if the disk is full.
+    pub(crate) fn measure(&self) {
+        if let Self::Embedded(files) = self {
+            files.measure();
+        }
+    }
+
+    /// Returns an error if a space may not write these rows because of damage.
+    pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
+        self.embedded().map_or(Ok(()), |files| files.admit(space, rows))
+    }
+
+    /// Stores heads and changes of spaces durably, all or none.
+    pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], edits: Edits) -> Result<(), StoreError> {
+        match self {
+            Self::Embedded(files) => files.write(heads, edits),
+            Self::Postgres(cell) => cell.write(Changes { heads, edits, ..Changes::default() }),
+        }
+    }
+
+    /// Stores changes of a space, and notes whether the space is garbage afterwards.
+    pub(crate) fn write_marked(&self, space: u64, edits: Edits, is_garbage: bool) -> Result<(), StoreError> {
+        match self {
+            Self::Embedded(files) => files.write_marked(space, edits, is_garbage),
+            Self::Postgres(cell) => {
+                cell.write(Changes { edits, mark: Some((space, is_garbage)), ..Changes::default() })
+            }
+        }
+    }
+
+    /// Stores the heads of all tenants under a new master key.
+    pub(crate) fn write_rotated(&self, heads: &[(TenantId, TenantHead)], master: &Keys) -> Result<(), StoreError> {
+        match self {
+            Self::Embedded(files) => files.write(heads, Vec::new()),
+            Self::Postgres(cell) => {
+                cell.write(Changes { heads, master_id: Some(&master.label()), ..Changes::default() })
+            }
+        }
+    }
+
+    /// Makes a checkpoint if the log has an old commit.
+    pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
+        match self {
+            Self::Embedded(files) => files.checkpoint_if_due(),
+            Self::Postgres(cell) => cell.checkpoint_if_due(),
+        }
+    }
+
+    /// Returns the state after the last commit. It must be short-lived, and must end before its thread writes or waits for the writer.
+    pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
+        match self {
+            Self::Embedded(files) => files.snapshot().map(Snapshot::Embedded),
+            Self::Postgres(cell) => cell.snapshot().map(Snapshot::Postgres),
+        }
+    }
+}
+
+/// View of a store. It never waits for a commit.
+pub(crate) enum Snapshot<'a> {
+    Embedded(snapshot::Snapshot<'a>),
+    Postgres(postgres::Snapshot<'a>),
+}
+
+impl Snapshot<'_> {
+    pub(crate) fn entry(&self, tenant: &TenantId) -> Result<Entry, StoreError> {
+        match self {
+            Self::Embedded(files) => files.entry(tenant),
+            Self::Postgres(cell) => Ok(cell.view.catalog.heads.get(tenant.as_str()).cloned().unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn head(&self, tenant: &TenantId) -> Result<Option<TenantHead>, StoreError> {
+        match self.entry(tenant)? {
+            Entry::Absent => Ok(None),
+            Entry::Sound(head) => Ok(Some(head)),
+            Entry::Damaged => {
+                let place = if matches!(self, Self::Embedded(_)) { "streams.redb" } else { "the table glocal_rows" };
+                Err(StoreError::DamagedHead(tenant.clone(), place))
+            }
+        }
+    }
+
+    /// Returns all entries by their stored names.
+    pub(crate) fn named_entries(&self) -> Result<BTreeMap<String, Entry>, StoreError> {
+        match self {
+            Self::Embedded(files) => files.named_entries(),
+            Self::Postgres(cell) => {
+                Ok(cell.view.catalog.heads.iter().map(|(name, entry)| (name.clone(), entry.clone())).collect())
+            }
+        }
+    }
+
+    /// Returns the entries of all tenants.
+    pub(crate) fn entries(&self) -> Result<Vec<(TenantId, Entry)>, StoreError> {
+        let parsed = |(name, entry): (String, Entry)| Some((TenantId::parse_namespace(&name).ok()?, entry));
+        Ok(self.named_entries()?.into_iter().filter_map(parsed).collect())
+    }
+
+    /// Returns the spaces whose rows must be deleted.
+    pub(crate) fn garbage(&self) -> Result<Vec<u64>, StoreError> {
+        match self {
+            Self::Embedded(files) => files.garbage(),
+            Self::Postgres(cell) => Ok(cell.view.catalog.garbage.iter().copied().collect()),
+        }
+    }
+
+    /// Returns a number that no space with rows exceeds, unless a head or the list of garbage names it.
+    pub(crate) fn last_space(&self) -> Result<u64, StoreError> {
+        match self {
+            Self::Embedded(files) => Ok(files.spaces()?.last().copied().unwrap_or(0)),
+            Self::Postgres(cell) => Ok(cell.view.last_space),
+        }
+    }
+
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
+    pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
+        match self {
+            Self::Embedded(files) => files.rows(space, ranges, bytes_max),
+            Self::Postgres(cell) => cell.rows(space, ranges, bytes_max),
+        }
+    }
+
+    /// Same as [`Self::rows`], with the number of misplaced messages.
+    pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
+        match self {
+            Self::Embedded(files) => files.scan(space, ranges, bytes_max),
+            Self::Postgres(cell) => Ok(Scan { rows: cell.rows(space, ranges, bytes_max)?, misplaced: 0 }),
+        }
+    }
+
+    /// Same as [`Self::rows`], for a caller that needs only the keys.
+    pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
+        match self {
+            Self::Embedded(files) => files.stored_rows(space, ranges, bytes_max),
+            Self::Postgres(cell) => cell.rows(space, ranges, bytes_max),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Changes of the active broker in a cell.
+
+use std::time::Duration;
+
+use super::{EncryptedStore, Writer};
+use crate::StoreError;
+use crate::limits::{HANDOVER_PAUSE_MS, RELEASE_MS_MAX};
+
+impl EncryptedStore {
+    /// Lets another broker of the cell take over. Returns its name.
+    ///
+    /// # Errors
+    /// This broker is not the active one of a cell, or no other has taken over.
+    pub fn hand_over(&self) -> Result<String, StoreError> {
+        let no_cell = || StoreError::Command("this broker belongs to no cell: it has no stream_store".to_owned());
+        let cell = self.tables.cell().ok_or_else(no_cell)?;
+        cell.fence()?;
+        self.between_commits(|| cell.leave());
+        cell.await_successor()
+    }
+
+    /// Hands over, and never takes over again.
+    pub(crate) fn retire(&self) {
+        if let Some(cell) = self.tables.cell() {
+            self.between_commits(|| cell.retire());
+        }
+    }
+
+    /// Runs `leave` when the last commit is answered, so that few clients must ask whether their message was stored.
+    fn between_commits(&self, leave: impl FnOnce()) {
+        let _writer = self.writer.try_lock_for(Duration::from_millis(RELEASE_MS_MAX));
+        if !self.stands_by() {
+            std::thread::sleep(Duration::from_millis(HANDOVER_PAUSE_MS));
+        }
+        leave();
+    }
+
+    pub(super) fn stands_by(&self) -> bool {
+        self.tables.cell().is_some_and(|cell| cell.fence().is_err())
+    }
+
+    /// Ends all terms and imports after a takeover. Another broker may have changed any row, and swept or reused any space.
+    pub(super) fn forget(&self, writer: &mut Writer) {
+        writer.imports.clear();
+        for tenant in self.tenants.lock().all.values_mut() {
+            tenant.is_owned = false;
+        }
+    }
+}

@@ -1,0 +1,453 @@
+//! Rows of all tenants in the PostgreSQL database of a *cell*. This module sees only encrypted values.
+//!
+//! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a row to the log.
+//! Readers merge the [memtable](crate::memtable) with the table of rows, and a checkpoint moves it there. `schema.sql` has the layout.
+//!
+//! **Each statement has a [`Fence`].** The database refuses it in another term, or if it has lost commits. It stores each number once,
+//! so a commit without an answer is simply sent again. If its outcome stays unknown, the state in memory counts for nothing. Opening
+//! then uses up the number, so that the commit cannot arrive later, and loads the store again.
+
+mod address;
+mod catalog;
+mod connection;
+mod holder;
+pub(crate) mod lease;
+mod reading;
+mod setup;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use glocal_core::name::TenantId;
+use glocal_core::time::Time;
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::watch;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
+
+pub use self::address::{Database, DatabaseUrl, TlsSource};
+use self::catalog::{Batch, Catalog};
+use self::connection::{Failure, Parameters, Patience, Pool, column, number};
+pub use self::holder::CellStatus;
+use self::lease::{Fence, Lease};
+use self::reading::Bounds;
+pub(crate) use self::reading::Snapshot;
+pub use self::setup::Setup;
+pub(crate) use self::setup::cell_keys;
+use self::setup::{LOOK, OwnerRow};
+use crate::edit::{self, Edits};
+use crate::heads::TenantHead;
+use crate::limits::{LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX};
+use crate::memtable::Memtable;
+use crate::{Role, StoreError};
+
+const COMMIT: &str = "SELECT glocal_commit($1, $2, $3)";
+
+/// Store of encrypted rows. Its *writer* is the caller of `open` and `write`: no two may run at once.
+#[derive(Debug)]
+pub(crate) struct Postgres {
+    database: Database,
+    /// Name of this broker.
+    broker: String,
+    key_file: PathBuf,
+    pub(crate) limits: Limits,
+    pool: Pool,
+    /// This lock is never held during a statement.
+    state: Mutex<State>,
+    changed: Condvar,
+    role: watch::Sender<Role>,
+    /// End of the lease by [`now`], or 0 unless this broker is active.
+    answers_until: AtomicU64,
+    errors: AtomicU64,
+}
+
+#[derive(Debug)]
+struct State {
+    lease: Lease,
+    /// `None` if the store must be opened.
+    view: Option<View>,
+    /// Term in which the store was last opened.
+    opened_term: u64,
+    /// Term in which the store was last made ready for the home.
+    served_term: u64,
+    active: Option<String>,
+    takeovers: u64,
+    /// Last failure of the lease's thread, until a statement succeeds.
+    problem: Option<String>,
+    /// Last failure to open the store, until it opens.
+    load_problem: Option<String>,
+    is_stopped: bool,
+}
+
+/// State of the store after one commit.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    fence: Fence,
+    pub(crate) catalog: Catalog,
+    memtable: Arc<Memtable>,
+    logged: Logged,
+    /// Label of the master key that encrypts all data keys.
+    pub(crate) master_id: Bytes,
+    /// Highest space that had rows when the store was opened.
+    pub(crate) last_space: u64,
+    /// Counter of the copies since a head was last replaced.
+    readers: Arc<()>,
+}
+
+/// Commits since the last checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+struct Logged {
+    rows: u64,
+    bytes: usize,
+    /// Time of the first one.
+    since: Option<Instant>,
+}
+
+impl Logged {
+    fn add(&mut self, bytes: usize) {
+        self.rows += 1;
+        self.bytes += bytes;
+        self.since.get_or_insert_with(Instant::now);
+    }
+}
+
+/// Contents of one commit. All but `edits` need a checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Changes<'a> {
+    pub(crate) heads: &'a [(TenantId, TenantHead)],
+    pub(crate) edits: Edits,
+    /// Space, with true if it is garbage afterwards.
+    pub(crate) mark: Option<(u64, bool)>,
+    pub(crate) master_id: Option<&'a [u8]>,
+}
+
+/// Expected duration of a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Length {
+    Short,
+    /// It may go on as long as renewals show that the database works.
+    Long,
+}
+
+impl Postgres {
+    pub(crate) fn new(database: Database, broker: String, key_file: PathBuf, role: watch::Sender<Role>) -> Self {
+        let state = State {
+            lease: Lease::new(),
+            view: None,
+            opened_term: 0,
+            served_term: 0,
+            active: None,
+            takeovers: 0,
+            problem: Some("the database has not answered yet".to_owned()),
+            load_problem: None,
+            is_stopped: false,
+        };
+        Self {
+            pool: Pool::new(database.clone()),
+            database,
+            broker,
+            key_file,
+            limits: Limits::DEFAULT,
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            role,
+            answers_until: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn may_answer(&self) -> bool {
+        now().0 < self.answers_until.load(Ordering::SeqCst)
+    }
+
+    /// Returns the state after the last commit, or an error if the store must be opened. The next change of a head waits for its end.
+    pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
+        let state = self.state.lock();
+        match &state.view {
+            Some(view) => Ok(Snapshot { store: self, view: view.clone() }),
+            None if state.lease.fence().is_some() => Err(StoreError::NotOpen),
+            None => Err(StoreError::Standby(state.active.clone())),
+        }
+    }
+
+    /// Loads the catalog and the log. Returns true if another broker may have used the store since it was last open.
+    pub(crate) fn open(&self) -> Result<bool, StoreError> {
+        let fence = self.fence()?;
+        let loaded = self.load(fence);
+        self.update(|state| {
+            if state.lease.fence().is_none_or(|held| held.term != fence.term) {
+                return Err(StoreError::Standby(state.active.clone()));
+            }
+            let is_new = state.opened_term != fence.term;
+            state.load_problem = loaded.as_ref().err().map(StoreError::report);
+            if let Some(problem) = &state.load_problem
+                && is_new
+            {
+                tracing::error!("cell: this broker cannot load the store, and offers it to the others: {problem}");
+                state.lease.leave();
+            }
+            state.view = Some(loaded?);
+            state.opened_term = fence.term;
+            Ok(is_new)
+        })
+    }
+
+    /// Makes this broker active, if it has opened the store in its current term.
+    pub(crate) fn serve(&self) {
+        self.update(|state| state.served_term = state.opened_term);
+    }
+
+    pub(crate) fn fence(&self) -> Result<Fence, StoreError> {
+        let state = self.state.lock();
+        state.lease.fence().ok_or_else(|| StoreError::Standby(state.active.clone()))
+    }
+
+    fn load(&self, fence: Fence) -> Result<View, StoreError> {
+        let fence = self.submit(fence, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
+        let patience = Patience { retries: Duration::ZERO, waits: &|age| self.waits(fence, Length::Short, age) };
+        let owner = OwnerRow::parse(&self.pool.call(LOOK, &[], &patience)?)?;
+        let (memtable, logged) = self.replay(fence)?;
+        if logged.rows != owner.log_rows {
+            return Err(damaged_log());
+        }
+
+        let mut catalog = Catalog::default();
+        let mut next = Some(Vec::new());
+        while let Some(start) = next {
+            let page =
+                self.read_page(fence, &[Bounds { start, end: catalog::END.into(), is_backward: false }], usize::MAX)?;
+            for (_, key, value) in &page.rows {
+                catalog.load(key, value);
+            }
+            next = page.rows.last().filter(|_| page.is_cut).map(|(_, key, _)| catalog::after(key));
+        }
+        let all = Bounds { start: catalog::END.into(), end: u64::MAX.to_be_bytes().into(), is_backward: true };
+        let last = self.read_page(fence, &[all], 1)?;
+        let last_space = last.rows.first().and_then(|(_, key, _)| key.first_chunk().copied()).map(u64::from_be_bytes);
+        Ok(View {
+            fence,
+            catalog,
+            last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
+            memtable: Arc::new(memtable),
+            logged,
+            master_id: owner.master_id.into(),
+            readers: Arc::default(),
+        })
+    }
+
+    fn replay(&self, fence: Fence) -> Result<(Memtable, Logged), StoreError> {
+        let entries = self.call(fence, "SELECT number, value FROM glocal_replay($1, $2)", &[], Length::Long);
+        let mut memtable = Memtable::default();
+        let mut logged = Logged::default();
+        for entry in entries.map_err(|failure| self.error(failure))? {
+            let value = Bytes::copy_from_slice(column(&entry, 1)?);
+            logged.add(value.len());
+            memtable.apply(decode_entry(number(&entry, 0)?, value).ok_or_else(damaged_log)?);
+        }
+        Ok((memtable, logged))
+    }
+
+    /// Stores changes durably, all or none.
+    pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
+        let view = self.snapshot()?.view;
+        let load = view.memtable.load().with(&changes.edits);
+        let fits = load.bytes < self.limits.memtable_bytes
+            && load.rows < self.limits.memtable_rows
+            && view.logged.rows < LOG_ROWS_MAX
+            && view.logged.bytes + edit::encoded_bytes(&changes.edits) < self.limits.log_bytes;
+        if !fits || !changes.heads.is_empty() || changes.mark.is_some() || changes.master_id.is_some() {
+            return self.checkpoint(view, changes);
+        }
+
+        let entry = encode_entry(view.fence.number, &changes.edits);
+        let fence = self.submit(view.fence, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?;
+        drop(view);
+        // Only the writer opens the store, so the view is still the same one, or none.
+        if let Some(view) = &mut self.state.lock().view {
+            view.fence = fence;
+            view.logged.add(entry.len());
+            // This copies the memtable only while a reader has it.
+            Arc::make_mut(&mut view.memtable).apply(changes.edits);
+        }
+        Ok(())
+    }
+
+    /// Makes a checkpoint if the log has an old commit.
+    pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
+        let view = self.snapshot()?.view;
+        let is_due = view.logged.since.is_some_and(|since| since.elapsed() >= Duration::from_millis(MEMTABLE_MS_MAX));
+        if is_due { self.checkpoint(view, Changes::default()) } else { Ok(()) }
+    }
+
+    fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
+        let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable));
+        memtable.apply(changes.edits);
+        let mut batch = Batch::of(memtable.into_edits());
+        let replaces_head = changes.heads.iter().any(|(tenant, _)| view.catalog.heads.contains_key(tenant.as_str()));
+        for (tenant, head) in changes.heads {
+            view.catalog.put(tenant.as_str(), head, &mut batch);
+        }
+        if let Some((space, is_garbage)) = changes.mark {
+            view.catalog.mark(space, is_garbage, &mut batch);
+        }
+        if let Some(id) = changes.master_id {
+            view.master_id = Bytes::copy_from_slice(id);
+        }
+
+        let (keys, values): (Vec<_>, Vec<_>) = batch.written.iter().map(|(key, value)| (&key[..], &value[..])).unzip();
+        let master_id = &view.master_id[..];
+        let values: &Parameters<'_> = &[
+            (&master_id, Type::BYTEA),
+            (&batch.starts, Type::BYTEA_ARRAY),
+            (&batch.ends, Type::BYTEA_ARRAY),
+            (&keys, Type::BYTEA_ARRAY),
+            (&values, Type::BYTEA_ARRAY),
+        ];
+        let sql = "SELECT glocal_checkpoint($1, $2, $3, $4, $5, $6, $7)";
+        view.fence = self.submit(view.fence, sql, values, Length::Long)?;
+        view.logged = Logged::default();
+
+        let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
+        let old_view = self.state.lock().view.as_mut().map(|current| std::mem::replace(current, view));
+        drop(old_view);
+        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for damage.
+        while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    /// Runs a statement that stores the commit with the number of `fence`. Returns the position after it.
+    fn submit(&self, fence: Fence, sql: &str, values: &Parameters<'_>, length: Length) -> Result<Fence, StoreError> {
+        let sent = now();
+        match self.call(fence, sql, values, length) {
+            Ok(_) => {
+                let next = Fence { number: fence.number + 1, ..fence };
+                let mut state = self.state.lock();
+                state.confirm(next, sent);
+                // The lease's thread is not woken: it would have nothing to do.
+                self.publish(&mut state);
+                Ok(next)
+            }
+            Err(failure) if failure.is_in_doubt => {
+                self.state.lock().view = None;
+                Err(self.error(failure).unknown_outcome())
+            }
+            Err(failure) if failure.code == Some(SqlState::DISK_FULL) => {
+                tracing::warn!("cell: the disk of the database is full: {}", failure.text);
+                Err(StoreError::Full)
+            }
+            Err(failure) => Err(self.error(failure)),
+        }
+    }
+
+    /// Runs a statement whose first two values are those of a fence.
+    fn call(
+        &self,
+        fence: Fence,
+        sql: &str,
+        values: &Parameters<'_>,
+        length: Length,
+    ) -> Result<Vec<tokio_postgres::Row>, Failure> {
+        let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
+        let first: &Parameters<'_> = &[(&term, Type::INT8), (&number, Type::INT8)];
+        let waits = |age| self.waits(fence, length, age);
+        let patience = Patience { retries: Duration::from_millis(RETRIES_MS_MAX), waits: &waits };
+        self.pool.call(sql, &[first, values].concat(), &patience).inspect_err(|failure| {
+            self.count(failure);
+            if failure.is_deposed() {
+                self.update(|state| state.depose(fence.term));
+            }
+        })
+    }
+
+    /// Returns true if a statement of this age is still worth waiting for.
+    fn waits(&self, fence: Fence, length: Length, age: Duration) -> bool {
+        let state = self.state.lock();
+        let is_held = state.lease.fence().is_some_and(|held| held.term == fence.term) && !state.is_stopped;
+        let is_long = length == Length::Long && now() < state.lease.ends_at();
+        is_held && age < Duration::from_millis(if is_long { STATEMENT_MS_MAX } else { SILENCE_MS_MAX })
+    }
+
+    fn count(&self, failure: &Failure) {
+        if !failure.is_deposed() {
+            self.errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn error(&self, failure: Failure) -> StoreError {
+        self.fence().err().unwrap_or_else(|| failure.into())
+    }
+
+    /// Changes the state, and tells all who depend on it.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        self.publish(&mut state);
+        self.changed.notify_all();
+        result
+    }
+
+    /// Makes view, role and end of the lease agree with the lease.
+    fn publish(&self, state: &mut State) {
+        let term = state.lease.fence().map(|fence| fence.term);
+        state.view.take_if(|view| Some(view.fence.term) != term);
+        if term.is_none() {
+            state.active.take_if(|active| *active == self.broker);
+        } else if state.active.as_ref() != Some(&self.broker) {
+            state.active = Some(self.broker.clone());
+        }
+
+        let role = state
+            .lease
+            .answering_term()
+            .filter(|term| *term == state.served_term)
+            .map_or(Role::Standby, |term| Role::Active { term });
+        if *self.role.borrow() != role {
+            // The lease of one term must never be taken for that of another.
+            self.answers_until.store(0, Ordering::SeqCst);
+            self.role.send_replace(role);
+            if let Role::Active { term } = role {
+                state.takeovers += 1;
+                tracing::info!(term, "cell: this broker is active");
+            } else {
+                tracing::info!("cell: this broker stands by");
+            }
+        }
+        if role != Role::Standby {
+            self.answers_until.store(state.lease.ends_at().0, Ordering::SeqCst);
+        }
+    }
+}
+
+/// Returns the time since the machine's start. Unlike [`Instant`], it includes the time in which the machine was suspended.
+fn now() -> Time {
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
+    let time = rustix::time::clock_gettime(clock);
+    Time(time.tv_sec.cast_unsigned() * 1_000_000 + u64::try_from(time.tv_nsec / 1000).unwrap_or(0))
+}
+
+/// Returns a row of the log: the sum of number and checksum as `u64`, and the [edits](crate::edit).
+fn encode_entry(number: u64, edits: &Edits) -> Vec<u8> {
+    let mut entry = Vec::with_capacity(8 + edit::encoded_bytes(edits));
+    entry.extend_from_slice(&[0; 8]);
+    edit::encode(edits, &mut entry);
+    let (checksum, encoded) = entry.split_at_mut(8);
+    checksum.copy_from_slice(&edit::checksum(encoded).wrapping_add(number).to_be_bytes());
+    entry
+}
+
+fn decode_entry(number: u64, mut entry: Bytes) -> Option<Edits> {
+    let checksum = entry.try_get_u64().ok()?;
+    if checksum == edit::checksum(&entry).wrapping_add(number) { edit::decode(entry) } else { None }
+}
+
+fn damaged_log() -> StoreError {
+    StoreError::Corrupted("the table glocal_log is damaged or incomplete; restore the database".to_owned())
+}

@@ -1,0 +1,119 @@
+//! Address of a cell's database, and the files that a connection to it needs.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use glocal_core::access::pem::is_open_to_everybody;
+use tokio_postgres::config::Host;
+use zeroize::Zeroizing;
+
+use crate::StoreError;
+use crate::limits::{DATABASE_HOSTS_MAX, PASSWORD_BYTES_MAX};
+
+const FORM: &str = "write it as postgresql://ROLE@HOST:PORT/DATABASE";
+
+/// URL of a database, without a password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseUrl {
+    pub(super) role: String,
+    /// Servers of which one accepts writes.
+    pub(super) hosts: Vec<(String, u16)>,
+    pub(super) database: String,
+}
+
+impl DatabaseUrl {
+    /// Parses `postgresql://role@host:port,host:port/database`.
+    ///
+    /// # Errors
+    /// Rest of a sentence about the URL. It never repeats the URL, which may contain a password.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
+            return Err(format!("is no URL of PostgreSQL; {FORM}"));
+        }
+        if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
+            return Err("contains a password; put it into the file of stream_store_password_file".to_owned());
+        }
+        if text.contains('?') {
+            return Err("has parameters; remove the '?' and all after it; TLS is always used and verified".to_owned());
+        }
+        let config: tokio_postgres::Config = text.parse().map_err(|_| format!("is malformed; {FORM}"))?;
+        let lacks = |part: &str| format!("names no {part}; {FORM}");
+        let role = config.get_user().filter(|role| !role.is_empty()).ok_or_else(|| lacks("role"))?;
+        let database = config.get_dbname().ok_or_else(|| lacks("database"))?;
+        let mut hosts = Vec::new();
+        for (host, port) in config.get_hosts().iter().zip(config.get_ports()) {
+            match host {
+                Host::Tcp(name) if !name.is_empty() => hosts.push((name.clone(), *port)),
+                _ => return Err(lacks("host")),
+            }
+        }
+        if hosts.is_empty() {
+            return Err(lacks("host"));
+        }
+        if hosts.len() > DATABASE_HOSTS_MAX {
+            return Err(format!("names more than {DATABASE_HOSTS_MAX} hosts"));
+        }
+        Ok(Self { role: role.to_owned(), hosts, database: database.to_owned() })
+    }
+}
+
+impl fmt::Display for DatabaseUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| show_host(host, *port)).collect();
+        write!(f, "postgresql://{}@{}/{}", self.role, hosts.join(","), self.database)
+    }
+}
+
+pub(super) fn show_host(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Function that returns the settings of TLS, or the reason why it cannot.
+pub type TlsSource = Arc<dyn Fn() -> Result<rustls::ClientConfig, String> + Send + Sync>;
+
+/// Means to connect to the database of a cell. Each connection reads the files again, so a change needs no restart.
+#[derive(Clone)]
+pub struct Database {
+    /// Role, servers and database.
+    pub url: DatabaseUrl,
+    /// File whose first line is the password.
+    pub password_file: PathBuf,
+    /// Settings of TLS. They must verify the server.
+    pub tls: TlsSource,
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.url)
+    }
+}
+
+impl Database {
+    /// Reads the password.
+    ///
+    /// # Errors
+    /// The file is unreadable, empty, too long, or open to everybody.
+    pub fn password(&self) -> Result<Zeroizing<Vec<u8>>, StoreError> {
+        let refused =
+            |reason: &str| StoreError::Postgres(format!("the password file {} {reason}", self.password_file.display()));
+        let unreadable = |error| refused(&format!("cannot be read: {error}"));
+        let file = File::open(&self.password_file).map_err(unreadable)?;
+        let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
+        let mut text = Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX + 1));
+        file.take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
+        if is_open_to_everybody(mode) {
+            let advice = "run chmod 600 on it, or chmod 640 if the broker reads it through a group";
+            return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
+        }
+        let length = text.iter().take_while(|byte| !matches!(byte, b'\r' | b'\n')).count();
+        if length == 0 || length > PASSWORD_BYTES_MAX {
+            return Err(refused(&format!("must have a password of 1 to {PASSWORD_BYTES_MAX} bytes in its first line")));
+        }
+        text.truncate(length);
+        Ok(text)
+    }
+}

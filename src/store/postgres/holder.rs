@@ -1,0 +1,232 @@
+//! Thread that carries out the steps of the [lease](super::lease), and the state of the cell for operators.
+//!
+//! The thread has a connection of its own, so neither a long statement nor the loading of the store delays a renewal.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use glocal_core::time::Time;
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+use super::connection::{Failure, Parameters, Patience, Pool, number};
+use super::lease::{Claim, Fence, Step};
+use super::setup::{LOOK, OwnerRow, cell_keys};
+use super::{Postgres, State, now};
+use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, SILENCE_MS_MAX};
+use crate::{Role, StoreError};
+
+/// State of a cell, as one broker knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CellStatus {
+    /// Role of this broker.
+    pub role: Role,
+    /// Broker that the database names as active.
+    pub active: Option<String>,
+    /// True if this broker is active and its lease holds.
+    pub may_answer: bool,
+    /// True if no tenant names this broker as its home.
+    pub is_spare: bool,
+    /// Number of times that this broker has become active.
+    pub takeovers: u64,
+    /// Number of calls of the database that have failed.
+    pub errors: u64,
+    /// Reason why this broker cannot serve the streams, or could not take them over.
+    pub problem: Option<String>,
+}
+
+/// Describes the role, without the problem.
+impl fmt::Display for CellStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.role, &self.active) {
+            (Role::Active { .. }, _) => write!(f, "active"),
+            _ if self.is_spare => write!(f, "standby, and no tenant names this broker as its home"),
+            (_, Some(active)) => write!(f, "standby, {active} is active"),
+            (_, None) => write!(f, "standby, no active broker is known"),
+        }
+    }
+}
+
+impl Postgres {
+    pub(crate) fn status(&self) -> CellStatus {
+        let state = self.state.lock();
+        let role = *self.role.borrow();
+        let may_answer = self.may_answer();
+        let is_late = role != Role::Standby && !may_answer;
+        let late = is_late.then(|| "the lease is over, because the database is slow or does not answer".to_owned());
+        CellStatus {
+            role,
+            active: state.active.clone(),
+            may_answer,
+            is_spare: state.lease.is_spare(),
+            takeovers: state.takeovers,
+            errors: self.errors.load(Ordering::Relaxed),
+            problem: state.problem.clone().or_else(|| state.load_problem.clone()).or(late),
+        }
+    }
+
+    /// Waits after [`Self::leave`] until another broker has taken over. Returns its name.
+    pub(crate) fn await_successor(&self) -> Result<String, StoreError> {
+        let deadline = Instant::now() + Duration::from_millis(HANDOVER_MS_MAX);
+        let mut state = self.state.lock();
+        loop {
+            if state.lease.fence().is_some() {
+                let reason = "no standby took over, so this broker is active again; see 'glocal status' of the others";
+                return Err(StoreError::Command(reason.to_owned()));
+            }
+            if let Some(successor) = &state.active {
+                return Ok(successor.clone());
+            }
+            if self.changed.wait_until(&mut state, deadline).timed_out() {
+                let cause = state.problem.as_deref().unwrap_or("see 'glocal status' of the others");
+                return Err(StoreError::Command(format!(
+                    "this broker stands by, but no other has taken over; {cause}"
+                )));
+            }
+        }
+    }
+
+    /// Stops answering, and offers the store to the other brokers.
+    pub(crate) fn leave(&self) {
+        self.update(|state| state.lease.leave());
+    }
+
+    pub(crate) fn set_spare(&self, is_spare: bool) {
+        self.update(|state| state.lease.set_spare(is_spare));
+    }
+
+    /// Leaves for good, and waits a moment until the database knows it.
+    pub(crate) fn retire(&self) {
+        self.update(|state| state.lease.retire());
+        let limit = Duration::from_millis(RELEASE_MS_MAX);
+        self.changed.wait_while_for(&mut self.state.lock(), |state| state.lease.is_leaving(), limit);
+    }
+
+    /// Ends [`Self::hold`] and all statements.
+    pub(crate) fn stop(&self) {
+        self.update(|state| state.is_stopped = true);
+    }
+
+    /// Watches, takes and renews until [`Self::stop`]. `on_taken` must cause another thread to open the store.
+    pub(crate) fn hold(&self, on_taken: impl Fn()) {
+        let pool = Pool::new(self.database.clone());
+        while let Some(step) = self.next_step() {
+            let result = match step {
+                Step::Wait(_) => continue,
+                Step::Look => self.look(&pool),
+                Step::Take(claim) => self.take(&pool, claim).map(|()| on_taken()),
+                Step::Renew(fence) => self.renew(&pool, fence),
+                Step::Release(term) => self.release(&pool, term),
+            };
+            if let Err(error) = result {
+                self.update(|state| {
+                    state.lease.on_failure(now());
+                    state.note(Some(&error));
+                });
+            }
+        }
+    }
+
+    /// Waits until a statement is due. Returns `None` after the stop.
+    fn next_step(&self) -> Option<Step> {
+        let mut state = self.state.lock();
+        while !state.is_stopped {
+            let now = now();
+            let step = state.lease.step(now);
+            let Step::Wait(Time(until)) = step else { return Some(step) };
+            self.changed.wait_for(&mut state, Duration::from_micros(until.saturating_sub(now.0)));
+        }
+        None
+    }
+
+    fn ask(&self, pool: &Pool, sql: &str, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+        let waits = |age| age < Duration::from_millis(SILENCE_MS_MAX) && !self.state.lock().is_stopped;
+        let result = pool.call(sql, values, &Patience { retries: Duration::ZERO, waits: &waits });
+        result.inspect_err(|failure| self.count(failure))
+    }
+
+    fn look(&self, pool: &Pool) -> Result<(), StoreError> {
+        let row = OwnerRow::parse(&self.ask(pool, LOOK, &[])?)?;
+        let obstacle = cell_keys(&self.key_file, &row.master_id).err();
+        self.update(|state| {
+            state.lease.on_seen(row.owner, obstacle.is_none(), now());
+            // An earlier process or term of this broker serves nobody.
+            state.active = row.broker.filter(|broker| *broker != self.broker);
+            // A refused takeover stays a problem until it succeeds, or until it is not due any more.
+            if !matches!(state.lease.step(now()), Step::Take(_)) {
+                state.note(obstacle.as_ref());
+            }
+        });
+        Ok(())
+    }
+
+    fn take(&self, pool: &Pool, claim: Claim) -> Result<(), StoreError> {
+        let [term, beat, term_min] = [claim.seen.term, claim.seen.beat, claim.term_min].map(u64::cast_signed);
+        let values: &Parameters<'_> = &[
+            (&term, Type::INT8),
+            (&beat, Type::INT8),
+            (&term_min, Type::INT8),
+            (&self.broker, Type::TEXT),
+            (&claim.is_spare, Type::BOOL),
+        ];
+        let sent = now();
+        let rows = self.ask(pool, "SELECT term, number FROM glocal_take($1, $2, $3, $4, $5)", values)?;
+        let taken = match rows.first() {
+            Some(row) => Some(Fence { term: number(row, 0)?, number: number(row, 1)? }),
+            None => None,
+        };
+        self.update(|state| {
+            state.lease.on_taken(claim, taken, sent);
+            state.note(None);
+        });
+        Ok(())
+    }
+
+    fn renew(&self, pool: &Pool, fence: Fence) -> Result<(), StoreError> {
+        let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
+        let sent = now();
+        match self.ask(pool, "SELECT glocal_renew($1, $2)", &[(&term, Type::INT8), (&number, Type::INT8)]) {
+            Ok(_) => self.update(|state| state.confirm(fence, sent)),
+            Err(failure) if failure.is_deposed() => self.update(|state| state.depose(fence.term)),
+            Err(failure) => return Err(failure.into()),
+        }
+        Ok(())
+    }
+
+    fn release(&self, pool: &Pool, term: u64) -> Result<(), StoreError> {
+        let result = self.ask(pool, "SELECT glocal_release($1)", &[(&term.cast_signed(), Type::INT8)]);
+        self.update(|state| state.lease.on_released());
+        match result {
+            Err(failure) if !failure.is_deposed() => Err(failure.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl State {
+    pub(super) fn confirm(&mut self, fence: Fence, sent: Time) {
+        self.lease.on_written(fence, sent);
+        self.note(None);
+    }
+
+    pub(super) fn depose(&mut self, term: u64) {
+        if self.lease.fence().is_some_and(|fence| fence.term == term) {
+            tracing::warn!(term, "cell: another broker has taken over, or the database has lost commits");
+        }
+        self.lease.on_deposed(term);
+    }
+
+    /// Keeps the current problem, and logs it if it is new.
+    fn note(&mut self, problem: Option<&StoreError>) {
+        let problem = problem.map(StoreError::report);
+        if problem == self.problem {
+            return;
+        }
+        match &problem {
+            Some(text) => tracing::warn!("cell: {text}"),
+            None => tracing::info!("cell: the database is usable"),
+        }
+        self.problem = problem;
+    }
+}

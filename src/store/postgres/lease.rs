@@ -1,0 +1,215 @@
+//! Decisions about the lease and the takeover. This module has no I/O and no clock.
+//!
+//! Each write of the active broker raises the *beat* in the owner row. The broker may answer for [`LEASE_MS`] after it *sent* its last
+//! successful write. A standby takes over if it has seen the same beat for [`TAKEOVER_MS`], and only if the row still has that beat. It
+//! saw the beat after the write was sent, so the lease has ended by then. The clocks need not agree; their speeds may differ by a sixth.
+//!
+//! Writes need no lease: the database refuses those of an ended term.
+//!
+//! A *spare* is a broker that no tenant names as its home. It takes an idle store only for the commands of operators, and never answers
+//! clients. So any other broker may take the store from it at once.
+
+use glocal_core::time::Time;
+
+use crate::limits::{LEASE_MS, LOOK_MS, RENEW_MS, TAKEOVER_MS};
+
+/// Owner row, as a standby sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) term: u64,
+    pub(crate) beat: u64,
+    /// True if the last active broker has stopped answering, and said so.
+    pub(crate) is_free: bool,
+    pub(crate) is_spare: bool,
+}
+
+/// Position of the active broker. The database accepts a write only with both values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fence {
+    pub(crate) term: u64,
+    /// Number of the next commit. A database with a lower one has lost commits.
+    pub(crate) number: u64,
+}
+
+/// Attempt to take over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) seen: Owner,
+    pub(crate) term_min: u64,
+    pub(crate) is_spare: bool,
+}
+
+/// Next work of a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Wait(Time),
+    /// Read the owner row.
+    Look,
+    /// Begin a term, if the row is unchanged.
+    Take(Claim),
+    Renew(Fence),
+    /// End this term, and mark the row as free.
+    Release(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Standby. It has the last row, and the time since which all looks have found it.
+    Watching(Option<(Owner, Time)>),
+    /// Standby that may take this row, which it has seen since this time.
+    Taking(Owner, Time),
+    /// Owner, with the time at which it sent its last successful write.
+    Holding(Fence, Time),
+    /// Former owner of this term.
+    Leaving(u64),
+}
+
+/// State of one broker.
+#[derive(Clone, Debug)]
+pub(crate) struct Lease {
+    state: State,
+    /// Time before which no statement is sent.
+    rests_until: Time,
+    /// Highest term that this broker has seen. A restored database may not know it.
+    highest_term: u64,
+    /// Term of the free row that this broker has left. Other brokers get the first chance to take it.
+    left_term: Option<u64>,
+    is_spare: bool,
+    is_retired: bool,
+}
+
+impl Lease {
+    pub(crate) const fn new() -> Self {
+        Self {
+            state: State::Watching(None),
+            rests_until: Time(0),
+            highest_term: 0,
+            left_term: None,
+            is_spare: false,
+            is_retired: false,
+        }
+    }
+
+    /// Returns the position of this broker, if it is the owner as far as it knows.
+    pub(crate) const fn fence(&self) -> Option<Fence> {
+        if let State::Holding(fence, _) = self.state { Some(fence) } else { None }
+    }
+
+    /// Returns the time at which the last successful write becomes too old.
+    pub(crate) fn ends_at(&self) -> Time {
+        if let State::Holding(_, sent) = self.state { sent.plus_millis(LEASE_MS) } else { Time(0) }
+    }
+
+    /// Returns the term in which this broker may answer clients until [`Self::ends_at`].
+    pub(crate) fn answering_term(&self) -> Option<u64> {
+        self.fence().filter(|_| !self.is_spare).map(|fence| fence.term)
+    }
+
+    pub(crate) const fn is_spare(&self) -> bool {
+        self.is_spare
+    }
+
+    pub(crate) const fn is_leaving(&self) -> bool {
+        matches!(self.state, State::Leaving(_))
+    }
+
+    pub(crate) fn step(&self, now: Time) -> Step {
+        match self.state {
+            State::Leaving(term) => Step::Release(term),
+            _ if now < self.rests_until => Step::Wait(self.rests_until),
+            State::Watching(_) => Step::Look,
+            State::Taking(seen, _) => {
+                Step::Take(Claim { seen, term_min: self.highest_term + 1, is_spare: self.is_spare })
+            }
+            State::Holding(_, sent) if now < sent.plus_millis(RENEW_MS) => Step::Wait(sent.plus_millis(RENEW_MS)),
+            State::Holding(fence, _) => Step::Renew(fence),
+        }
+    }
+
+    /// Takes the result of [`Step::Look`]. `is_able` is false if this broker could not serve the store.
+    pub(crate) fn on_seen(&mut self, owner: Owner, is_able: bool, now: Time) {
+        let State::Watching(last) = self.state else { return };
+        self.highest_term = self.highest_term.max(owner.term);
+        let since = last.filter(|(last, _)| *last == owner).map_or(now, |(_, since)| since);
+        let is_offered = if owner.is_free { self.left_term != Some(owner.term) } else { owner.is_spare };
+        let due_at = if is_offered && !self.is_spare { now } else { since.plus_millis(TAKEOVER_MS) };
+        let may_take = is_able && !self.is_retired;
+        if may_take && due_at <= now {
+            self.state = State::Taking(owner, since);
+        } else {
+            self.state = State::Watching(Some((owner, since)));
+            let next_look = now.plus_millis(LOOK_MS);
+            self.rests_until = if may_take { next_look.min(due_at) } else { next_look };
+        }
+    }
+
+    /// Takes the result of [`Step::Take`], which is `None` if the row had changed.
+    pub(crate) fn on_taken(&mut self, claim: Claim, taken: Option<Fence>, sent: Time) {
+        let Some(fence) = taken else {
+            self.state = State::Watching(None);
+            return;
+        };
+        self.highest_term = self.highest_term.max(fence.term);
+        self.state = State::Holding(fence, sent);
+        if self.is_retired || claim.is_spare != self.is_spare {
+            self.leave();
+        }
+    }
+
+    /// Takes the success of a renewal or commit. `fence` is the position after it.
+    pub(crate) fn on_written(&mut self, fence: Fence, sent: Time) {
+        if let State::Holding(held, last_sent) = &mut self.state
+            && held.term == fence.term
+        {
+            // A renewal and a commit can overtake each other.
+            held.number = held.number.max(fence.number);
+            *last_sent = sent.max(*last_sent);
+        }
+    }
+
+    /// Takes the answer that the database has another term, or has lost commits of this one.
+    pub(crate) fn on_deposed(&mut self, term: u64) {
+        if self.fence().is_some_and(|fence| fence.term == term) {
+            self.state = State::Watching(None);
+        }
+    }
+
+    /// Takes the end of [`Step::Release`]. After a failure, the other brokers wait as for a dead one.
+    pub(crate) const fn on_released(&mut self) {
+        self.state = State::Watching(None);
+    }
+
+    /// Takes the failure of any other step. It may have had its effect.
+    pub(crate) fn on_failure(&mut self, now: Time) {
+        self.rests_until = now.plus_millis(LOOK_MS);
+        match self.state {
+            // After an outage of the database, the active broker gets time to connect again.
+            State::Watching(_) => self.state = State::Watching(None),
+            State::Taking(owner, since) => self.state = State::Watching(Some((owner, since))),
+            State::Holding(..) | State::Leaving(_) => {}
+        }
+    }
+
+    /// Ends the lease at once, and offers the store to the other brokers.
+    pub(crate) const fn leave(&mut self) {
+        if let Some(Fence { term, .. }) = self.fence() {
+            self.state = State::Leaving(term);
+            self.left_term = Some(term + 1);
+        }
+    }
+
+    /// Makes this broker a spare, or an ordinary one. A change ends its term, because the owner row has the old value.
+    pub(crate) const fn set_spare(&mut self, is_spare: bool) {
+        if self.is_spare != is_spare {
+            self.is_spare = is_spare;
+            self.leave();
+            self.left_term = None;
+        }
+    }
+
+    /// Leaves, and never takes over again.
+    pub(crate) const fn retire(&mut self) {
+        self.is_retired = true;
+        self.leave();
+    }
+}

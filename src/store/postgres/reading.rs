@@ -1,0 +1,153 @@
+//! Reads, which merge the memtable with the table of rows.
+//!
+//! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some moment of the read.
+//! No such row has a key that the snapshot's head lacks, because the change of a head waits for the older snapshots.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use glocal_stream::store::{KeyRange, Row, Rows};
+use tokio_postgres::types::Type;
+
+use super::connection::{column, number};
+use super::lease::Fence;
+use super::{Length, Postgres, View};
+use crate::StoreError;
+use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
+use crate::snapshot::{Address, address, key_in, pass};
+
+/// State of the store after one commit.
+pub(crate) struct Snapshot<'a> {
+    pub(super) store: &'a Postgres,
+    pub(crate) view: View,
+}
+
+/// Range of the table's keys.
+pub(super) struct Bounds {
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    pub(super) is_backward: bool,
+}
+
+/// Result of one statement.
+pub(super) struct Page {
+    /// Position of the range, key, and value.
+    pub(super) rows: Vec<(usize, Vec<u8>, Bytes)>,
+    /// True if more rows may follow the last one.
+    pub(super) is_cut: bool,
+}
+
+impl Snapshot<'_> {
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
+    pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
+        let memtable = &self.view.memtable;
+        let mut unread: VecDeque<_> = ranges.iter().copied().filter(|range| range.start < range.end).collect();
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut page_bytes_min = 1;
+        'pages: while !unread.is_empty() && (bytes < bytes_max || rows.is_empty()) {
+            let page_bytes = bytes_max.saturating_sub(bytes).max(page_bytes_min);
+            // The memtable may hide all rows of a page. Growing pages keep the number of statements small.
+            page_bytes_min = page_bytes.saturating_mul(4);
+            for (covered, mut found) in self.stored(space, &unread, page_bytes)? {
+                let Some(rest) = unread.front_mut() else { break };
+                found.extend(memtable.rows(space, covered).map(|(key, value)| Row { key, value: value.clone() }));
+                found.sort_by(|a, b| if covered.is_backward { b.key.cmp(&a.key) } else { a.key.cmp(&b.key) });
+                for row in found {
+                    if bytes >= bytes_max && !rows.is_empty() {
+                        break 'pages;
+                    }
+                    pass(rest, row.key);
+                    bytes += row.value.len();
+                    rows.push(row);
+                }
+                if covered.is_backward {
+                    rest.end = covered.start;
+                } else {
+                    rest.start = covered.end;
+                }
+                if rest.start >= rest.end {
+                    unread.pop_front();
+                }
+            }
+        }
+        Ok(Rows { rows, rest: unread.into() })
+    }
+
+    /// Returns the first ranges, each with its stored rows that the memtable does not hide. The last range may be shortened.
+    fn stored(
+        &self,
+        space: u64,
+        ranges: &VecDeque<KeyRange>,
+        bytes_max: usize,
+    ) -> Result<Vec<(KeyRange, Vec<Row>)>, StoreError> {
+        let memtable = &self.view.memtable;
+        let mut parts: Vec<_> = ranges.iter().take(PAGE_RANGES_MAX).map(|range| (*range, Vec::new())).collect();
+        let mut positions = Vec::new();
+        let mut asked = Vec::new();
+        for (position, (range, _)) in parts.iter().enumerate() {
+            if let Some(KeyRange { start, end, is_backward }) = memtable.unhidden(space, *range) {
+                positions.push(position);
+                asked.push(Bounds {
+                    start: address(space, start).into(),
+                    end: address(space, end).into(),
+                    is_backward,
+                });
+            }
+        }
+        if asked.is_empty() {
+            return Ok(parts);
+        }
+
+        let page = self.store.read_page(self.view.fence, &asked, bytes_max)?;
+        let damaged = || StoreError::Corrupted("a key in the table glocal_rows is damaged".to_owned());
+        let mut last = None;
+        for (part, key, value) in page.rows {
+            let position = *positions.get(part).ok_or_else(damaged)?;
+            let (range, rows) = parts.get_mut(position).ok_or_else(damaged)?;
+            let key = Address::try_from(key).ok().and_then(|address| key_in(space, &address));
+            let key = key.filter(|key| range.contains(key)).ok_or_else(damaged)?;
+            if !memtable.hides(space, key) {
+                rows.push(Row { key, value });
+            }
+            last = Some((position, key));
+        }
+        if let Some((position, key)) = last.filter(|_| page.is_cut) {
+            parts.truncate(position + 1);
+            match parts.last_mut() {
+                Some((range, _)) if range.is_backward => range.start = key,
+                Some((range, _)) => range.end = key.next(),
+                None => {}
+            }
+        }
+        Ok(parts)
+    }
+}
+
+impl Postgres {
+    /// Reads rows of the table until they have `bytes_max` bytes, and at least one if there is one.
+    pub(super) fn read_page(&self, fence: Fence, ranges: &[Bounds], bytes_max: usize) -> Result<Page, StoreError> {
+        let starts: Vec<_> = ranges.iter().map(|range| range.start.as_slice()).collect();
+        let ends: Vec<_> = ranges.iter().map(|range| range.end.as_slice()).collect();
+        let backward: Vec<_> = ranges.iter().map(|range| range.is_backward).collect();
+        let bytes_max = bytes_max.clamp(1, PAGE_BYTES_MAX);
+        let limits = [bytes_max, PAGE_ROWS_MAX].map(|limit| (limit as u64).cast_signed());
+        let sql = "SELECT part, key, value FROM glocal_read($1, $2, $3, $4, $5, $6, $7)";
+        let values = [
+            (&starts as _, Type::BYTEA_ARRAY),
+            (&ends as _, Type::BYTEA_ARRAY),
+            (&backward as _, Type::BOOL_ARRAY),
+            (&limits[0] as _, Type::INT8),
+            (&limits[1] as _, Type::INT8),
+        ];
+
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for row in self.call(fence, sql, &values, Length::Long).map_err(|failure| self.error(failure))? {
+            let value = Bytes::copy_from_slice(column(&row, 2)?);
+            bytes += value.len();
+            rows.push((usize::try_from(number(&row, 0)?).unwrap_or(usize::MAX), column(&row, 1)?, value));
+        }
+        Ok(Page { is_cut: bytes >= bytes_max || rows.len() >= PAGE_ROWS_MAX, rows })
+    }
+}
