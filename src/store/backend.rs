@@ -154,8 +154,11 @@ impl Snapshot<'_> {
 
     /// Returns the entries of all tenants.
     pub(crate) fn entries(&self) -> Result<Vec<(TenantId, Entry)>, StoreError> {
-        let parsed = |(name, entry): (String, Entry)| Some((TenantId::parse_namespace(&name).ok()?, entry));
-        Ok(self.named_entries()?.into_iter().filter_map(parsed).collect())
+        let parsed = |(name, entry): (&String, &Entry)| Some((TenantId::parse_namespace(name).ok()?, entry.clone()));
+        Ok(match self {
+            Self::Embedded(files) => files.named_entries()?.iter().filter_map(parsed).collect(),
+            Self::Postgres(cell) => cell.view.catalog.heads.iter().filter_map(parsed).collect(),
+        })
     }
 
     /// Returns the spaces whose rows must be deleted.

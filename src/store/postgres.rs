@@ -77,7 +77,7 @@ struct State {
     takeovers: u64,
     /// Last failure of the lease's thread, until a statement succeeds.
     problem: Option<String>,
-    /// Last failure to open the store, until it opens.
+    /// Last failure to open the store, until this or another broker opens it.
     load_problem: Option<String>,
     is_stopped: bool,
 }
@@ -450,4 +450,27 @@ fn decode_entry(number: u64, mut entry: Bytes) -> Option<Edits> {
 
 fn damaged_log() -> StoreError {
     StoreError::Corrupted("the table glocal_log is damaged or incomplete; restore the database".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_stream::store::{KeyRange, Row};
+
+    use super::*;
+    use crate::edit::Edit;
+
+    #[test]
+    fn no_changed_shortened_or_moved_entry_is_replayed() {
+        let written = vec![Row { key: KeyRange::ALL.start, value: "value".into() }];
+        let edits = vec![(1, Edit { deleted: vec![KeyRange::ALL], written })];
+        let entry = Bytes::from(encode_entry(5, &edits));
+        assert_eq!(decode_entry(5, entry.clone()), Some(edits));
+        assert_eq!(decode_entry(6, entry.clone()), None);
+        for position in 0..entry.len() {
+            let mut changed = entry.to_vec();
+            changed[position] ^= 1;
+            assert_eq!(decode_entry(5, changed.into()), None);
+            assert_eq!(decode_entry(5, entry.slice(..position)), None);
+        }
+    }
 }

@@ -118,3 +118,22 @@ fn decode(tenant: &str, mut value: Bytes) -> Option<TenantHead> {
     };
     (head.checksum(tenant) == checksum).then_some(head)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_changed_or_shortened_head_is_sound() {
+        let head = TenantHead { space: 7, generation: 2, is_closed: true, is_rotating: false, keys: "keys".into() };
+        let stored = encode("acme", &head);
+        assert_eq!(decode("acme", stored.clone()), Some(head));
+        assert_eq!(decode("other", stored.clone()), None);
+        for position in 0..stored.len() {
+            let mut changed = stored.to_vec();
+            changed[position] ^= 1;
+            assert_eq!(decode("acme", changed.into()), None);
+            assert_eq!(decode("acme", stored.slice(..position)), None);
+        }
+    }
+}

@@ -153,6 +153,9 @@ impl Postgres {
             state.lease.on_seen(row.owner, obstacle.is_none(), now());
             // An earlier process or term of this broker serves nobody.
             state.active = row.broker.filter(|broker| *broker != self.broker);
+            if state.active.is_some() {
+                state.load_problem = None;
+            }
             // A refused takeover stays a problem until it succeeds, or until it is not due any more.
             if !matches!(state.lease.step(now()), Step::Take(_)) {
                 state.note(obstacle.as_ref());

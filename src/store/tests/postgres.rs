@@ -8,7 +8,7 @@ use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges};
 use super::cluster::{Cluster, Fault, LARGE_BYTES, Relay, await_active, await_that, started};
 use super::conformance::read;
 use super::{REPLACE, Random, SMALL, Site, key, refused, row, tenant, writes};
-use crate::limits::{LOG_ROWS_MAX, Limits, RENEW_MS, TAKEOVER_MS};
+use crate::limits::{LOG_ROWS_MAX, Limits, PAGE_ROWS_MAX, RENEW_MS, TAKEOVER_MS};
 use crate::{DatabaseUrl, EncryptedStore, Import, Keys, Local, Role};
 
 /// Commits in a new term.
@@ -89,6 +89,9 @@ async fn on_postgres_a_commit_is_stored_once_and_never_after_its_term() {
     relay.set(Fault::None);
     await_that(|| cluster.shell("grep -c 'STATEMENT:  SELECT glocal_commit' \"$DB/log\" || true") != "0");
     await_standby(&a, "r/b");
+    await_that(|| problem(&a).is_empty());
+    let right_number = format!("SELECT glocal_commit({first}, (glocal_look()).number, 'entry')");
+    refused(cluster.session().await.batch_execute(&right_number).await, "is over");
     stored.push(large(4));
     put(&b, "t", &[large(4)]).await;
 
@@ -145,6 +148,11 @@ async fn on_postgres_memory_never_outlives_what_the_database_has() {
     let b = cluster.broker("r/b");
     await_that(|| problem(&b).contains("glocal_log is damaged"));
     assert_eq!(b.cell_status().unwrap().takeovers, 0);
+
+    // A broker that failed to load is ready again when another one has succeeded.
+    b.retire().await;
+    cluster.sql("UPDATE glocal_owner SET broker = 'r/c', term = term + 1");
+    await_that(|| problem(&b).is_empty());
 }
 
 /// Input of an import that calls a function when half of it is read.
@@ -281,7 +289,19 @@ async fn on_postgres_work_is_bounded_and_no_checkpoint_costs_the_lease() {
     commit.await.unwrap().unwrap();
     assert_eq!(*a.role().borrow(), role);
 
+    // A successor finds more heads than one statement reads.
+    let count = std::env::var("GLOCAL_CELL_TENANTS").map_or(PAGE_ROWS_MAX + 10, |count| count.parse().unwrap());
+    let head = a.encrypted.tables.snapshot().unwrap().head(&tenant("t")).unwrap().unwrap();
+    let heads: Vec<_> = (0..count).map(|number| (tenant(&format!("t{number}")), head.clone())).collect();
+    a.run(move |store| store.tables.write(&heads, Vec::new())).await.unwrap();
+    let began = std::time::Instant::now();
     a.retire().await;
+    let b = cluster.broker("r/b");
+    await_active(&b);
+    eprintln!("handover of {count} tenants: {:?}", began.elapsed());
+    assert_eq!(b.tenants().await.unwrap().len(), count + 1);
+
+    b.retire().await;
     let commit = "glocal_commit((glocal_look()).term, (glocal_look()).number, 'entry')";
     let checkpoint = "glocal_checkpoint((glocal_look()).term, (glocal_look()).number, '', '{}', '{}', '{}', '{}')";
     let session = cluster.session().await;
