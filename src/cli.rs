@@ -18,11 +18,13 @@ mod connect;
 mod context;
 mod control;
 mod demo;
+mod disconnect;
 mod edges;
 mod fabric;
 mod failure;
 mod init;
 mod input;
+mod inquire;
 mod join;
 mod kv;
 mod lines;
@@ -41,12 +43,15 @@ mod routes;
 mod run;
 mod seal;
 mod sealing;
+mod sessions;
 mod site;
 mod status;
 mod stream;
 mod subscribe;
 mod tenant;
 mod token;
+mod top;
+mod trace;
 mod units;
 mod whoami;
 
@@ -140,6 +145,14 @@ enum Command {
     /// Shows the routes of a running broker to all other brokers.
     #[command(after_help = routes::EXAMPLES)]
     Routes(status::Args),
+    /// Lists the busiest tenants, agents and sessions.
+    Sessions(sessions::Args),
+    /// Shows the busiest tenants, agents and sessions live.
+    Top(top::Args),
+    /// Ends one session.
+    Disconnect(disconnect::Args),
+    /// Shows the way of a message without sending it, and where it stops.
+    Trace(trace::Args),
     /// Makes a running broker read its configuration and its bundle again.
     Reload(reload::Args),
     /// Generates load and measures the performance of a mesh.
@@ -200,6 +213,10 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(args) => status::run_status(args),
         Command::Edges(args) => status::run(args, "edges", edges::show),
         Command::Routes(args) => status::run(args, "routes", routes::show),
+        Command::Sessions(args) => sessions::run(args),
+        Command::Top(args) => top::run(args),
+        Command::Disconnect(args) => disconnect::run(args),
+        Command::Trace(args) => trace::run(args),
         Command::Reload(args) => reload::run(args),
         #[cfg(feature = "bench")]
         Command::Bench(args) => bench::run(args),
@@ -263,6 +280,10 @@ mod tests {
             "whoami",
             "context",
             "reload",
+            "sessions",
+            "top",
+            "disconnect",
+            "trace",
             "bench",
             "completions",
             "man",

@@ -46,6 +46,16 @@ impl ConnectArgs {
         self.context.is_some() || self.cert.is_some()
     }
 
+    /// Returns true if a flag or the environment names a broker's address.
+    pub(crate) const fn names_server(&self) -> bool {
+        !self.server.is_empty()
+    }
+
+    /// Returns the flag that a further command needs for the same context, with a space before it.
+    pub(crate) fn context_flag(&self) -> String {
+        self.context.as_ref().map(|name| format!(" --context {name}")).unwrap_or_default()
+    }
+
     /// Combines flags, environment and context.
     pub(crate) fn options(&self) -> anyhow::Result<ConnectOptions> {
         self.over(self.base(!self.server.is_empty() && self.root.is_some())?)

@@ -37,7 +37,7 @@ const STORE_ADVICE: &str = "next step: if streams.redb is from a later release, 
     backups with 'glocal stream import'";
 
 /// Arguments that name a broker on this machine.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Broker {
     /// State directory of the broker, `state_dir`; by default that of 'glocal init' or 'glocal join'.
     #[arg(long, visible_alias = "dir", value_name = "DIR", conflicts_with = "socket")]
@@ -49,6 +49,11 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
+    /// Returns true if a flag names the broker.
+    pub(crate) const fn is_named(&self) -> bool {
+        self.state_dir.is_some() || self.socket.is_some()
+    }
+
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
         let default = || super::site::default_directory().filter(|directory| directory.is_dir());

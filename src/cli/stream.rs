@@ -20,7 +20,7 @@ mod pipe;
 mod pull;
 mod put;
 mod report;
-mod units;
+pub(super) mod units;
 mod worker;
 
 // Buckets are streams, so their commands share these parts.

@@ -250,6 +250,11 @@ impl Control {
         }
     }
 
+    /// Returns the subscriptions of a session, by number.
+    pub fn subscriptions_of(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
+        self.subscriptions.of(session)
+    }
+
     /// Returns the number of subscriptions of all sessions.
     pub fn subscriptions(&self) -> usize {
         self.subscriptions.len()

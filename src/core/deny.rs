@@ -141,6 +141,8 @@ catalogue! {
     Protocol = "protocol", "protocol error";
     /// The node is shutting down.
     ShuttingDown = "shutting-down", "node is shutting down";
+    /// An operator or an administrator has ended this session with `glocal disconnect`. The client may connect again.
+    Disconnected = "disconnected", "disconnected by an administrator";
 }
 
 impl Deny {

@@ -12,7 +12,7 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`] | constants, and values without dependencies |
-//! | [`name`], [`headers`], [`home`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`name`], [`headers`], [`home`], [`inquiry`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
@@ -34,6 +34,7 @@ pub mod guard;
 pub mod hash;
 pub mod headers;
 pub mod home;
+pub mod inquiry;
 pub mod keys;
 pub mod limits;
 pub mod mesh;

@@ -16,6 +16,7 @@ use crate::access::sink::Sink;
 use crate::deny::{Access, Deny, Escaped};
 use crate::guard::{Guard, off};
 use crate::home::is_for_home;
+use crate::inquiry::is_inquiry;
 use crate::limits::SINK_BYTES_PER_WORK;
 use crate::mesh::edge::Edge;
 use crate::name::{
@@ -342,7 +343,11 @@ impl Policy {
                 if let Names::Read(_, filter) = names {
                     section.check_owners(principal, filter)?;
                 }
-                section.check_rules(principal, names.is_write(), |filter| names.are_in(filter))?;
+                match section.check_rules(principal, names.is_write(), |filter| names.are_in(filter)) {
+                    // An agent needs no allow rule to ask why its allow rules refuse a name.
+                    Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => {}
+                    checked => checked?,
+                }
                 Rule::Own
             }
             // The answer does not reveal whether a foreign tenant exists.
@@ -448,7 +453,8 @@ impl Operation for Write<'_> {
         if destination.raw().is_advisory(class) && principal.role() != Role::Internal {
             return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
         }
-        if !own && is_for_home(destination.raw().as_str()) {
+        let may_inquire = principal.role() == Role::Superuser && is_inquiry(destination.raw().as_str());
+        if !own && is_for_home(destination.raw().as_str()) && !may_inquire {
             return Err(Deny::CrossTenant);
         }
         let names = Names::Write(class, destination.raw());

@@ -3,6 +3,7 @@
 pub mod claims;
 pub mod inbox;
 pub mod listeners;
+pub mod meter;
 pub mod pulls;
 pub mod sched;
 pub mod session;

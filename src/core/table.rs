@@ -80,6 +80,20 @@ impl Table {
         self.trie.len()
     }
 
+    /// Calls `visit` with the filter of each subscription here and at other brokers, until it breaks. The second argument is false
+    /// for observers, and for entries that searches ignore.
+    pub fn walk(&self, mut visit: impl FnMut(&str, bool) -> ControlFlow<()>) {
+        let _ = self.trie.walk(&mut |filter, leaf| {
+            for sub in leaf.locals_after(None) {
+                visit(filter, !sub.is_observer())?;
+            }
+            for interest in leaf.remotes_after(None) {
+                visit(filter, !interest.observer && interest.list == self.list(interest.broker))?;
+            }
+            ControlFlow::Continue(())
+        });
+    }
+
     /// Changes the generation, because searches may have other results from now on.
     pub(crate) const fn set_generation(&mut self, generation: u64) {
         self.generation = generation;

@@ -17,10 +17,12 @@
 //! | [`driver`] | owner of the control state: commands in, tables and frames out |
 //! | [`session`] | protocol machines of native and NATS clients, and the session of the home |
 //! | [`bridge`] | protocol machines of a connection to another broker |
+//! | [`inquiry`] | reports about sessions, and traces of messages |
 
 pub mod bridge;
 pub mod deliver;
 pub mod driver;
+pub mod inquiry;
 mod message;
 pub mod session;
 pub mod shared;

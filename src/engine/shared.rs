@@ -3,9 +3,11 @@
 pub mod caller;
 pub mod flows;
 pub mod home_queues;
+pub mod inquiries;
 pub mod link;
 pub mod link_state;
 pub(crate) mod pullers;
+pub mod roster;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +25,9 @@ use parking_lot::Mutex;
 
 use crate::message::sender::DeliveredSenders;
 use crate::shared::flows::Reliable;
+use crate::shared::inquiries::Inquiries;
 use crate::shared::link::Link;
+use crate::shared::roster::Roster;
 
 /// Shared state of one node.
 #[derive(Debug)]
@@ -50,6 +54,10 @@ pub struct Shared {
     pub numbers: Numbers,
     /// Messages that wait for acknowledgements or for their turn.
     pub reliable: Reliable,
+    /// Sessions of clients, for reports.
+    pub roster: Roster,
+    /// Requests that this broker answers itself.
+    pub inquiries: Inquiries,
     /// Tenants with copies that are not known to have arrived or to be lost.
     pub(crate) open_loss_reports: Mutex<BTreeSet<TenantKey>>,
 }
@@ -83,6 +91,8 @@ impl Shared {
             log_allow: AtomicBool::new(log_allow),
             delivered: DeliveredSenders::default(),
             numbers: Numbers::default(),
+            roster: Roster::default(),
+            inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),
         }
     }

@@ -24,7 +24,7 @@ use crate::context::{Changes, Context, NodeCounters};
 use crate::home;
 use crate::net::handshakes::Handshakes;
 use crate::net::sockets;
-use crate::ops::{admin, http};
+use crate::ops::{admin, http, inquiry};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
 use crate::os::state::{StateLock, write_atomically};
@@ -143,6 +143,7 @@ impl Node {
         context.tasks.spawn_on(bridge::serve(context.clone(), bridges), &context.bridge_threads);
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
+        context.tasks.spawn(inquiry::desk::serve(context.clone()));
         if let Some(listener) = ops_listener {
             context.tasks.spawn(http::serve(context.clone(), listener));
         }

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub(crate) mod http;
+pub(crate) mod inquiry;
 pub(crate) mod metrics;
 pub(crate) mod reports;
 pub mod service;

@@ -99,6 +99,7 @@ where
         rest: Rest::default(),
         chain,
         reported_losses: None,
+        presence_bytes: 0,
         remote: place.remote(),
         context,
     });
@@ -127,6 +128,7 @@ where
             // The session now has a place of its own, so another handshake may begin.
             drop(place);
             turns::pay_as(&presence.tenant);
+            session.presence_bytes = bytes;
             session.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
             let account = Account::new(Arc::clone(&session.context.shared), Arc::clone(&presence.tenant));
             session.pump.count_in(account, Arc::clone(presence.tenant.memory()));
@@ -189,6 +191,8 @@ struct Session<S, M> {
     rest: Rest,
     /// Number of lost messages in the last advisory about slow reading; `None` before the advisory about the connection.
     reported_losses: Option<u64>,
+    /// Memory that is reserved for the connection, in bytes.
+    presence_bytes: usize,
     remote: SocketAddr,
     context: Context,
 }
@@ -263,6 +267,9 @@ where
                 self.on_change(now).await?;
                 self.looks_at = self.looks_at.min(self.next_look(now));
                 Ok(())
+            }
+            Event::Retry if self.machine.handle().is_some_and(|handle| handle.is_disconnected()) => {
+                Err(End::Ours(Deny::Disconnected))
             }
             Event::Retry if self.waits.is_some() => self.on_read(now).await,
             Event::Timer => {
@@ -410,7 +417,10 @@ where
         let Some(handle) = self.machine.handle() else { return };
         let lost = handle.lost.value();
         let event = match self.reported_losses {
-            None => Advisory::Connect,
+            None => {
+                presence::list(&self.context, handle, self.presence_bytes);
+                Advisory::Connect
+            }
             Some(reported_losses) if lost > reported_losses => Advisory::SlowConsumer { dropped: lost },
             Some(_) => return,
         };
@@ -557,6 +567,8 @@ fn count_drops(context: &Context, handle: &SessionHandle, drops: &mut Drops) {
         if record.reason == DropReason::Memory {
             // Report these losses to the tenant, like messages that a full lane refuses.
             handle.lost.add(record.frames);
+        } else {
+            handle.meter().expired.add(record.frames);
         }
         let tenant = record.tenant.map_or(own.as_ref(), |key| tenants.by_key(key));
         if let Some(tenant) = tenant {

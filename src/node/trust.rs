@@ -343,9 +343,19 @@ impl Trust {
     }
 
     fn principal(&self, verified: &VerifiedChain, role: Role) -> Principal {
-        let narrowed = self.options.superusers.as_ref().is_some_and(|here| !here.contains(&verified.leaf.tenant));
-        let role = if role == Role::Superuser && narrowed { Role::Tenant } else { role };
-        Principal::from_leaf(verified.leaf.clone(), self.local_role(role), verified.issuer, verified.fingerprint)
+        let role = self.narrowed(&verified.leaf.tenant, role);
+        Principal::from_leaf(verified.leaf.clone(), role, verified.issuer, verified.fingerprint)
+    }
+
+    /// Returns the role that the agents of a tenant have on this node.
+    pub(crate) fn role_of(&self, tenant: &TenantId) -> Role {
+        let is_listed = self.bundle.is_superuser(tenant.as_str());
+        self.narrowed(tenant, if is_listed { Role::Superuser } else { Role::Tenant })
+    }
+
+    fn narrowed(&self, tenant: &TenantId, role: Role) -> Role {
+        let narrowed = self.options.superusers.as_ref().is_some_and(|here| !here.contains(tenant));
+        self.local_role(if role == Role::Superuser && narrowed { Role::Tenant } else { role })
     }
 
     fn local_role(&self, role: Role) -> Role {

@@ -110,6 +110,7 @@ impl Subscriptions {
         }
         let record = SubRecord { sub: Arc::new(sub), reach };
         subs.insert(record.sub.sid(), record.clone());
+        session.meter().set_subscriptions(subs.len());
         Ok(record)
     }
 
@@ -118,7 +119,15 @@ impl Subscriptions {
     }
 
     pub(super) fn remove(&mut self, session: u64, sid: u32) -> Option<SubRecord> {
-        self.sessions.get_mut(&session)?.remove(&sid)
+        let subs = self.sessions.get_mut(&session)?;
+        let record = subs.remove(&sid)?;
+        record.sub.session().meter().set_subscriptions(subs.len());
+        Some(record)
+    }
+
+    /// Returns the subscriptions of a session, by number.
+    pub(super) fn of(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
+        self.sessions.get(&session).into_iter().flat_map(BTreeMap::values).map(|record| &record.sub)
     }
 
     /// Removes one subscription of a session that has ended, or the session if it has none.
@@ -145,6 +154,7 @@ impl Subscriptions {
     pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<Reach, Deny>)> {
         let mut changed = Vec::new();
         for subs in self.sessions.values_mut() {
+            let Some(session) = subs.values().next().map(|record| Arc::clone(record.sub.session())) else { continue };
             subs.retain(|_, record| {
                 match policy.authorize(record.sub.session().principal(), Read(record.sub.filter())) {
                     Ok(permit) => {
@@ -162,9 +172,8 @@ impl Subscriptions {
                     }
                 }
             });
-            if let Some(record) = subs.values().next() {
-                weigh(policy.tenants(), record.sub.session());
-            }
+            session.meter().set_subscriptions(subs.len());
+            weigh(policy.tenants(), &session);
         }
         changed
     }

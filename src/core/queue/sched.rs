@@ -31,6 +31,28 @@ use crate::keys::TenantKey;
 use crate::name::Class;
 use crate::time::Time;
 
+/// State of one lane, for reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Queued bytes.
+    pub bytes: usize,
+    /// True if the lane holds more than three quarters of what it may. The level of a full lane falls with each write.
+    pub is_full: bool,
+    /// Time at which the oldest frame was queued.
+    pub since: Option<Time>,
+}
+
+/// Output of a session, for reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// Messages that have left the lanes.
+    pub messages: u64,
+    /// Bytes of their frames.
+    pub bytes: u64,
+    /// Bytes that wait in the lanes, with their bookkeeping.
+    pub held_bytes: usize,
+}
+
 /// One encoded frame in a lane, or a short run of small ones that came together and live or go together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedFrame {

@@ -11,6 +11,7 @@ use crate::count::Counter;
 use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
 use crate::name::{Class, ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
 use crate::queue::inbox::Inbox;
+use crate::queue::meter::Meter;
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
 use crate::quota::memory::Account;
@@ -47,6 +48,9 @@ pub struct SessionHandle {
     has_ended: AtomicBool,
     /// Set by its first pull or listener.
     pulls: OnceLock<Arc<Mutex<SessionPulls>>>,
+    /// Shared with the session's turns, which must not hold the session itself.
+    meter: Arc<Meter>,
+    is_disconnected: AtomicBool,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
 }
@@ -68,6 +72,8 @@ impl SessionHandle {
             ended: Mutex::default(),
             has_ended: AtomicBool::new(false),
             pulls: OnceLock::new(),
+            meter: Arc::default(),
+            is_disconnected: AtomicBool::new(false),
             lost: Counter::default(),
         }
     }
@@ -146,6 +152,22 @@ impl SessionHandle {
     #[must_use]
     pub fn take_retry(&self) -> bool {
         self.retries.load(Ordering::Acquire) && self.retries.swap(false, Ordering::AcqRel)
+    }
+
+    /// Tells the session's task to end the session.
+    pub fn disconnect(&self) {
+        self.is_disconnected.store(true, Ordering::Release);
+        self.retry();
+    }
+
+    /// Returns true after [`Self::disconnect`].
+    pub fn is_disconnected(&self) -> bool {
+        self.is_disconnected.load(Ordering::Acquire)
+    }
+
+    /// Returns the session's counters.
+    pub const fn meter(&self) -> &Arc<Meter> {
+        &self.meter
     }
 
     /// Returns the session's pulls. The first call begins to count them, with memory from `account`.
@@ -240,6 +262,9 @@ impl Subscription {
     pub(crate) fn reserve(&mut self) -> bool {
         let Some(account) = &self.session.account else { return true };
         self.reserved = account.reserve(self.held_bytes());
+        if self.reserved {
+            self.session.meter.reserve(self.held_bytes());
+        }
         self.reserved
     }
 
@@ -323,6 +348,7 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         if let Some(account) = self.session.account.as_ref().filter(|_| self.reserved) {
             account.release(self.held_bytes());
+            self.session.meter.release(self.held_bytes());
         }
     }
 }

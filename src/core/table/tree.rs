@@ -4,6 +4,7 @@
 //! values. A change copies one bucket and the branches above it. Shared versions are never modified.
 
 use std::hash::BuildHasher;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
@@ -90,6 +91,15 @@ impl<K: Key, V: Value> Tree<K, V> {
                 Self::Branch(ways) => tree = ways.get(way(hash, depth)?)?,
             }
             depth += 1;
+        }
+    }
+
+    /// Calls `visit` for each entry, in no order, until it breaks.
+    pub(super) fn walk(&self, visit: &mut dyn FnMut(&K, &V) -> ControlFlow<()>) -> ControlFlow<()> {
+        match self {
+            Self::Empty => ControlFlow::Continue(()),
+            Self::Bucket(entries) => entries.iter().try_for_each(|entry| visit(&entry.key, &entry.value)),
+            Self::Branch(ways) => ways.iter().try_for_each(|tree| tree.walk(visit)),
         }
     }
 

@@ -7,6 +7,7 @@ use super::tree::{Key, Tree, Value};
 use crate::name::RawFilter;
 
 mod search;
+mod walk;
 
 pub(super) use search::{Bookmark, Visitor};
 

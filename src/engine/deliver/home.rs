@@ -5,11 +5,14 @@
 //!
 //! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent can read
 //! the messages that another one pulls, or make the home write to others for it.
+//!
+//! An [inquiry](glocal_core::inquiry) and its answer travel in the same way, to and from the broker that its name has.
 
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
+use glocal_core::inquiry::{addressee, is_inquiry};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName};
@@ -47,6 +50,10 @@ impl HomeCopy {
         if !is_request && (found.homes.is_empty() || !may_be_stored(name)) {
             return None;
         }
+        if is_inquiry(name.as_str()) {
+            let broker = shared.brokers().index(&addressee(name.as_str())?)?;
+            return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
+        }
         let broker = shared.brokers().index(&tenant.section().streams.as_ref()?.home)?;
         if is_request {
             return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
@@ -69,6 +76,9 @@ pub(crate) fn accept(
 ) -> Result<bool, Full> {
     let wanted = HomeCopy::of(shared, message.tenant, message.destination.raw(), found);
     let Some(copy) = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group) else { return Ok(false) };
+    if is_inquiry(message.destination.raw().as_str()) {
+        return Ok(shared.inquiries.push(message));
+    }
     if message.redelivered && copy.class == Class::Bulk {
         // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat it safely.
         message.tenant.counters().class(copy.class).dropped(DropReason::Repeat, 1);

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
+use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::Destination;
@@ -235,7 +236,11 @@ fn publish_to_home(
     batch.work.add(WORK_KEPT);
 
     if home.broker == publisher.shared.own {
-        publisher.shared.reliable.home.push(&copy, Some(publisher.session), now)?;
+        if !is_inquiry(destination.raw().as_str()) {
+            publisher.shared.reliable.home.push(&copy, Some(publisher.session), now)?;
+        } else if !publisher.shared.inquiries.push(&copy) {
+            return Ok(());
+        }
         progress.local.sessions += 1;
         progress.is_at_home = true;
         return Ok(());

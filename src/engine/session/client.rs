@@ -219,7 +219,7 @@ impl Client {
         let account = Some(Arc::clone(tenant.memory()));
         let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
         let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
-        let accepted = Accepted::new(tenant.key());
+        let accepted = Accepted::new(tenant.key(), Arc::clone(session.meter()));
         let lists = Arc::clone(tenant.claims());
         let session = Arc::new(session.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
         Self {
@@ -368,6 +368,9 @@ impl Client {
         if !matches!(published, Err(Unpublished::Wait(_) | Unpublished::Later)) {
             self.done();
         }
+        if matches!(published, Err(Unpublished::Denied(..))) {
+            self.session.meter().refused.add(1);
+        }
         published
     }
 
@@ -377,7 +380,11 @@ impl Client {
     /// [`Unpublished::Wait`] or [`Unpublished::Over`].
     pub(crate) fn pay(&mut self, outgoing: &Outgoing<'_>, now: Time) -> Result<(), Unpublished<'static>> {
         let class = outgoing.class.unwrap_or(self.default_class);
-        self.quota.pay(outgoing, class, now)
+        let paid = self.quota.pay(outgoing, class, now);
+        if matches!(paid, Err(Unpublished::Over { .. })) {
+            self.session.meter().refused.add(1);
+        }
+        paid
     }
 
     /// Charges a subscription, its end or a ping to the rate limits, before it is carried out. Returns false if the

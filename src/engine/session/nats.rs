@@ -414,6 +414,8 @@ impl Machine for NatsSession {
             CloseReason::Late => Refusal::AuthenticationTimeout,
             // Clients know about the shutdown from lame duck mode, so the close needs no message.
             CloseReason::Deny(Deny::ShuttingDown) => return,
+            // After an error, some clients would not connect again.
+            CloseReason::Deny(Deny::Disconnected) => return,
             CloseReason::Deny(Deny::CertExpired | Deny::BundleExpired) => Refusal::AuthenticationExpired,
             CloseReason::Deny(Deny::CertRevoked) => Refusal::AuthenticationRevoked,
             CloseReason::Deny(Deny::Limit) => Refusal::TooManyTenantConnections,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_QUEUE_MAX;
+use glocal_core::queue::session::Subscription;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
@@ -57,6 +58,10 @@ impl Job {
 pub(crate) enum Request {
     Apply(Job),
     Inspect(oneshot::Sender<Inspection>),
+    /// Only the edges of [`Inspection`], whose other parts cost time for each tenant.
+    Edges(oneshot::Sender<Vec<KnownEdge>>),
+    /// The first subscriptions of each of these sessions.
+    Subscriptions(Vec<u64>, oneshot::Sender<Vec<Vec<Arc<Subscription>>>>),
 }
 
 /// Jobs of sessions, by tenant.
@@ -111,11 +116,25 @@ impl ControlHandle {
 
     /// Returns a snapshot of the control task's state.
     pub async fn inspect(&self) -> Inspection {
-        let (done, inspection) = oneshot::channel();
-        if self.fabric.send(Request::Inspect(done)).await.is_err() {
-            return Inspection::default();
+        self.ask(Request::Inspect).await
+    }
+
+    /// Returns the edges of the fabric.
+    pub(crate) async fn edges(&self) -> Vec<KnownEdge> {
+        self.ask(Request::Edges).await
+    }
+
+    /// Returns the first subscriptions of each session.
+    pub(crate) async fn subscriptions(&self, sessions: Vec<u64>) -> Vec<Vec<Arc<Subscription>>> {
+        self.ask(|done| Request::Subscriptions(sessions, done)).await
+    }
+
+    async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+        let (done, answer) = oneshot::channel();
+        if self.fabric.send(request(done)).await.is_err() {
+            return T::default();
         }
-        inspection.await.unwrap_or_default()
+        answer.await.unwrap_or_default()
     }
 }
 

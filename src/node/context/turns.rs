@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
 use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX};
+use glocal_core::queue::meter::Meter;
 use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
 use parking_lot::Mutex;
@@ -53,6 +54,8 @@ struct Connection {
     state: AtomicU8,
     /// Tenant that is charged, once the client is known.
     tenant: OnceLock<Arc<Tenant>>,
+    /// Counters of the session, once it is open.
+    meter: OnceLock<Arc<Meter>>,
     /// Waker of the task in the runtime.
     task: Mutex<Option<Waker>>,
 }
@@ -70,10 +73,17 @@ impl Turns {
             turns: self.clone(),
             state: AtomicU8::new(IDLE),
             tenant: OnceLock::new(),
+            meter: OnceLock::new(),
             task: Mutex::new(None),
         });
         let waker = Waker::from(Arc::clone(&connection));
         InTurns { task: Box::pin(CONNECTION.scope(Arc::clone(&connection), task)), connection, waker }
+    }
+
+    /// Charges a tenant for processor time that was spent on it outside of its turns.
+    pub(crate) fn charge(&self, tenant: &Tenant, nanos: u64) {
+        let usage = Usage { payer: Some(tenant.key()), weight: tenant.section().weight, nanos };
+        self.change(|order| order.charge(usage));
     }
 
     /// Changes the order, and wakes the connections that now have a place.
@@ -104,6 +114,11 @@ impl Turns {
 pub(crate) fn pay_as(tenant: &Arc<Tenant>) {
     // Outside of a connection's task, there is no connection to charge.
     let _ = CONNECTION.try_with(|connection| connection.tenant.set(Arc::clone(tenant)));
+}
+
+/// Adds the processor time of the current task to a session's counters from now on.
+pub(crate) fn meter(meter: &Arc<Meter>) {
+    let _ = CONNECTION.try_with(|connection| connection.meter.set(Arc::clone(meter)));
 }
 
 /// Ends the turn of the current task, which has more work.
@@ -139,6 +154,9 @@ impl Connection {
         };
         if is_woken {
             self.state.store(QUEUED, Ordering::Release);
+        }
+        if let Some(meter) = self.meter.get() {
+            meter.nanos.add(nanos);
         }
         let weight = self.tenant.get().map_or(1, |tenant| tenant.section().weight);
         let looks = SINCE_LOOK.get() + nanos > TURNS_NANOS_MAX;

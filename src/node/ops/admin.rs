@@ -1,7 +1,7 @@
 //! Operators' socket: a Unix socket in `state_dir`. Each connection carries one request line and one response line.
 //!
-//! Responses are JSON objects. `edges`, `routes` and `status` take an optional tenant. Each user that can open the socket
-//! is an operator, but policy still checks every request.
+//! Responses are JSON objects. `edges`, `routes` and `status` take an optional tenant. `ask` takes a tenant or `*`, and a
+//! question as JSON. Each user that can open the socket is an operator, but policy still checks every request.
 
 pub mod streams;
 
@@ -19,7 +19,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
-use crate::ops::reports;
+use crate::ops::{inquiry, reports};
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -78,6 +78,11 @@ async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
 }
 
 async fn report(context: &Context, request: &str) -> Result<Value, String> {
+    if let Some(request) = request.strip_prefix("ask ") {
+        let (tenant, question) = request.split_once(' ').unwrap_or_default();
+        let permit = permit(context, Some(tenant).filter(|tenant| *tenant != "*"))?;
+        return inquiry::answer_operator(context, &permit, question).await;
+    }
     let mut words = request.split_whitespace();
     Ok(match (words.next(), words.next(), words.next()) {
         (Some("status"), tenant, None) => reports::status(context, &permit(context, tenant)?).await,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
-use crate::context::Context;
+use crate::context::{Context, turns};
 
 /// Entry of one session in the count of sessions. It is removed even if the session's task panics.
 pub(super) struct Presence {
@@ -40,8 +41,18 @@ impl Presence {
     }
 }
 
+/// Lists a session in reports, once its handshake is complete. Its [`Presence`] of `bytes` ends the entry.
+pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize) {
+    turns::meter(handle.meter());
+    handle.meter().reserve(bytes);
+    if let Some(tenant) = context.shared.tenants().ever(handle.principal().tenant().as_str()) {
+        context.shared.roster.enter(tenant.key(), handle, context.clock.now());
+    }
+}
+
 impl Drop for Presence {
     fn drop(&mut self) {
+        self.context.shared.roster.leave(self.tenant.key(), self.session, self.context.clock.now());
         self.context.counters.sessions.subtract();
         self.tenant.leave();
         if std::thread::panicking() {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CONTROL_ROUND_MICROS, CONTROL_TURN_MICROS};
+use glocal_core::limits::{CONTROL_ROUND_MICROS, CONTROL_TURN_MICROS, USAGE_FILTERS_MAX};
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
 use tokio::time::MissedTickBehavior;
@@ -96,6 +96,11 @@ impl ControlTask {
             }
             // The caller may be gone.
             Request::Inspect(done) => drop(done.send(inspect(&self.driver))),
+            Request::Edges(done) => drop(done.send(edges(&self.driver))),
+            Request::Subscriptions(sessions, done) => {
+                let first = |id| self.driver.control().subscriptions_of(id).take(USAGE_FILTERS_MAX).cloned().collect();
+                drop(done.send(sessions.into_iter().map(first).collect()));
+            }
         }
     }
 
@@ -171,10 +176,14 @@ fn inspect(driver: &Driver) -> Inspection {
     let tenants = driver.tenants();
     let filters = tenants.iter().map(|t| (t.id().to_string(), control.interest().remote_filters(t.key())));
     let remote_filters = filters.filter(|(_, n)| *n > 0).collect();
-    let name = |broker| control.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
-    let edges = control.topology().edges();
-    let edges = edges.map(|(edge, ends, cost)| KnownEdge { name: edge.to_string(), ends: ends.map(name), cost });
     let present = tenants.iter().map(|t| (t.id().to_string(), control.present(t.key()).len()));
     let present = present.filter(|(_, n)| *n > 0).collect();
-    Inspection { subscriptions: control.subscriptions(), remote_filters, present, edges: edges.collect() }
+    Inspection { subscriptions: control.subscriptions(), remote_filters, present, edges: edges(driver) }
+}
+
+fn edges(driver: &Driver) -> Vec<KnownEdge> {
+    let control = driver.control();
+    let name = |broker| control.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
+    let edges = control.topology().edges();
+    edges.map(|(edge, ends, cost)| KnownEdge { name: edge.to_string(), ends: ends.map(name), cost }).collect()
 }

@@ -94,16 +94,23 @@ pub enum TenantRefusal {
     Contents(#[from] BundleError),
 }
 
+impl Section {
+    /// Returns true if a principal is an administrator of this tenant.
+    #[must_use]
+    pub fn is_administrator(&self, principal: &Principal) -> bool {
+        let named = principal.named().filter(|_| self.tenant == *principal.tenant());
+        let agents = &self.administrators.agents;
+        named.is_some_and(|(region, agent)| agents.iter().any(|one| one.region() == region && one.agent() == agent))
+    }
+}
+
 impl TenantRequest {
     /// Checks that `sender` may make this request. The caller has verified its signature and admitted its certificate.
     ///
     /// # Errors
     /// [`TenantRefusal::NotAdministrator`] or [`TenantRefusal::Time`].
     pub fn check(&self, section: &Section, sender: &Principal, now: UnixTime) -> Result<(), TenantRefusal> {
-        let named = sender.named().filter(|_| section.tenant == *sender.tenant());
-        let is_named =
-            |(region, agent)| section.administrators.agents.iter().any(|a| a.region() == region && a.agent() == agent);
-        if !named.is_some_and(is_named) {
+        if !section.is_administrator(sender) {
             return Err(TenantRefusal::NotAdministrator);
         }
         let is_timely = self.at.0.abs_diff(now.0) <= TENANT_REQUEST_SECONDS_MAX.unsigned_abs();

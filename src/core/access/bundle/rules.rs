@@ -82,6 +82,13 @@ impl Section {
         if has_allow && !allowed { Err(Deny::NotInAllowList) } else { Ok(()) }
     }
 
+    /// Returns the first deny rule that refuses a name to a principal.
+    #[must_use]
+    pub fn denying_rule(&self, principal: &Principal, write: bool, name: RawName<'_>) -> Option<&AgentRule> {
+        let mut denying = self.rules.iter().filter(|rule| rule.deny && rule.write == write);
+        denying.find(|rule| applies(rule, principal) && rule.filter.matches(name))
+    }
+
     /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip messages for
     /// one of its clients, so unlike for a subscription, a deny rule that only overlaps the filter refuses it.
     ///

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::lane::{Cut, Lane, Lost};
-use super::{DropReason, Drops, Pushed, QueuedFrame};
+use super::{Backlog, DropReason, Drops, Pushed, QueuedFrame};
 use crate::access::bundle::EdgeTerms;
 use crate::keys::TenantKey;
 use crate::limits::{PACKET_BYTES_DEFAULT, QUEUED_FRAME_OVERHEAD_BYTES};
@@ -119,6 +119,13 @@ impl ClassQueue {
     /// Returns the bytes in all lanes, with the bookkeeping of every frame.
     pub(super) fn held(&self) -> usize {
         self.lanes.iter().map(Lane::held).sum()
+    }
+
+    /// Returns the state of a lane. `room` is the memory that all lanes together may hold.
+    pub(super) fn backlog(&self, config: &ClassConfig, class: Class, room: usize) -> Backlog {
+        let lane = self.lane(class);
+        let is_full = lane.held() > config.lane_max(class) / 4 * 3 || self.held() > room / 4 * 3;
+        Backlog { bytes: lane.bytes(), is_full, since: lane.since() }
     }
 
     /// Returns true if a frame is partly sent.

@@ -9,7 +9,7 @@ use super::classes::{ClassQueue, ClassSlice, Pressure};
 use super::guests::{Guests, turn_bytes};
 use super::lane::Lost;
 use super::patience::Patience;
-use super::{ClassConfig, DropReason, Drops, Pushed, QueuedFrame, Taken};
+use super::{Backlog, ClassConfig, DropReason, Drops, Output, Pushed, QueuedFrame, Taken};
 use crate::keys::TenantKey;
 use crate::limits::{
     QUEUED_FRAME_OVERHEAD_BYTES, SESSION_CONTROL_QUEUE_BYTES_MAX, SESSION_CONTROL_QUEUE_BYTES_MIN,
@@ -52,6 +52,9 @@ pub struct SessionLanes {
     is_short: bool,
     /// Messages that were dropped for answers and not reported yet.
     displaced: Drops,
+    /// Messages that have left the lanes, and their bytes.
+    sent_messages: u64,
+    sent_bytes: u64,
 }
 
 impl Default for SessionLanes {
@@ -80,6 +83,8 @@ impl SessionLanes {
             room: usize::MAX,
             is_short: false,
             displaced: Drops::new(),
+            sent_messages: 0,
+            sent_bytes: 0,
         }
     }
 
@@ -104,6 +109,17 @@ impl SessionLanes {
     /// Returns the bytes that the session may hold, as of the last [`Self::begin`].
     pub const fn room(&self) -> usize {
         self.room
+    }
+
+    /// Returns what has left the lanes, and what waits in them.
+    pub fn output(&self) -> Output {
+        Output { messages: self.sent_messages, bytes: self.sent_bytes, held_bytes: self.held() }
+    }
+
+    /// Returns the state of a lane of the session's own tenant.
+    #[must_use]
+    pub fn backlog(&self, class: Class) -> Backlog {
+        self.classes.backlog(&self.config, class, self.room)
     }
 
     /// Returns the bytes that the `bulk` lane holds.
@@ -327,6 +343,8 @@ impl SessionLanes {
             let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
             drops.take(Taken { tenant, class: Some(slice.class), messages: slice.messages, bytes: slice.bytes });
             filled += slice.bytes;
+            self.sent_messages += slice.messages;
+            self.sent_bytes += slice.bytes as u64;
             match slice.class {
                 _ if tenant.is_some() => {}
                 Class::Live => self.patience.read(self.classes.lane(Class::Live).held(), self.live_max(), now),

@@ -24,6 +24,7 @@ mod fan_out;
 mod granted;
 mod home;
 mod hostile;
+mod inquiry;
 mod largest;
 mod listeners;
 mod loss_report;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
+use glocal_core::queue::meter::Meter;
 use glocal_core::tenant::Tenant;
 
 /// Accepted publishes that are not in the tenant's counters yet.
@@ -12,6 +13,7 @@ use glocal_core::tenant::Tenant;
 pub(super) struct Accepted {
     /// Tenant of the session.
     own: TenantKey,
+    meter: Arc<Meter>,
     of: Option<(Arc<Tenant>, Class)>,
     messages: u64,
     bytes: u64,
@@ -20,8 +22,8 @@ pub(super) struct Accepted {
 
 impl Accepted {
     /// Returns an empty count for a session of the tenant `own`.
-    pub(super) const fn new(own: TenantKey) -> Self {
-        Self { own, of: None, messages: 0, bytes: 0, unmatched: 0 }
+    pub(super) const fn new(own: TenantKey, meter: Arc<Meter>) -> Self {
+        Self { own, meter, of: None, messages: 0, bytes: 0, unmatched: 0 }
     }
 
     /// Counts one publish.
@@ -37,7 +39,7 @@ impl Accepted {
         self.unmatched += u64::from(!matched);
     }
 
-    /// Adds the counts to the tenant's counters.
+    /// Adds the counts to the counters of the tenant and the session.
     pub(super) fn flush_counters(&mut self) {
         if self.messages == 0 {
             return;
@@ -47,6 +49,8 @@ impl Accepted {
         if self.own != tenant.key() {
             tenant.counters().foreign_published.add(self.messages);
         }
+        self.meter.published.add(self.messages);
+        self.meter.published_bytes.add(self.bytes);
         counters.published.add(std::mem::take(&mut self.messages));
         counters.published_bytes.add(std::mem::take(&mut self.bytes));
         counters.unmatched.add(std::mem::take(&mut self.unmatched));
@@ -73,7 +77,8 @@ mod tests {
             let counters = tenant.counters().class(class);
             (counters.published.value(), counters.published_bytes.value(), counters.unmatched.value())
         };
-        let mut accepted = Accepted::new(a.key());
+        let meter = Arc::<Meter>::default();
+        let mut accepted = Accepted::new(a.key(), Arc::clone(&meter));
         accepted.flush_counters();
         accepted.add(&a, Class::Live, 10, true);
         accepted.add(&a, Class::Live, 5, false);
@@ -88,6 +93,7 @@ mod tests {
         accepted.add(&b, Class::Bulk, 3, true);
         drop(accepted);
         assert_eq!(counted(&b, Class::Bulk), (2, 5, 0), "with the session's end");
+        assert_eq!((meter.published.value(), meter.published_bytes.value()), (5, 21));
         let foreign = [&a, &b].map(|tenant| tenant.counters().foreign_published.value());
         assert_eq!(foreign, [0, 2], "only messages for another tenant");
     }

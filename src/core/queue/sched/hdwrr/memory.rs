@@ -9,6 +9,8 @@ use super::super::{DropReason, Drops, QueuedFrame};
 use super::{Flow, Hdwrr};
 use crate::keys::TenantKey;
 use crate::limits::{MEMORY_STEP_BYTES, SESSION_CONTROL_QUEUE_BYTES_MIN};
+use crate::name::Class;
+use crate::queue::sched::Backlog;
 use crate::quota::memory::{Charge, Pool};
 
 /// Charge of one tenant's queue.
@@ -71,6 +73,14 @@ impl Hdwrr {
     /// Charges queued frames to their tenants' accounts in this pool. Must be called before the first push.
     pub fn charge_to(&mut self, pool: Arc<Pool>) {
         self.pool = Some(pool);
+    }
+
+    /// Returns the state of one lane.
+    #[must_use]
+    pub fn backlog(&self, tenant: TenantKey, class: Class) -> Backlog {
+        let Some(flow) = self.flows.get(&tenant) else { return Backlog::default() };
+        let room = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().room());
+        flow.lanes.backlog(&self.config.classes, class, room)
     }
 
     /// Returns the reason for drops in the last push.

@@ -37,7 +37,7 @@ impl Line {
     }
 
     /// Changes the section of tenantA on all brokers.
-    fn edit(&self, change: impl Fn(&mut Section)) {
+    pub(super) fn edit(&self, change: impl Fn(&mut Section)) {
         for node in &self.nodes {
             let mut section = Section::clone(&node.tenant("tenantA").section());
             change(&mut section);

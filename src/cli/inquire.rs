@@ -1,0 +1,155 @@
+//! The two ways to ask brokers about a tenant: the socket of this machine's broker, and the mesh with an agent's certificate.
+
+mod mesh;
+
+use std::time::Duration;
+
+use glocal_core::name::TenantId;
+use glocal_core::text::shell_word;
+use glocal_engine::inquiry::Question;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::connect::ConnectArgs;
+use super::failure::with_hint;
+use super::output::complain;
+use super::site::default_directory;
+use super::status::Broker;
+use super::units::seconds;
+use super::usage;
+
+pub(super) use mesh::{Desk, Mesh};
+
+/// Flags that say whom a command asks, and about which tenant.
+#[derive(Debug, clap::Args)]
+pub(super) struct Common {
+    /// Asks only about this tenant.
+    #[arg(long, value_parser = tenant)]
+    pub(super) tenant: Option<String>,
+    /// Prints JSON.
+    #[arg(long)]
+    pub(super) json: bool,
+    /// Maximum time for a broker's answer, such as 500ms; a number alone means seconds.
+    #[arg(short, long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
+    timeout: Duration,
+    #[command(flatten)]
+    broker: Broker,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn tenant(text: &str) -> Result<String, String> {
+    TenantId::check(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+}
+
+/// Way to the brokers.
+pub(super) enum Way {
+    /// The socket of this machine's broker, which answers about all of its tenants.
+    Socket(Socket),
+    /// A session, which reaches all brokers of a tenant.
+    Mesh(Mesh),
+}
+
+/// Way that a command takes if no flag chooses one, and both are there.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Prefer {
+    Socket,
+    Context,
+}
+
+/// Broker that has not answered.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Silent {
+    pub(super) node: String,
+    pub(super) reason: String,
+}
+
+impl Common {
+    /// Opens the way that the flags name. With `reconnect`, a session survives a restart of its broker.
+    pub(super) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<Way> {
+        if self.uses_socket(prefer)? {
+            return Ok(Way::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
+        }
+        Ok(Way::Mesh(Mesh::new(self.connect.connect(reconnect).await?, self.timeout)))
+    }
+
+    fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
+        if self.broker.is_named() || self.connect.names_agent() || self.connect.names_server() {
+            return Ok(self.broker.is_named());
+        }
+        let has_socket = self.broker.clone().socket().is_ok_and(|socket| socket.exists());
+        match (has_socket, self.connect.options().is_ok()) {
+            (false, false) => Err(usage(
+                "no broker runs on this machine, and there is no current context",
+                "name a broker here with --state-dir, or an agent with --context",
+            )),
+            (true, true) => Ok(prefer == Prefer::Socket),
+            (has_socket, _) => Ok(has_socket),
+        }
+    }
+
+    /// Returns the flags with which a further command takes the same way, each with a space before it.
+    pub(super) fn flags(&self) -> String {
+        if !self.broker.is_named() {
+            return self.connect.context_flag();
+        }
+        let socket = self.broker.clone().socket().unwrap_or_default();
+        let is_default = socket.parent() == default_directory().as_deref();
+        if is_default {
+            String::new()
+        } else {
+            format!(" --socket {}", shell_word(socket.as_os_str().as_encoded_bytes()))
+        }
+    }
+
+    /// Returns the command that revokes an agent.
+    pub(super) fn revoke_command(&self, tenant: &str, agent: &str) -> String {
+        format!("glocal revoke --agent {}{}", shell_word(format!("{tenant}/{agent}")), self.connect.context_flag())
+    }
+}
+
+impl Way {
+    /// Ends the session, if there is one.
+    pub(super) async fn close(self) {
+        if let Self::Mesh(mesh) = self {
+            mesh.close().await;
+        }
+    }
+}
+
+/// Socket of this machine's broker.
+pub(super) struct Socket {
+    broker: Broker,
+    timeout: Duration,
+}
+
+impl Socket {
+    /// Asks about one tenant, or about all.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        tenant: Option<&str>,
+        question: &Question,
+    ) -> anyhow::Result<T> {
+        let request = format!("ask {} {}", tenant.unwrap_or("*"), serde_json::to_string(question)?);
+        let (broker, timeout) = (self.broker.clone(), self.timeout);
+        match tokio::task::spawn_blocking(move || broker.answer(&request, timeout)).await? {
+            Ok(answer) => Ok(serde_json::from_value(answer)?),
+            Err(error) if error.to_string().contains("unknown request") => {
+                Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this one"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the name of the broker.
+    pub(super) fn node(&self) -> anyhow::Result<String> {
+        Ok(super::status::text(&self.broker.clone().answer("status", self.timeout)?, "node"))
+    }
+}
+
+/// Warns of the brokers that have not answered.
+pub(super) fn warn_of(silent: &[Silent]) {
+    for Silent { node, reason } in silent {
+        complain("warning", &format!("no answer from {node}: {reason}"));
+    }
+}

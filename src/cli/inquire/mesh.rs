@@ -1,0 +1,161 @@
+//! Inquiries over a session. Each is a request in the lanes of the tenant that it is about.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use glocal_client::{Class, Client, Message, Publish, Published, Subscription};
+use glocal_core::inquiry::inquiry_name;
+use glocal_core::name::NodeId;
+use glocal_engine::inquiry::Question;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::cli::WithHint as _;
+use crate::cli::failure::with_hint;
+
+/// Session of an agent.
+pub(in crate::cli) struct Mesh {
+    pub(in crate::cli) client: Client,
+    timeout: Duration,
+}
+
+/// Reply subjects of a session in one tenant.
+pub(in crate::cli) struct Desk {
+    client: Client,
+    timeout: Duration,
+    pub(in crate::cli) tenant: String,
+    /// Beginning of qualified names in the tenant; empty in the session's own tenant.
+    prefix: String,
+    /// Beginning of the reply subjects. Other agents cannot guess it.
+    inbox: String,
+    replies: Subscription,
+    /// Number of questions so far. It is the last token of the next reply subject.
+    asked: usize,
+}
+
+impl Mesh {
+    pub(super) const fn new(client: Client, timeout: Duration) -> Self {
+        Self { client, timeout }
+    }
+
+    /// Opens the desk for a tenant, by default for the session's own.
+    pub(in crate::cli) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<Desk> {
+        let session = self.client.whoami();
+        let tenant = tenant.unwrap_or(&session.tenant).to_owned();
+        let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
+        let inbox = format!("{}{:032x}.", session.inbox, random()?);
+        let hint = if prefix.is_empty() {
+            "answers need a reply subject; an administrator can allow '_INBOX.>', or trace for you with --as"
+        } else {
+            "only superusers may ask about another tenant, at a broker that serves it"
+        };
+        let replies = self.client.subscribe(&format!("{prefix}{inbox}*"), None).await.hint(hint)?;
+        Ok(Desk { client: self.client.clone(), timeout: self.timeout, tenant, prefix, inbox, replies, asked: 0 })
+    }
+
+    pub(super) async fn close(self) {
+        self.client.close().await;
+    }
+}
+
+impl Desk {
+    /// Asks one broker, by default that of the session. Any failure is an error.
+    pub(in crate::cli) async fn ask<T: DeserializeOwned>(
+        &mut self,
+        node: Option<&str>,
+        question: Question,
+    ) -> anyhow::Result<T> {
+        let node = node.map_or_else(|| self.client.whoami().node.clone(), str::to_owned);
+        let answer = self.ask_all(vec![(node.clone(), question)]).await.pop().unwrap_or_else(|| Err(String::new()));
+        answer.map_err(|reason| {
+            let error = anyhow::anyhow!("{node}: {reason}");
+            if reason.contains("administrators") {
+                with_hint(error, "use the --context of an administrator, or run the command on a broker's machine")
+            } else {
+                error
+            }
+        })
+    }
+
+    /// Asks several brokers at once. Returns the answers in the same order, or the reason for the lack of each.
+    pub(in crate::cli) async fn ask_all<T: DeserializeOwned>(
+        &mut self,
+        questions: Vec<(String, Question)>,
+    ) -> Vec<Result<T, String>> {
+        let first = self.asked;
+        self.asked += questions.len();
+        let mut answers: Vec<Option<Result<T, String>>> = questions.iter().map(|_| None).collect();
+        let mut sendings = FuturesUnordered::new();
+        for (place, (node, question)) in questions.iter().enumerate() {
+            let request = self.request(node, question, first + place);
+            let client = self.client.clone();
+            sendings.push(async move { (place, send(&client, request).await) });
+        }
+
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        while answers.iter().any(Option::is_none) {
+            let (place, answer) = tokio::select! {
+                () = tokio::time::sleep_until(deadline) => break,
+                Some((place, sent)) = sendings.next() => match sent {
+                    Ok(()) => continue,
+                    Err(reason) => (Some(place), Err(reason)),
+                },
+                Some(reply) = self.replies.next() => {
+                    (number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
+                }
+            };
+            if let Some(slot @ None) = place.and_then(|place| answers.get_mut(place)) {
+                *slot = Some(answer);
+            }
+        }
+        let late =
+            || Err(format!("it has not answered within {:?}; a full lane can hold the question up", self.timeout));
+        answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+    }
+
+    fn request(&self, node: &str, question: &Question, number: usize) -> Result<Publish, String> {
+        let node = NodeId::parse(node).map_err(|error| error.to_string())?;
+        let payload = serde_json::to_vec(question).map_err(|error| error.to_string())?;
+        Ok(Publish {
+            class: Some(Class::Ctrl),
+            reply: Some(format!("{}{number}", self.inbox)),
+            ack: true,
+            ..Publish::new(format!("{}{}", self.prefix, inquiry_name(&node)), payload)
+        })
+    }
+}
+
+/// Sends a request, and returns when its broker has taken it.
+async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), String> {
+    match client.publish_with(request?).await.map_err(|error| error.to_string())? {
+        Published::Acknowledged { targets: 0 } => {
+            Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the number of the question that a broker answers. The sender of a broker's message is the tenant itself.
+fn number(reply: &Message, tenant: &str) -> Option<usize> {
+    let last = reply.subject().rsplit('.').next().filter(|_| reply.sender() == Some(tenant))?;
+    last.parse().ok()
+}
+
+fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    let malformed = |error| format!("its answer is malformed: {error}");
+    let answer: Value = serde_json::from_slice(payload).map_err(malformed)?;
+    match answer.get("error") {
+        Some(Value::String(text)) => Err(text.clone()),
+        // Such a broker passes the question to the tenant's home, which does not know it.
+        Some(_) => Err("the broker of this session is of an older release".to_owned()),
+        None => serde_json::from_value(answer).map_err(malformed),
+    }
+}
+
+fn random() -> anyhow::Result<u128> {
+    let mut bytes = [0; 16];
+    let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
+    filled.map_err(|_| anyhow::anyhow!("the system has no random numbers"))?;
+    Ok(u128::from_le_bytes(bytes))
+}

@@ -1,0 +1,114 @@
+//! Collects the reports of all brokers that a way leads to.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
+use glocal_engine::inquiry::usage::{Query, Report};
+use serde::Serialize;
+
+use crate::cli::inquire::{Desk, Mesh, Silent, Way};
+
+/// Joined reports.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(in crate::cli) struct Survey {
+    #[serde(flatten)]
+    pub(in crate::cli) report: Report,
+    /// Brokers that have answered; empty for the local socket.
+    pub(in crate::cli) brokers: Vec<String>,
+    pub(in crate::cli) silent: Vec<Silent>,
+    /// Number of tenants about which a superuser has not asked.
+    pub(in crate::cli) more_tenants: usize,
+}
+
+/// Source of surveys. It keeps its subscriptions from one survey to the next.
+pub(in crate::cli) struct Surveyor {
+    way: Way,
+    tenant: Option<String>,
+    desks: BTreeMap<String, Desk>,
+}
+
+/// Answers of the brokers of one tenant, by broker.
+type Answers = Vec<(String, Result<Report, String>)>;
+
+impl Surveyor {
+    pub(in crate::cli) const fn new(way: Way, tenant: Option<String>) -> Self {
+        Self { way, tenant, desks: BTreeMap::new() }
+    }
+
+    pub(in crate::cli) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
+        let mesh = match &self.way {
+            Way::Mesh(mesh) => mesh,
+            Way::Socket(socket) => {
+                let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
+                return Ok(Survey { report, ..Survey::default() });
+            }
+        };
+        let first = self.tenant.clone().unwrap_or_else(|| mesh.client.whoami().tenant.clone());
+        let reach: Reach = open(&mut self.desks, mesh, &first).await?.ask(None, Question::Brokers).await?;
+        let (others, more_tenants) =
+            if self.tenant.is_none() { (&*reach.tenants, reach.more_tenants) } else { (&[][..], 0) };
+        self.desks.retain(|tenant, _| *tenant == first || others.contains(tenant));
+        for tenant in others {
+            open(&mut self.desks, mesh, tenant).await?;
+        }
+
+        let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
+        let entry = mesh.client.whoami().node.clone();
+        let asked = self.desks.values_mut().map(|desk| {
+            let known = known(desk);
+            ask_brokers(desk, &entry, known, query)
+        });
+        Ok(Survey { more_tenants, ..joined(join_all(asked).await.concat(), query) })
+    }
+
+    pub(in crate::cli) async fn close(self) {
+        self.way.close().await;
+    }
+}
+
+async fn open<'d>(desks: &'d mut BTreeMap<String, Desk>, mesh: &Mesh, tenant: &str) -> anyhow::Result<&'d mut Desk> {
+    use std::collections::btree_map::Entry;
+    Ok(match desks.entry(tenant.to_owned()) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(new) => new.insert(mesh.desk(Some(tenant)).await?),
+    })
+}
+
+/// Asks all brokers of a tenant for their reports. `entry` is the broker of the session, which names the others.
+async fn ask_brokers(desk: &mut Desk, entry: &str, known: Option<Reach>, query: Query) -> Answers {
+    let reach = match known {
+        Some(reach) => Ok(reach),
+        None => desk.ask(None, Question::Brokers).await,
+    };
+    let Reach { brokers, cuts, .. } = match reach {
+        Ok(reach) => reach,
+        Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", desk.tenant)))],
+    };
+    let questions = brokers.iter().map(|node| (node.clone(), Question::Usage(query))).collect();
+    let mut answers: Answers = brokers.into_iter().zip(desk.ask_all(questions).await).collect();
+    for cut in cuts {
+        answers.extend(cut.behind.into_iter().map(|node| (node, Err(cut.text.clone()))));
+    }
+    answers
+}
+
+fn joined(answers: Answers, query: Query) -> Survey {
+    let mut survey = Survey::default();
+    let mut reports = Vec::new();
+    for (node, answer) in answers {
+        match answer {
+            Ok(report) => {
+                reports.push(report);
+                survey.brokers.push(node);
+            }
+            Err(reason) => survey.silent.push(Silent { node, reason }),
+        }
+    }
+    survey.brokers.sort();
+    survey.brokers.dedup();
+    survey.silent.sort();
+    survey.silent.dedup();
+    Survey { report: Report::join(reports, query), ..survey }
+}

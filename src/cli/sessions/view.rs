@@ -1,0 +1,111 @@
+//! Columns and texts that `glocal sessions` and `glocal top` share. The caller escapes them for the terminal.
+
+use glocal_core::text::shell_word;
+use glocal_engine::inquiry::usage::{Report, Row, Sort};
+
+use super::survey::Survey;
+use crate::cli::inquire::Common;
+use crate::cli::output::counted;
+use crate::cli::stream::units::show_size;
+
+/// One of the three lists of a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum List {
+    Tenants,
+    Agents,
+    Sessions,
+}
+
+impl List {
+    pub(in crate::cli) const ALL: [Self; 3] = [Self::Tenants, Self::Agents, Self::Sessions];
+
+    pub(in crate::cli) fn rows(self, report: &Report) -> &[Row] {
+        match self {
+            Self::Tenants => &report.tenants,
+            Self::Agents => &report.agents,
+            Self::Sessions => &report.sessions,
+        }
+    }
+
+    pub(in crate::cli) fn header(self) -> Vec<&'static str> {
+        let mut header = match self {
+            Self::Tenants => vec!["TENANT", "SESSIONS"],
+            Self::Agents => vec!["AGENT", "SESSIONS"],
+            Self::Sessions => vec!["SESSION", "AGENT"],
+        };
+        header.extend([title(Sort::Messages), "REFUSED/S"]);
+        header.extend(Sort::ALL.into_iter().skip(1).map(title));
+        if self == Self::Sessions {
+            header.push("FILTERS");
+        }
+        header
+    }
+
+    pub(in crate::cli) fn cells(self, row: &Row) -> Vec<String> {
+        let figures = &row.figures;
+        let rates = figures.per_s;
+        let mut cells = match self {
+            Self::Tenants => vec![row.tenant.clone(), figures.sessions.to_string()],
+            Self::Agents => vec![agent_name(row), figures.sessions.to_string()],
+            Self::Sessions => vec![session_name(row).unwrap_or_default(), agent_name(row)],
+        };
+        cells.extend([
+            rates.messages.to_string(),
+            rates.refused.to_string(),
+            show_size(rates.bytes),
+            rates.received.to_string(),
+            format!("{:.1}%", rates.cpu_us as f64 / 10_000.0),
+            show_size(figures.memory_bytes),
+            figures.subscriptions.to_string(),
+            show_size(figures.backlog_bytes),
+            rates.dropped.to_string(),
+        ]);
+        if let Some(session) = &row.session {
+            let more = if figures.subscriptions > session.filters.len() as u64 { " …" } else { "" };
+            cells.push(session.filters.join(" ") + more);
+        }
+        cells
+    }
+}
+
+/// Returns the title of the column that an order sorts by.
+pub(in crate::cli) const fn title(sort: Sort) -> &'static str {
+    match sort {
+        Sort::Messages => "MSGS/S",
+        Sort::Bytes => "BYTES/S",
+        Sort::Received => "RECEIVED/S",
+        Sort::Cpu => "CPU",
+        Sort::Memory => "MEMORY",
+        Sort::Subscriptions => "SUBS",
+        Sort::Backlog => "BACKLOG",
+        Sort::Drops => "DROPS/S",
+    }
+}
+
+/// Returns `<tenant>/<region>/<agent>`.
+pub(in crate::cli) fn agent_name(row: &Row) -> String {
+    format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"))
+}
+
+/// Returns `<region>/<broker>:<number>`, if the row is that of a session.
+pub(in crate::cli) fn session_name(row: &Row) -> Option<String> {
+    Some(format!("{}:{}", row.nodes.first()?, row.session.as_ref()?.id))
+}
+
+pub(in crate::cli) fn summary(survey: &Survey) -> String {
+    let sessions = counted(survey.report.counts.sessions, "session");
+    match survey.brokers.as_slice() {
+        [] if survey.silent.is_empty() => format!("{sessions} at the broker of this machine"),
+        [broker] => format!("{sessions} at {broker}"),
+        brokers => format!("{sessions} at {}", counted(brokers.len(), "broker")),
+    }
+}
+
+pub(in crate::cli) fn revoke_command(row: &Row, common: &Common) -> Option<String> {
+    Some(common.revoke_command(&row.tenant, row.agent.as_ref()?))
+}
+
+pub(in crate::cli) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {
+    let (session, tenant) = (shell_word(session_name(row)?), shell_word(&row.tenant));
+    Some(format!("glocal disconnect {session} --tenant {tenant}{}", common.flags()))
+}

@@ -1,0 +1,199 @@
+//! `glocal trace`: shows the way of a message without sending it.
+//!
+//! The first broker names the next edges and the target brokers behind them. The command asks the broker at the end of each edge in the
+//! same way. If one does not answer, the command asks its targets directly.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use glocal_client::Class;
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
+use serde::Serialize;
+use serde_json::json;
+
+use super::connect::block_on;
+use super::inquire::{Common, Desk, Mesh, Prefer, Silent, Way, warn_of};
+use super::output::{self, Out, counted, escape};
+use super::stream::units::show_size;
+use super::{message, usage};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal trace orders.new                          your own message, across all brokers
+  glocal trace orders.new --as plant/press-7       that of another agent, for administrators
+  glocal trace orders.new --tenant acme            on a broker's machine: the step of this broker
+  glocal trace orders.new --json | jq '.steps[].stops[]'
+
+Exit codes: 0 the message has a receiver, 1 it has none or the trace has failed, 2 wrong usage.";
+
+/// Maximum time for the home to name its stream. The trace is complete without the name.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Arguments of `glocal trace`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Subject, as its publisher writes it.
+    subject: String,
+    /// Class of the message: live, tele, ctrl or bulk.
+    #[arg(long, value_name = "CLASS", value_parser = message::class, default_value = "live")]
+    class: Class,
+    /// Applies the rules for this agent of the tenant.
+    #[arg(long = "as", value_name = "REGION/AGENT")]
+    agent: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// The whole way.
+#[derive(Debug, Default, Serialize)]
+struct Trace {
+    /// True if a subscriber or a stream matches, at a broker that the message can reach.
+    has_receiver: bool,
+    /// Steps, by their distance from the first broker.
+    steps: Vec<Step>,
+    /// Stream that stores the message, if the home names it to the asker.
+    stream: Option<String>,
+    silent: Vec<Silent>,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let Args { subject, class, agent, common } = args;
+    let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent, targets: None };
+    // Without a tenant, the command traces the message that 'glocal pub' would send.
+    let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
+    let (trace, is_local) = block_on(async {
+        let way = common.open(prefer, false).await?;
+        let is_local = matches!(way, Way::Socket(_));
+        let trace = trace(&way, common.tenant.as_deref(), probe).await;
+        way.close().await;
+        Ok((trace?, is_local))
+    })?;
+    output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, is_local))?;
+    warn_of(&trace.silent);
+    Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<Trace> {
+    let mesh = match way {
+        Way::Mesh(mesh) => mesh,
+        Way::Socket(socket) => {
+            let tenant = tenant.ok_or_else(|| usage("no tenant is given", "pass --tenant, or an agent's --context"))?;
+            let step: Step = socket.ask(Some(tenant), &Question::Trace(probe)).await?;
+            let has_receiver = receives(&step) || !step.onward.is_empty();
+            return Ok(Trace { has_receiver, steps: vec![step], ..Trace::default() });
+        }
+    };
+    let mut desk = mesh.desk(tenant).await?;
+    let first: Step = desk.ask(None, Question::Trace(probe.clone())).await?;
+    let mut trace = follow(&mut desk, &probe, first).await;
+    if trace.steps.iter().any(|step| step.home.is_some()) && desk.tenant == mesh.client.whoami().tenant {
+        trace.stream = stream_of(mesh, &probe.subject).await;
+    }
+    Ok(trace)
+}
+
+/// Asks the brokers after the first one, each at most once.
+async fn follow(desk: &mut Desk, probe: &Probe, first: Step) -> Trace {
+    let onward =
+        |step: &Step| step.onward.iter().map(|next| (next.to.clone(), next.targets.clone())).collect::<Vec<_>>();
+    let mut asked = BTreeSet::from([first.node.clone()]);
+    let mut next = onward(&first);
+    let mut trace = Trace { steps: vec![first], ..Trace::default() };
+    while !next.is_empty() {
+        let round: Vec<_> = next.drain(..).filter(|(node, _)| asked.insert(node.clone())).collect();
+        let question =
+            |targets: &Vec<String>| Question::Trace(Probe { targets: Some(targets.clone()), ..probe.clone() });
+        let questions = round.iter().map(|(node, targets)| (node.clone(), question(targets))).collect();
+        for (answer, (node, targets)) in desk.ask_all::<Step>(questions).await.into_iter().zip(round) {
+            match answer {
+                Ok(step) => {
+                    next.extend(onward(&step));
+                    trace.steps.push(step);
+                }
+                Err(reason) => {
+                    // An earlier broker knows of subscribers there.
+                    trace.has_receiver |= targets.contains(&node);
+                    next.extend(targets.into_iter().map(|target| (target.clone(), vec![target])));
+                    trace.silent.push(Silent { node, reason });
+                }
+            }
+        }
+    }
+    trace.has_receiver |= trace.steps.iter().any(receives);
+    trace
+}
+
+fn receives(step: &Step) -> bool {
+    step.subscriber_count + step.observer_count > 0 || step.home.as_ref() == Some(&step.node)
+}
+
+/// Returns the stream that stores a subject. The home checks the asker's rights.
+async fn stream_of(mesh: &Mesh, subject: &str) -> Option<String> {
+    let streams = mesh.client.streams(STREAM_TIMEOUT);
+    let names = streams.api("STREAM.NAMES", json!({ "subject": subject })).await.ok()?;
+    names.pointer("/streams/0")?.as_str().map(str::to_owned)
+}
+
+fn show(out: &mut Out, trace: &Trace, is_local: bool) -> anyhow::Result<()> {
+    let mut lines = Vec::new();
+    lines.extend(trace.steps.first().map(|step| format!("{} in {}, class {}", step.subject, step.tenant, step.class)));
+    for step in &trace.steps {
+        lines.push(String::new());
+        lines.push(step.node.clone());
+        lines.extend(step_lines(step, trace.stream.as_deref()).into_iter().map(|line| format!("  {line}")));
+    }
+    if is_local && trace.steps.iter().any(|step| !step.onward.is_empty()) {
+        lines.push(String::new());
+        lines.push("with the --context of an agent, the trace follows these edges".to_owned());
+    }
+    // A line feed in a name must not begin a line of its own.
+    out.lines(lines.iter().map(|line| escape(line.as_bytes())))
+}
+
+fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
+    let mut lines: Vec<_> = step.subscribers.iter().map(subscriber_line).collect();
+    let unnamed = step.subscriber_count.saturating_sub(step.subscribers.len());
+    if unnamed > 0 {
+        lines.push(format!(
+            "delivers to {}",
+            counted(unnamed, if lines.is_empty() { "subscriber" } else { "other subscriber" })
+        ));
+    }
+    if step.observer_count > 0 {
+        lines.push(format!("delivers to {} of other tenants", counted(step.observer_count, "observer")));
+    }
+    let stream = stream.map_or_else(|| "a stream".to_owned(), |name| format!("the stream {name}"));
+    match &step.home {
+        Some(home) if *home == step.node => lines.push(format!("stores it in {stream}")),
+        Some(home) => lines.push(format!("{stream} at {home} wants it")),
+        None => {}
+    }
+    lines.extend(step.onward.iter().map(onward_line));
+    lines.extend(step.stops.iter().map(|stop| format!("STOP {}: {}", stop.cause, stop.text)));
+    if !step.similar.is_empty() {
+        lines.push(format!("did you mean {}?", step.similar.join(" or ")));
+    }
+    lines
+}
+
+fn subscriber_line(subscriber: &Subscriber) -> String {
+    let Subscriber { agent, session, filter, queue, .. } = subscriber;
+    let agent = agent.as_deref().unwrap_or("a client without a name");
+    match queue {
+        Some(queue) => format!("may deliver to {agent}, session {session}, for {filter} in the queue group {queue}"),
+        None => format!("delivers to {agent}, session {session}, for {filter}"),
+    }
+}
+
+fn onward_line(onward: &Onward) -> String {
+    let Onward { edge, to, targets, queued_bytes } = onward;
+    let targets =
+        if targets == std::slice::from_ref(to) { String::new() } else { format!(", for {}", targets.join(", ")) };
+    let queued =
+        if *queued_bytes == 0 { String::new() } else { format!(", behind {}", show_size(*queued_bytes as u64)) };
+    format!("sends it over the edge {edge} to {to}{targets}{queued}")
+}

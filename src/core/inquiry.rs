@@ -1,0 +1,29 @@
+//! Names of inquiries: requests about a tenant that one broker answers itself.
+//!
+//! They are among the names for homes ([`crate::home::is_for_home`]), which all releases reserve. So nobody can subscribe to them, and
+//! no subscription attracts them. The name alone decides which broker gets the request.
+
+use crate::name::{Label, NodeId};
+
+/// Beginning of the names of inquiries. `<region>.<agent>` of the broker follows.
+pub const INQUIRY_PREFIX: &str = "$JS.API.GLOCAL.ASK.";
+
+/// Returns true if a raw name is that of an inquiry.
+#[inline]
+#[must_use]
+pub fn is_inquiry(name: &str) -> bool {
+    name.starts_with(INQUIRY_PREFIX)
+}
+
+/// Returns the raw name of the inquiries for a broker.
+#[must_use]
+pub fn inquiry_name(broker: &NodeId) -> String {
+    format!("{INQUIRY_PREFIX}{}.{}", broker.region(), broker.agent())
+}
+
+/// Returns the broker that an inquiry is for, or `None` if the name has none.
+#[must_use]
+pub fn addressee(name: &str) -> Option<NodeId> {
+    let (region, agent) = name.strip_prefix(INQUIRY_PREFIX)?.split_once('.')?;
+    Some(NodeId::new(Label::parse(region).ok()?, Label::parse(agent).ok()?))
+}

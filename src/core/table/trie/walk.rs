@@ -1,0 +1,52 @@
+//! Visit of all filters, in no order.
+
+use std::ops::ControlFlow;
+
+use super::{Child, Trie};
+use crate::table::leaf::Leaf;
+use crate::table::tree::{Key, Value};
+
+/// Callback for a filter and its subscribers. It can end the walk.
+type Visit<'v> = &'v mut dyn FnMut(&str, &Leaf) -> ControlFlow<()>;
+
+impl Trie {
+    /// Calls `visit` for each filter.
+    pub(in crate::table) fn walk(&self, visit: Visit<'_>) -> ControlFlow<()> {
+        walk_child(&self.wild, &mut String::new(), visit)?;
+        self.literals.walk(&mut |filter, leaf| visit(filter.as_str(), leaf))
+    }
+}
+
+/// Visits the filters that begin with `path`. Each of its tokens has a dot before it.
+fn walk_child(child: &Child, path: &mut String, visit: Visit<'_>) -> ControlFlow<()> {
+    match child {
+        Child::Nothing => ControlFlow::Continue(()),
+        Child::Here(leaf) => visit_leaf(leaf, path, visit),
+        Child::Tail(leaf) => below(path, ">", |path| visit_leaf(leaf, path, visit)),
+        Child::Node(node) => {
+            visit_leaf(&node.here, path, visit)?;
+            below(path, ">", |path| visit_leaf(&node.tail, path, visit))?;
+            below(path, "*", |path| walk_child(&node.star, path, visit))?;
+            node.children.walk(&mut |token, child| {
+                below(path, &String::from_utf8_lossy(token.text()), |path| walk_child(child, path, visit))
+            })
+        }
+    }
+}
+
+fn visit_leaf(leaf: &Leaf, path: &str, visit: Visit<'_>) -> ControlFlow<()> {
+    match path.strip_prefix('.') {
+        Some(filter) if !leaf.is_empty() => visit(filter, leaf),
+        _ => ControlFlow::Continue(()),
+    }
+}
+
+/// Calls `walk` with one more token in the path.
+fn below(path: &mut String, token: &str, walk: impl FnOnce(&mut String) -> ControlFlow<()>) -> ControlFlow<()> {
+    let length = path.len();
+    path.push('.');
+    path.push_str(token);
+    let flow = walk(path);
+    path.truncate(length);
+    flow
+}

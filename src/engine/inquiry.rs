@@ -1,0 +1,85 @@
+//! Inquiries: questions about a tenant, and the answers of one broker. `docs/PROTOCOL.md` describes their JSON.
+//!
+//! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins the answers.
+//! Each broker decides for itself what the asker may see ([`Asker`]).
+
+pub mod reach;
+pub mod trace;
+pub mod usage;
+
+use std::sync::Arc;
+
+use glocal_core::access::identity::{Principal, Role};
+use glocal_core::tenant::Tenant;
+use serde::{Deserialize, Serialize};
+
+/// Question for one broker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "ask", rename_all = "kebab-case")]
+pub enum Question {
+    /// The other brokers of the tenant. The answer is a [`reach::Reach`].
+    Brokers,
+    /// The busiest sessions. The answer is a [`usage::Report`].
+    Usage(usage::Query),
+    /// Ends a session. The answer is its [`usage::Row`], without figures.
+    Disconnect {
+        /// Number of the session.
+        session: u64,
+    },
+    /// The next step of a message. The answer is a [`trace::Step`].
+    Trace(trace::Probe),
+}
+
+/// Rights of an asker in one tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    /// May trace its own messages.
+    Agent,
+    /// May also see and end the tenant's sessions, and trace the messages of its other agents.
+    Administrator,
+    /// May also know of observers from other tenants. The operator of the broker has this rank.
+    Superuser,
+}
+
+/// Sender of an inquiry about one tenant.
+#[derive(Clone, Debug)]
+pub struct Asker {
+    /// Principal in the tenant, with its role on this broker.
+    pub principal: Arc<Principal>,
+    /// Rights.
+    pub rank: Rank,
+}
+
+impl Asker {
+    /// Returns the operator of this broker. No rule of the tenant applies to it.
+    #[must_use]
+    pub fn operator(tenant: &Tenant) -> Self {
+        Self { principal: Arc::new(Principal::operator(tenant.id().clone())), rank: Rank::Superuser }
+    }
+
+    /// Returns the asker for a sender that has `role` on this broker. Returns `None` if it may ask nothing about the tenant.
+    #[must_use]
+    pub fn of(tenant: &Tenant, sender: &Principal, role: Role) -> Option<Self> {
+        if sender.tenant() != tenant.id() {
+            return (role == Role::Superuser).then(|| Self::operator(tenant));
+        }
+        let rank = match role {
+            Role::Superuser => Rank::Superuser,
+            _ if tenant.section().is_administrator(sender) => Rank::Administrator,
+            _ => Rank::Agent,
+        };
+        Some(Self { principal: Arc::new(sender.clone().in_role(role)), rank })
+    }
+
+    /// Returns true if the asker may ask this question.
+    #[must_use]
+    pub fn may_ask(&self, question: &Question) -> bool {
+        let is_about_itself = matches!(question, Question::Trace(probe) if probe.agent.is_none());
+        is_about_itself || self.rank >= Rank::Administrator
+    }
+}
+
+/// Returns `<region>/<agent>`, or `None` for a nameless principal.
+fn agent_name(principal: &Principal) -> Option<String> {
+    principal.named().map(|(region, agent)| format!("{region}/{agent}"))
+}

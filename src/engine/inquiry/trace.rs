@@ -1,0 +1,400 @@
+//! One broker's step in the way of a message that is not sent.
+//!
+//! A step asks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and counts nothing.
+//! Every broker asks the policy again, so an agent learns only about names to which it may publish. It gets the number of subscribers,
+//! as in the acknowledgement of a publish, and the names of its own sessions only.
+
+mod similar;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use glocal_core::access::identity::{Principal, Role};
+use glocal_core::deny::Deny;
+use glocal_core::home::HomeGroup;
+use glocal_core::limits::{TRACE_LISTED_MAX, TRACE_WAITED_MS};
+use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
+use glocal_core::name::{Class, Destination, NodeId, RawName};
+use glocal_core::policy::{Rule, Write};
+use glocal_core::queue::sched::Backlog;
+use glocal_core::queue::session::Subscription;
+use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use serde::{Deserialize, Serialize};
+
+use super::reach::{Edges, cuts};
+use super::usage::shown_filter;
+use super::{Asker, Rank, agent_name};
+use crate::deliver::home::HomeCopy;
+use crate::shared::Shared;
+
+/// Message to trace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Probe {
+    /// Name as its publisher writes it.
+    pub subject: String,
+    /// Class for a raw name; `live` by default.
+    pub class: Option<String>,
+    /// Publisher, `<region>/<agent>`; the asker by default.
+    pub agent: Option<String>,
+    /// Target brokers, if the message arrives over an edge. `None` if it is published at this broker.
+    pub targets: Option<Vec<String>>,
+}
+
+/// Result at one broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Step {
+    /// This broker.
+    pub node: String,
+    /// Tenant of the trace.
+    pub tenant: String,
+    /// Name as its publisher writes it.
+    pub subject: String,
+    /// Class of the message.
+    pub class: String,
+    /// Number of matching subscriptions here, without observers.
+    pub subscriber_count: usize,
+    /// Number of matching subscriptions of other tenants. It is zero unless a superuser asks.
+    pub observer_count: usize,
+    /// The first subscribers that the asker may know.
+    pub subscribers: Vec<Subscriber>,
+    /// Home of the tenant, if it takes the message.
+    pub home: Option<String>,
+    /// Next edges.
+    pub onward: Vec<Onward>,
+    /// Reasons why the message does not reach some or all receivers.
+    pub stops: Vec<Stop>,
+    /// Filters that resemble the subject, if nothing matches.
+    pub similar: Vec<String>,
+}
+
+/// Subscription that matches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Subscriber {
+    /// `<region>/<agent>`, if the client has a name.
+    pub agent: Option<String>,
+    /// Number of the session.
+    pub session: u64,
+    /// Filter.
+    pub filter: String,
+    /// Queue group. One of its members gets the message.
+    pub queue: Option<String>,
+    /// Bytes that wait in the session's lane of this class.
+    pub backlog_bytes: usize,
+}
+
+/// Edge that the message takes next.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Onward {
+    /// Name of the edge.
+    pub edge: String,
+    /// Broker at its other end.
+    pub to: String,
+    /// Target brokers behind it.
+    pub targets: Vec<String>,
+    /// Bytes that wait in the tenant's lane of this class.
+    pub queued_bytes: usize,
+}
+
+/// Reason why a message stops.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stop {
+    /// `refused`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down` or `lane-full`.
+    pub cause: String,
+    /// Explanation for people.
+    pub text: String,
+}
+
+/// Trace in one tenant.
+#[derive(Clone, Copy, Debug)]
+pub struct Tracer<'t> {
+    /// State of this broker.
+    pub shared: &'t Shared,
+    /// Tenant of the inquiry.
+    pub tenant: &'t Arc<Tenant>,
+    /// Asker, which must be allowed to ask for the probe.
+    pub asker: &'t Asker,
+    /// Role of the tenant's agents on this broker.
+    pub role: Role,
+    /// Edges of the fabric.
+    pub edges: Edges<'t>,
+    /// Current time.
+    pub now: Time,
+}
+
+impl Step {
+    fn stop(&mut self, cause: &str, text: String) {
+        if self.stops.iter().filter(|stop| stop.cause == cause).count() < TRACE_LISTED_MAX {
+            self.stops.push(Stop { cause: cause.to_owned(), text });
+        }
+    }
+}
+
+impl Tracer<'_> {
+    /// Returns this broker's step.
+    ///
+    /// # Errors
+    /// A text for the asker, if the class or the agent is malformed.
+    pub fn step(&self, probe: &Probe) -> Result<Step, String> {
+        let class = probe.class.as_deref().map_or(Some(Class::Live), Class::from_name);
+        let class = class.ok_or("the classes are live, tele, ctrl and bulk")?;
+        let publisher = self.publisher(probe)?;
+        let mut step = Step {
+            node: self.shared.node.to_string(),
+            tenant: self.tenant.id().to_string(),
+            subject: probe.subject.clone(),
+            class: class.as_str().to_owned(),
+            ..Step::default()
+        };
+        if let Err(reason) = self.follow(&publisher, class, probe, &mut step) {
+            let text = format!("the broker refuses the publish: {} ({reason})", reason.text(self.tenant.id().as_str()));
+            step.stop("refused", text);
+        }
+        Ok(step)
+    }
+
+    fn publisher(&self, probe: &Probe) -> Result<Arc<Principal>, String> {
+        let Some(agent) = &probe.agent else { return Ok(Arc::clone(&self.asker.principal)) };
+        let name = NodeId::parse(agent).map_err(|_| "an agent is written <region>/<agent>")?;
+        let (region, agent) = (name.region().clone(), name.agent().clone());
+        Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
+    }
+
+    fn follow(&self, publisher: &Arc<Principal>, class: Class, probe: &Probe, step: &mut Step) -> Result<(), Deny> {
+        let policy = self.shared.policy();
+        let translated = policy.translate(publisher, Some(class), probe.subject.as_bytes())?;
+        let destination = Destination::qualify(publisher.tenant(), class, &translated.text)?;
+        let (class, name) = (destination.class(), destination.raw());
+        class.as_str().clone_into(&mut step.class);
+        match policy.authorize(publisher, Write(destination)) {
+            Ok(permit) if *permit.rule() == Rule::Own && destination.tenant() == self.tenant.id().as_str() => {}
+            Ok(_) => {
+                let text = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
+                step.stop("other-tenant", text.to_owned());
+                return Ok(());
+            }
+            Err(reason @ (Deny::DenyList | Deny::NotInAllowList)) => {
+                let why = self.explain_rule(reason, publisher, true, name);
+                step.stop("rule", format!("the publisher may not write this name: {why}"));
+                return Ok(());
+            }
+            Err(reason) => return Err(reason),
+        }
+
+        let found = self.tenant.table().find(class, name, &self.tenant.section());
+        let home = HomeCopy::of(self.shared, self.tenant, name, &found).filter(|home| home.group == HomeGroup::Serves);
+        let is_origin = probe.targets.is_none();
+        let mut targets = probe.targets.as_ref().map_or_else(|| self.targets(&found), |names| self.indexes(names));
+        let is_for_here = targets.remove(&self.shared.own) || is_origin;
+
+        if is_for_here {
+            self.list_subscribers(&found, class, step);
+            self.list_withheld(&found, name, step);
+            let home = home.filter(|home| is_origin || home.broker == self.shared.own);
+            step.home = home.map(|home| self.name(home.broker));
+        }
+        if is_origin {
+            targets.extend(home.map(|home| home.broker).filter(|home| *home != self.shared.own));
+        }
+        let home = home.filter(|home| targets.contains(&home.broker));
+        let targets: Vec<_> = targets.into_iter().collect();
+        for next in found.routes.by_edge(&targets) {
+            self.list_edge(&next, class, home, is_origin, step);
+        }
+
+        let is_unmatched = step.subscriber_count + step.observer_count == 0 && step.home.is_none();
+        if is_for_here && is_unmatched && step.stops.is_empty() && (!is_origin || targets.is_empty()) {
+            self.explain_no_match(class, name, step);
+        }
+        if is_origin {
+            self.list_cuts(step);
+        } else {
+            for lost in targets.iter().filter(|target| found.routes.hop(**target).is_none()) {
+                step.stop("edge-down", format!("this broker has no route to {}", self.name(*lost)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the other brokers that may get a copy. Those with members of a queue group all count.
+    fn targets(&self, found: &Match) -> BTreeSet<BrokerIndex> {
+        let plain = found.edges.iter().flat_map(|edge| &edge.brokers).chain(&found.missed).copied();
+        let shown = plain.filter(|broker| self.asker.rank == Rank::Superuser || !found.observers.contains(broker));
+        shown.chain(found.groups.iter().flat_map(|group| &group.remotes).map(|remote| remote.broker)).collect()
+    }
+
+    /// Returns the named brokers. Names that are not in the bundle are ignored, like those that the tenant never reached, so that the
+    /// asker cannot search for brokers.
+    fn indexes(&self, names: &[String]) -> BTreeSet<BrokerIndex> {
+        let brokers = self.shared.brokers();
+        let table = self.tenant.table();
+        let routes = table.routes();
+        let known = names.iter().filter_map(|name| brokers.index(&NodeId::parse(name).ok()?));
+        known
+            .filter(|index| *index == self.shared.own || routes.hop(*index).is_some() || routes.is_missed(*index))
+            .collect()
+    }
+
+    fn name(&self, broker: BrokerIndex) -> String {
+        self.shared.brokers().name(broker).map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Returns true if the asker may know the name of a subscriber.
+    fn may_know(&self, subscriber: &Principal) -> bool {
+        let is_itself = subscriber.named().is_some() && subscriber.named() == self.asker.principal.named();
+        subscriber.tenant() == self.tenant.id() && (is_itself || self.asker.rank >= Rank::Administrator)
+    }
+
+    fn list_subscribers(&self, found: &Match, class: Class, step: &mut Step) {
+        for sub in local_subscriptions(found) {
+            if sub.is_observer() {
+                step.observer_count += usize::from(self.asker.rank == Rank::Superuser);
+                continue;
+            }
+            step.subscriber_count += 1;
+            let session = sub.session();
+            let backlog = session.inbox().with(|lanes| lanes.backlog(class));
+            let is_known = self.may_know(session.principal());
+            let agent = || agent_name(session.principal());
+            if self.is_full(backlog) {
+                let who = agent().filter(|_| is_known).map(|agent| format!("session {} of {agent}", session.id()));
+                let who = who.unwrap_or_else(|| "a subscriber".to_owned());
+                step.stop("lane-full", format!("{who} does not read fast enough: {}", self.describe(class, backlog)));
+            }
+            if is_known && step.subscribers.len() < TRACE_LISTED_MAX {
+                step.subscribers.push(Subscriber {
+                    agent: agent(),
+                    session: session.id(),
+                    filter: shown_filter(sub),
+                    queue: sub.queue().map(ToString::to_string),
+                    backlog_bytes: backlog.bytes,
+                });
+            }
+        }
+    }
+
+    /// Lists the subscribers that the tenant's rules keep from the name. Inboxes of other agents are withheld from every wide filter.
+    fn list_withheld(&self, found: &Match, name: RawName<'_>, step: &mut Step) {
+        let withheld = found.withheld.iter().flat_map(|withheld| withheld.at_origin());
+        for copy in withheld.filter(|copy| matches!(copy.reason, Deny::DenyList | Deny::NotInAllowList)) {
+            let agent = agent_name(&copy.subscriber).filter(|_| self.may_know(&copy.subscriber));
+            let who = agent.unwrap_or_else(|| "a subscriber".to_owned());
+            let others = if copy.copies > 1 { format!(" and {} more", copy.copies - 1) } else { String::new() };
+            let why = self.explain_rule(copy.reason, &copy.subscriber, false, name);
+            step.stop("rule", format!("{who}{others} may not read this name: {why}"));
+        }
+    }
+
+    /// Returns the text of a refusal by the tenant's rules. Only administrators may read the rule itself.
+    fn explain_rule(&self, reason: Deny, principal: &Principal, write: bool, name: RawName<'_>) -> String {
+        let section = self.tenant.section();
+        match section.denying_rule(principal, write, name).filter(|_| self.asker.rank >= Rank::Administrator) {
+            Some(rule) => format!("denied by the tenant's rule '{rule}'"),
+            None => reason.template().to_owned(),
+        }
+    }
+
+    /// Lists a next edge with the state of its lanes. The copy for the `home` has a class of its own.
+    fn list_edge(&self, next: &EdgeTargets, class: Class, home: Option<HomeCopy>, is_origin: bool, step: &mut Step) {
+        let EdgeTargets { edge, brokers } = next;
+        let key = self.tenant.key();
+        let Some(link) = self.shared.link(edge.key()).filter(|_| edge.may_send(key)) else {
+            let (cause, what) =
+                if edge.is_up() { ("edge-tenant", "does not carry the tenant") } else { ("edge-down", "is down") };
+            return step.stop(cause, format!("the edge {} to {} {what}", edge.name(), edge.peer()));
+        };
+        let backlog = |class| link.inbox().with(|lanes| lanes.sched().backlog(key, class));
+        step.onward.push(Onward {
+            edge: edge.name().to_string(),
+            to: edge.peer().to_string(),
+            targets: brokers.iter().map(|broker| self.name(*broker)).collect(),
+            queued_bytes: backlog(class).bytes,
+        });
+
+        let home = home.filter(|home| brokers.contains(&home.broker));
+        for class in BTreeSet::from_iter(home.map(|home| home.class).into_iter().chain([class])) {
+            let backlog = backlog(class);
+            if self.is_full(backlog) {
+                let state = self.describe(class, backlog);
+                step.stop(
+                    "lane-full",
+                    format!("the edge {} to {} does not keep up: {state}", edge.name(), edge.peer()),
+                );
+            } else if is_origin && class.is_reliable() {
+                self.list_windows(class, brokers, step);
+            }
+        }
+    }
+
+    /// Lists the targets whose acknowledgements are overdue. Their messages wait in a window, and not in a lane.
+    fn list_windows(&self, class: Class, brokers: &[BrokerIndex], step: &mut Step) {
+        for (of, window) in self.shared.reliable.windows(self.tenant.key(), self.now) {
+            let waited_ms = window.oldest_micros / 1_000;
+            if of == class && brokers.contains(&window.target) && waited_ms >= TRACE_WAITED_MS {
+                let (target, count, class) = (self.name(window.target), window.unacknowledged, class.as_str());
+                let text = format!("{target} has not taken {count} messages of {class}, the oldest for {waited_ms} ms");
+                step.stop("lane-full", text);
+            }
+        }
+    }
+
+    fn waited_ms(&self, backlog: Backlog) -> u64 {
+        backlog.since.map_or(0, |since| self.now.micros_since(since) / 1_000)
+    }
+
+    fn is_full(&self, backlog: Backlog) -> bool {
+        backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
+    }
+
+    fn describe(&self, class: Class, backlog: Backlog) -> String {
+        let consequence = match class {
+            Class::Live => "drops its oldest messages",
+            Class::Tele => "drops new messages",
+            Class::Ctrl | Class::Bulk => "makes publishers wait",
+        };
+        let (kib, waited_ms) = (backlog.bytes.div_ceil(1024), self.waited_ms(backlog));
+        format!(
+            "{kib} KiB wait in its lane {}, the oldest for {waited_ms} ms, and a full lane {consequence}",
+            class.as_str()
+        )
+    }
+
+    fn list_cuts(&self, step: &mut Step) {
+        for cut in cuts(self.shared, self.tenant, self.edges) {
+            let shown: Vec<_> = cut.behind.iter().take(TRACE_LISTED_MAX).map(String::as_str).collect();
+            let more = if shown.len() < cut.behind.len() { " and others" } else { "" };
+            let text = format!("{}, so subscribers at {}{more} get nothing", cut.text, shown.join(", "));
+            step.stop(if cut.is_down { "edge-down" } else { "edge-tenant" }, text);
+        }
+    }
+
+    fn explain_no_match(&self, class: Class, name: RawName<'_>, step: &mut Step) {
+        let table = self.tenant.table();
+        let is_wanted = |other: &Class| {
+            let found = table.find(*other, name, &self.tenant.section());
+            // Brokers whose filters are not known yet match every name.
+            found.responders && table.unsynced().is_empty()
+        };
+        let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
+        if others.is_empty() {
+            step.stop("no-subscriber", "no subscription and no stream matches this name".to_owned());
+            step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
+        } else {
+            let others: Vec<_> = others.into_iter().map(Class::as_str).collect();
+            let text = format!("subscribers want this name in {}, but not in {}", others.join(" or "), class.as_str());
+            step.stop("wrong-class", text);
+        }
+    }
+}
+
+/// Returns the matching subscriptions on this broker, with all members of queue groups.
+fn local_subscriptions(found: &Match) -> impl Iterator<Item = &Arc<Subscription>> {
+    let plain = found.sessions.iter().flat_map(|target| &target.subs);
+    plain.chain(found.groups.iter().flat_map(|group| &group.locals)).filter(|sub| !sub.is_over())
+}

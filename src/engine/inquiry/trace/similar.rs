@@ -1,0 +1,95 @@
+//! Filters in a tenant's table that a mistyped subject may have been meant for.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::limits::{TRACE_SIMILAR_MAX, TRACE_SIMILAR_WORK_MAX};
+use glocal_core::name::{Filter, REPLY_TOKEN, RawName};
+use glocal_core::policy::Read;
+use glocal_core::tenant::Tenant;
+
+use crate::shared::Shared;
+
+/// Maximum number of edits between similar names.
+const EDITS_MAX: usize = 3;
+/// Work for a visit of one subscription, beside that for its characters.
+const VISIT_WORK: usize = 20;
+/// Work for asking the policy, for each rule of the tenant.
+const RULE_WORK: usize = 10;
+
+/// Returns the filters that are nearest to `name`, among those to which `reader` could subscribe itself. The search ends after
+/// [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are left out, because whoever knows one can forge replies.
+pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>, name: RawName<'_>) -> Vec<String> {
+    let policy = shared.policy();
+    let may_read = |text: &str| {
+        let filter = Filter::qualify(tenant.id(), text.as_bytes());
+        filter.is_ok_and(|filter| policy.authorize(reader, Read(filter)).is_ok())
+    };
+    let policy_work = RULE_WORK * tenant.section().rules.len();
+    let subject = name.as_str();
+    let edits_max = (1 + subject.len() / 8).min(EDITS_MAX);
+
+    let mut nearest = BTreeSet::new();
+    let mut work = 0;
+    tenant.table().walk(|filter, counts| {
+        work += VISIT_WORK + filter.len() + subject.len();
+        if counts
+            && filter.split('.').next() != Some(REPLY_TOKEN)
+            && let Some(edits) = edits(subject, &filled(filter, subject), edits_max, &mut work)
+        {
+            work += policy_work;
+            if may_read(filter) {
+                nearest.insert((edits, filter.to_owned()));
+            }
+            if nearest.len() > TRACE_SIMILAR_MAX {
+                nearest.pop_last();
+            }
+        }
+        if work < TRACE_SIMILAR_WORK_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    nearest.into_iter().map(|(_, filter)| filter).collect()
+}
+
+/// Replaces the wildcards of a filter by the tokens of the subject at their places: `orders.*` and `odrers.new` give `orders.new`.
+fn filled(filter: &str, subject: &str) -> String {
+    let mut tokens = subject.split('.');
+    let mut parts = Vec::new();
+    for part in filter.split('.') {
+        let token = tokens.next();
+        parts.push(if matches!(part, "*" | ">") { token.unwrap_or(part) } else { part });
+        if part == ">" {
+            parts.extend(tokens.by_ref());
+        }
+    }
+    parts.join(".")
+}
+
+/// Returns the number of edits between two different texts, if it is at most `max`. The case of letters does not count.
+fn edits(subject: &str, other: &str, max: usize, work: &mut usize) -> Option<usize> {
+    if subject == other || subject.len().abs_diff(other.len()) > max {
+        return None;
+    }
+    *work += subject.len() * other.len();
+    Some(strsim::osa_distance(&subject.to_lowercase(), &other.to_lowercase())).filter(|edits| *edits <= max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_cost_no_edits() {
+        for (filter, subject, wanted) in [
+            ("orders.>", "ordres.eu.new", Some(1)),
+            ("orders.*.new", "orders.eu.nwe", Some(1)),
+            ("orders.>", "orders", Some(2)),
+            ("orders.new", "ORDERS.new", Some(0)),
+            ("orders.*", "orders.new", None),
+            ("invoices.>", "orders.new", None),
+        ] {
+            assert_eq!(edits(subject, &filled(filter, subject), 2, &mut 0), wanted, "{filter} {subject}");
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Reports about the busiest tenants, agents and sessions.
+//!
+//! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the samples.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::USAGE_ROWS_MAX;
+use glocal_core::name::{ClassSet, REPLY_TOKEN};
+use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
+use glocal_core::time::Time;
+use serde::{Deserialize, Serialize};
+
+use super::agent_name;
+use crate::shared::Shared;
+pub use crate::shared::roster::{Counts, Figures};
+use crate::shared::roster::{Line, Sample};
+
+/// Order of a list. The largest value comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Sort {
+    /// Publishes per second, accepted or refused.
+    #[default]
+    Messages,
+    /// Published bytes per second.
+    Bytes,
+    /// Received messages per second.
+    Received,
+    /// Processor time per second.
+    Cpu,
+    /// Memory.
+    Memory,
+    /// Number of subscriptions.
+    Subscriptions,
+    /// Bytes that wait for the client.
+    Backlog,
+    /// Dropped messages per second.
+    Drops,
+}
+
+impl Sort {
+    /// All orders.
+    pub const ALL: [Self; 8] = [
+        Self::Messages,
+        Self::Bytes,
+        Self::Received,
+        Self::Cpu,
+        Self::Memory,
+        Self::Subscriptions,
+        Self::Backlog,
+        Self::Drops,
+    ];
+
+    /// Returns the name in flags and questions.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Messages => "messages",
+            Self::Bytes => "bytes",
+            Self::Received => "received",
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::Subscriptions => "subscriptions",
+            Self::Backlog => "backlog",
+            Self::Drops => "drops",
+        }
+    }
+
+    /// Returns the value that decides the order, and the one that decides among equals: the total, for a rate.
+    #[must_use]
+    pub fn key(self, figures: &Figures) -> (u64, u64) {
+        let counted = |count: fn(&Counts) -> u64| (count(&figures.per_s), count(&figures.total));
+        match self {
+            Self::Messages => counted(|counts| counts.messages.saturating_add(counts.refused)),
+            Self::Bytes => counted(|counts| counts.bytes),
+            Self::Received => counted(|counts| counts.received),
+            Self::Cpu => counted(|counts| counts.cpu_us),
+            Self::Drops => counted(|counts| counts.dropped),
+            Self::Memory => (figures.memory_bytes, 0),
+            Self::Subscriptions => (figures.subscriptions, 0),
+            Self::Backlog => (figures.backlog_bytes, 0),
+        }
+    }
+}
+
+impl FromStr for Sort {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let known = Self::ALL.into_iter().find(|sort| sort.as_str() == text);
+        known.ok_or_else(|| format!("the orders are {}", Self::ALL.map(Self::as_str).join(", ")))
+    }
+}
+
+/// Order and length of the lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Query {
+    /// Order.
+    pub sort: Sort,
+    /// Number of rows in each list. More than [`USAGE_ROWS_MAX`] count as that many.
+    pub limit: usize,
+}
+
+impl Default for Query {
+    fn default() -> Self {
+        Self { sort: Sort::default(), limit: 10 }
+    }
+}
+
+/// The first rows of three lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// Lengths of the whole lists. Tenants and agents count once for each broker.
+    pub counts: Lengths,
+    /// Tenants with sessions.
+    pub tenants: Vec<Row>,
+    /// Agents.
+    pub agents: Vec<Row>,
+    /// Sessions.
+    pub sessions: Vec<Row>,
+}
+
+/// Lengths of the lists before they were cut.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lengths {
+    /// Number of tenants.
+    pub tenants: usize,
+    /// Number of agents.
+    pub agents: usize,
+    /// Number of sessions.
+    pub sessions: usize,
+}
+
+/// Usage of a tenant, an agent or a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Row {
+    /// Tenant.
+    pub tenant: String,
+    /// `<region>/<agent>`; `None` for a tenant, and for clients without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
+    /// Brokers with its sessions.
+    pub nodes: Vec<String>,
+    /// Usage.
+    #[serde(flatten)]
+    pub figures: Figures,
+    /// Details, if the row is that of a session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<Session>,
+}
+
+/// Details of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Session {
+    /// Number at its broker.
+    pub id: u64,
+    /// `native` or `nats`.
+    pub protocol: String,
+    /// Address of the client.
+    pub remote: Option<String>,
+    /// Beginning of the certificate's fingerprint, as in log lines.
+    pub uid: String,
+    /// Seconds since it began.
+    pub age_s: u64,
+    /// Filters of its first subscriptions.
+    pub filters: Vec<String>,
+}
+
+impl Report {
+    /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample are left out.
+    #[must_use]
+    pub fn of(shared: &Shared, samples: &[Arc<Sample>], query: Query, now: Time) -> Self {
+        let (tenant_count, tenants) = first(samples, |sample| std::slice::from_ref(&sample.tenant), query);
+        let (agent_count, agents) = first(samples, |sample| &sample.agents, query);
+        let (session_count, sessions) = first(samples, |sample| &sample.sessions, query);
+
+        let sum = |(_, line): (_, &Line)| Row { figures: line.figures, ..Row::of(shared, &line.principal) };
+        let session = |(tenant, line): (_, &Line)| {
+            let (handle, since) = shared.roster.find(tenant, line.session)?;
+            Some(Row { figures: line.figures, ..Row::of_session(shared, &handle, since, now) })
+        };
+        Self {
+            counts: Lengths { tenants: tenant_count, agents: agent_count, sessions: session_count },
+            tenants: tenants.into_iter().map(|line| Row { agent: None, ..sum(line) }).collect(),
+            agents: agents.into_iter().map(sum).collect(),
+            sessions: sessions.into_iter().filter_map(session).collect(),
+        }
+    }
+
+    /// Joins the reports of several brokers. An agent's sum lacks the brokers in whose lists it is not among the first.
+    #[must_use]
+    pub fn join(reports: Vec<Self>, query: Query) -> Self {
+        let mut all = Self::default();
+        for report in reports {
+            all.counts.tenants = all.counts.tenants.saturating_add(report.counts.tenants);
+            all.counts.agents = all.counts.agents.saturating_add(report.counts.agents);
+            all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
+            all.tenants.extend(report.tenants);
+            all.agents.extend(report.agents);
+            all.sessions.extend(report.sessions);
+        }
+        all.tenants = sums(all.tenants);
+        all.agents = sums(all.agents);
+        for rows in [&mut all.tenants, &mut all.agents, &mut all.sessions] {
+            rows.sort_by_key(|row| Reverse(query.sort.key(&row.figures)));
+            rows.truncate(query.limit);
+        }
+        all
+    }
+}
+
+impl Row {
+    fn of(shared: &Shared, principal: &Principal) -> Self {
+        let tenant = principal.tenant().to_string();
+        Self { tenant, agent: agent_name(principal), nodes: vec![shared.node.to_string()], ..Self::default() }
+    }
+
+    /// Returns the row of a session that began at `since`, without figures and filters.
+    #[must_use]
+    pub fn of_session(shared: &Shared, handle: &SessionHandle, since: Time, now: Time) -> Self {
+        let session = Session {
+            id: handle.id(),
+            protocol: if handle.dialect() == Dialect::Native { "native" } else { "nats" }.to_owned(),
+            remote: handle.remote().map(|remote| remote.to_string()),
+            uid: handle.principal().uid(),
+            age_s: now.micros_since(since) / 1_000_000,
+            filters: Vec::new(),
+        };
+        Self { session: Some(session), ..Self::of(shared, handle.principal()) }
+    }
+}
+
+/// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge replies. So are
+/// names of other tenants, because the report may cross edges that do not carry those.
+#[must_use]
+pub fn shown_filter(sub: &Subscription) -> String {
+    if sub.raw().tokens().next() == Some(REPLY_TOKEN) {
+        format!("{REPLY_TOKEN}.…")
+    } else if sub.is_observer() {
+        "T.…".to_owned()
+    } else if sub.classes() != ClassSet::ALL {
+        sub.filter().to_string()
+    } else {
+        sub.raw().to_string()
+    }
+}
+
+/// Returns the length of one list of all samples, and its first lines in order.
+fn first(samples: &[Arc<Sample>], list: fn(&Sample) -> &[Line], query: Query) -> (usize, Vec<(TenantKey, &Line)>) {
+    let limit = query.limit.min(USAGE_ROWS_MAX);
+    let mut length = 0;
+    let mut best: Vec<(_, TenantKey, &Line)> = Vec::new();
+    for sample in samples {
+        length += list(sample).len();
+        for line in list(sample) {
+            let key = query.sort.key(&line.figures);
+            if best.len() < limit || best.last().is_some_and(|(least, ..)| key > *least) {
+                // Among equals, the earlier line stays ahead. So idle rows keep their places from one report to the next.
+                let place = best.partition_point(|(other, ..)| *other >= key);
+                best.insert(place, (key, sample.key, line));
+                best.truncate(limit);
+            }
+        }
+    }
+    (length, best.into_iter().map(|(_, tenant, line)| (tenant, line)).collect())
+}
+
+/// Adds up the rows that have the same tenant and agent.
+fn sums(rows: Vec<Row>) -> Vec<Row> {
+    let mut sums = BTreeMap::new();
+    for Row { tenant, agent, nodes, figures, .. } in rows {
+        let sum =
+            sums.entry((tenant.clone(), agent.clone())).or_insert_with(|| Row { tenant, agent, ..Row::default() });
+        sum.nodes.extend(nodes);
+        sum.figures += &figures;
+    }
+    sums.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,312 @@
+//! Sessions of this broker's clients, by tenant, and samples of their counters.
+//!
+//! Counters are read only when somebody asks. A rate is the difference between two readings, so the first asker must wait for the
+//! second one. All askers within [`USAGE_READING_MS`] share one sample. A tenant without sessions has no entry.
+
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+use std::sync::Arc;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{USAGE_ENDED_MAX, USAGE_READING_MS, USAGE_STALE_MS};
+use glocal_core::queue::session::SessionHandle;
+use glocal_core::time::Time;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// Counters of a session, or their sums or rates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counts {
+    /// Accepted publishes.
+    pub messages: u64,
+    /// Bytes of their payloads.
+    pub bytes: u64,
+    /// Publishes that policy or a rate limit has refused.
+    pub refused: u64,
+    /// Messages that were sent to the client.
+    pub received: u64,
+    /// Bytes of their frames.
+    pub received_bytes: u64,
+    /// Messages for the client that were dropped.
+    pub dropped: u64,
+    /// Processor time in microseconds.
+    pub cpu_us: u64,
+}
+
+impl Counts {
+    fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            messages: combine(self.messages, other.messages),
+            bytes: combine(self.bytes, other.bytes),
+            refused: combine(self.refused, other.refused),
+            received: combine(self.received, other.received),
+            received_bytes: combine(self.received_bytes, other.received_bytes),
+            dropped: combine(self.dropped, other.dropped),
+            cpu_us: combine(self.cpu_us, other.cpu_us),
+        }
+    }
+
+    /// Returns the rates per second of counts that took `millis`. They are rounded up, so that no activity is shown as none.
+    fn per_second(self, millis: u64) -> Self {
+        self.zip(self, |count, _| count.saturating_mul(1_000).div_ceil(millis.max(1)))
+    }
+}
+
+/// Usage of one session, or the sum of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Figures {
+    /// Open sessions.
+    pub sessions: u64,
+    /// Their subscriptions.
+    pub subscriptions: u64,
+    /// Memory of their connections, subscriptions and backlog.
+    pub memory_bytes: u64,
+    /// Bytes that wait for the clients.
+    pub backlog_bytes: u64,
+    /// Rates between the last two readings. They include sessions that have ended between them.
+    pub per_s: Counts,
+    /// Counts since the open sessions began.
+    pub total: Counts,
+}
+
+impl AddAssign<&Self> for Figures {
+    fn add_assign(&mut self, other: &Self) {
+        self.sessions = self.sessions.saturating_add(other.sessions);
+        self.subscriptions = self.subscriptions.saturating_add(other.subscriptions);
+        self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+        self.backlog_bytes = self.backlog_bytes.saturating_add(other.backlog_bytes);
+        self.per_s = self.per_s.zip(other.per_s, u64::saturating_add);
+        self.total = self.total.zip(other.total, u64::saturating_add);
+    }
+}
+
+/// Usage of a session, an agent or a tenant.
+#[derive(Debug)]
+pub(crate) struct Line {
+    /// Principal of the session, or of one of the sessions.
+    pub(crate) principal: Arc<Principal>,
+    /// Number of the session; zero for a sum.
+    pub(crate) session: u64,
+    pub(crate) figures: Figures,
+}
+
+/// Usage of one tenant at one reading.
+#[derive(Debug)]
+pub struct Sample {
+    pub(crate) key: TenantKey,
+    pub(crate) tenant: Line,
+    pub(crate) agents: Vec<Line>,
+    pub(crate) sessions: Vec<Line>,
+}
+
+/// Samples of tenants.
+#[derive(Debug, Default)]
+pub struct Samples {
+    /// Samples of the tenants that have current rates.
+    pub ready: Vec<Arc<Sample>>,
+    /// Time at which the other tenants have rates, too. `None` if there are no others.
+    pub complete_at: Option<Time>,
+}
+
+/// Sessions of all tenants.
+#[derive(Debug, Default)]
+pub struct Roster {
+    /// Locked before the members of a tenant, and never while waiting for them.
+    tenants: Mutex<BTreeMap<TenantKey, Arc<Mutex<Members>>>>,
+}
+
+#[derive(Debug)]
+struct Members {
+    open: BTreeMap<u64, Entry>,
+    /// Sessions that have ended since the last reading, with their counts since then. A flood may consist of short sessions.
+    ended: Vec<(Arc<Principal>, Counts)>,
+    /// Time of the last reading. At first, it is the time at which all counters were zero.
+    read_at: Time,
+    sample: Option<Arc<Sample>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    handle: Arc<SessionHandle>,
+    since: Time,
+    /// Counts at the last reading.
+    last: Counts,
+}
+
+impl Roster {
+    /// Adds a session.
+    pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
+        let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at: now, sample: None };
+        let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));
+        let entry = Entry { handle: Arc::clone(handle), since: now, last: Counts::default() };
+        members.lock().open.insert(handle.id(), entry);
+    }
+
+    /// Removes a session, if it was added.
+    pub fn leave(&self, tenant: TenantKey, session: u64, now: Time) {
+        if let Some(members) = self.members(tenant) {
+            members.lock().remove(session, now);
+        }
+        self.forget_if_idle(tenant, now);
+    }
+
+    /// Returns an open session of a tenant, and the time at which it began.
+    #[must_use]
+    pub fn find(&self, tenant: TenantKey, session: u64) -> Option<(Arc<SessionHandle>, Time)> {
+        let members = self.members(tenant)?;
+        members.lock().open.get(&session).map(|entry| (Arc::clone(&entry.handle), entry.since))
+    }
+
+    /// Returns `one` tenant, or all that have sessions.
+    #[must_use]
+    pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {
+        one.map_or_else(|| self.tenants.lock().keys().copied().collect(), |one| vec![one])
+    }
+
+    /// Returns the samples of `one` tenant, or of all. Reads the counters where that is due.
+    #[must_use]
+    pub fn sample(&self, one: Option<TenantKey>, now: Time) -> Samples {
+        let mut samples = Samples::default();
+        for tenant in self.tenants(one) {
+            let Some(sampled) = self.members(tenant).map(|members| members.lock().sample(tenant, now)) else {
+                continue;
+            };
+            match sampled {
+                Ok(Some(sample)) => samples.ready.push(sample),
+                Ok(None) => self.forget_if_idle(tenant, now),
+                Err(ready_at) => samples.complete_at = samples.complete_at.max(Some(ready_at)),
+            }
+        }
+        samples
+    }
+
+    fn members(&self, tenant: TenantKey) -> Option<Arc<Mutex<Members>>> {
+        self.tenants.lock().get(&tenant).cloned()
+    }
+
+    fn forget_if_idle(&self, tenant: TenantKey, now: Time) {
+        let mut tenants = self.tenants.lock();
+        // Another holder may be about to add a session.
+        let unshared = tenants.get_mut(&tenant).and_then(Arc::get_mut);
+        if unshared.is_some_and(|members| members.get_mut().is_idle(now)) {
+            tenants.remove(&tenant);
+        }
+    }
+}
+
+impl Members {
+    fn is_stale(&self, now: Time) -> bool {
+        now >= self.read_at.plus_millis(USAGE_STALE_MS)
+    }
+
+    fn is_idle(&self, now: Time) -> bool {
+        self.open.is_empty() && (self.ended.is_empty() || self.is_stale(now))
+    }
+
+    fn remove(&mut self, session: u64, now: Time) {
+        let Some(entry) = self.open.remove(&session) else { return };
+        if self.is_stale(now) {
+            // Nobody is asking.
+            self.ended = Vec::new();
+            self.sample = None;
+        } else if self.ended.len() < USAGE_ENDED_MAX {
+            let counts = read(&entry.handle).total.zip(entry.last, u64::saturating_sub);
+            self.ended.push((Arc::clone(entry.handle.principal()), counts));
+        }
+    }
+
+    /// Returns the current sample, or `None` without sessions. The error is the time at which there will be one.
+    fn sample(&mut self, key: TenantKey, now: Time) -> Result<Option<Arc<Sample>>, Time> {
+        if self.is_stale(now) {
+            self.read(key, now);
+            self.sample = None;
+        }
+        let due = self.read_at.plus_millis(USAGE_READING_MS);
+        if now >= due {
+            self.sample = self.read(key, now).map(Arc::new);
+        }
+        if self.sample.is_none() && !self.is_idle(now) {
+            return Err(due);
+        }
+        Ok(self.sample.clone())
+    }
+
+    /// Reads all counters. The sample has the rates since the last reading.
+    fn read(&mut self, key: TenantKey, now: Time) -> Option<Sample> {
+        let millis = now.micros_since(self.read_at) / 1_000;
+        self.read_at = now;
+
+        // Until the end of this function, `per_s` has differences. Sums of rounded rates would be too high.
+        let mut sessions = Vec::with_capacity(self.open.len() + self.ended.len());
+        for (session, entry) in &mut self.open {
+            let mut figures = read(&entry.handle);
+            figures.per_s = figures.total.zip(entry.last, u64::saturating_sub);
+            entry.last = figures.total;
+            sessions.push(Line { principal: Arc::clone(entry.handle.principal()), session: *session, figures });
+        }
+        for (principal, counts) in std::mem::take(&mut self.ended) {
+            sessions.push(Line { principal, session: 0, figures: Figures { per_s: counts, ..Figures::default() } });
+        }
+
+        let mut agents = by_agent(&sessions);
+        let mut tenant = Line::empty(&agents.first()?.principal);
+        for agent in &agents {
+            tenant.figures += &agent.figures;
+        }
+        sessions.truncate(self.open.len());
+        for line in sessions.iter_mut().chain(&mut agents).chain([&mut tenant]) {
+            if line.figures.per_s != Counts::default() {
+                line.figures.per_s = line.figures.per_s.per_second(millis);
+            }
+        }
+        Some(Sample { key, tenant, agents, sessions })
+    }
+}
+
+impl Line {
+    fn empty(principal: &Arc<Principal>) -> Self {
+        Self { principal: Arc::clone(principal), session: 0, figures: Figures::default() }
+    }
+}
+
+/// Returns the figures of a session, without rates.
+fn read(handle: &SessionHandle) -> Figures {
+    let meter = handle.meter();
+    let output = handle.inbox().with(|lanes| lanes.output());
+    Figures {
+        sessions: 1,
+        subscriptions: meter.subscriptions() as u64,
+        memory_bytes: (meter.reserved_bytes() + output.held_bytes) as u64,
+        backlog_bytes: output.held_bytes as u64,
+        per_s: Counts::default(),
+        total: Counts {
+            messages: meter.published.value(),
+            bytes: meter.published_bytes.value(),
+            refused: meter.refused.value(),
+            received: output.messages,
+            received_bytes: output.bytes,
+            dropped: handle.lost.value() + meter.expired.value(),
+            cpu_us: meter.nanos.value() / 1_000,
+        },
+    }
+}
+
+/// Returns the sums for each agent, in the order of their first sessions. All sessions without a name count as one agent.
+fn by_agent(sessions: &[Line]) -> Vec<Line> {
+    let mut agents = Vec::new();
+    let mut places = HashMap::new();
+    for line in sessions {
+        let place = *places.entry(line.principal.named()).or_insert_with(|| {
+            agents.push(Line::empty(&line.principal));
+            agents.len() - 1
+        });
+        if let Some(agent) = agents.get_mut(place) {
+            agent.figures += &line.figures;
+        }
+    }
+    agents
+}

@@ -1,0 +1,179 @@
+//! Answers to inquiries, for the operators' socket and for requests over the mesh. [`glocal_engine::inquiry`] makes the decisions.
+//!
+//! Work that grows with the number of sessions or filters runs outside the threads of sessions. All tenants together get one thread
+//! for it, in turns, and each pays for its time with its share of the processor.
+
+pub(crate) mod desk;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use glocal_core::policy::{Administer, Permit};
+use glocal_core::tenant::Tenant;
+use glocal_engine::driver::Command;
+use glocal_engine::inquiry::reach::{Edges, Reach};
+use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
+use glocal_engine::inquiry::usage::{Query, Report, Row, shown_filter};
+use glocal_engine::inquiry::{Asker, Question};
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::context::Context;
+use crate::os::clock::Stopwatch;
+
+/// Answers a question on the operators' socket.
+///
+/// # Errors
+/// A text for the operator.
+pub(crate) async fn answer_operator(
+    context: &Context,
+    permit: &Permit<Administer<'_>>,
+    question: &str,
+) -> Result<Value, String> {
+    let tenant = permit.tenant();
+    Ok(match (parse(question.as_bytes())?, tenant) {
+        (Question::Usage(query), _) => json!(usage(context, tenant, query).await?),
+        (Question::Disconnect { session }, _) => json!(disconnect(context, tenant, session, "the operator")?),
+        (Question::Trace(probe), Some(tenant)) => json!(trace_as_operator(context, tenant, probe).await?),
+        (Question::Brokers, Some(tenant)) => json!(Job::free(context).brokers(tenant, false).await?),
+        (Question::Trace(_) | Question::Brokers, None) => return Err("this question needs a tenant".to_owned()),
+    })
+}
+
+/// Returns the operator's report about the sessions of one tenant, or of all. Waits for a second reading if nobody has asked lately.
+///
+/// # Errors
+/// A text for the operator.
+pub(crate) async fn usage(context: &Context, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
+    Job::free(context).usage(tenant, query).await
+}
+
+/// Returns this broker's step of a message, for the operator.
+///
+/// # Errors
+/// A text for the operator.
+pub(crate) async fn trace_as_operator(context: &Context, tenant: &Arc<Tenant>, probe: Probe) -> Result<Step, String> {
+    Job::free(context).trace(tenant, Asker::operator(tenant), probe).await
+}
+
+fn parse(question: &[u8]) -> Result<Question, String> {
+    serde_json::from_slice(question).map_err(|error| format!("the broker does not understand the question: {error}"))
+}
+
+/// Ends a session of one tenant, or of any. `by` names the asker in the log.
+fn disconnect(context: &Context, tenant: Option<&Arc<Tenant>>, session: u64, by: &str) -> Result<Row, String> {
+    let roster = &context.shared.roster;
+    let tenants = roster.tenants(tenant.map(|tenant| tenant.key()));
+    // The answer is the same for a session of another tenant.
+    let found = tenants.into_iter().find_map(|tenant| roster.find(tenant, session));
+    let (handle, since) = found.ok_or_else(|| format!("there is no session {session}"))?;
+    if !handle.is_disconnected() {
+        tracing::warn!(session, "{by} disconnects {}", handle.principal());
+    }
+    handle.disconnect();
+    Ok(Row::of_session(&context.shared, &handle, since, context.clock.now()))
+}
+
+/// Work for one question.
+struct Job<'j> {
+    context: &'j Context,
+    /// Tenant that pays, and the thread that all tenants share. `None` for the operator.
+    payer: Option<(&'j Arc<Tenant>, &'j Semaphore)>,
+}
+
+impl<'j> Job<'j> {
+    const fn free(context: &'j Context) -> Self {
+        Self { context, payer: None }
+    }
+
+    async fn usage(&self, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
+        let one = tenant.map(|tenant| tenant.key());
+        let sample = move |context: &Context| {
+            let now = context.clock.now();
+            let samples = context.shared.roster.sample(one, now);
+            (Report::of(&context.shared, &samples.ready, query, now), samples.complete_at)
+        };
+        let (mut report, complete_at) = self.run(sample).await?;
+        if let Some(time) = complete_at {
+            tokio::time::sleep_until(self.context.clock.instant(time)).await;
+            // A tenant whose first session has begun meanwhile is in the next report.
+            (report, _) = self.run(sample).await?;
+        }
+
+        let mut sessions: Vec<_> = report.sessions.iter_mut().filter_map(|row| row.session.as_mut()).collect();
+        let _turn = self.turn().await;
+        let subscriptions = self.context.control.subscriptions(sessions.iter().map(|one| one.id).collect()).await;
+        for (session, subs) in sessions.iter_mut().zip(subscriptions) {
+            session.filters = subs.iter().map(|sub| shown_filter(sub)).collect();
+        }
+        Ok(report)
+    }
+
+    async fn brokers(&self, tenant: &Arc<Tenant>, with_tenants: bool) -> Result<Reach, String> {
+        let up = self.edges_up().await;
+        let tenant = Arc::clone(tenant);
+        self.run(move |context| {
+            let trust = context.trust();
+            let reach = Reach::of(&context.shared, &tenant, Edges { head: trust.bundle().head(), up: &up });
+            if with_tenants { reach.with_tenants(&context.shared) } else { reach }
+        })
+        .await
+    }
+
+    async fn trace(&self, tenant: &Arc<Tenant>, asker: Asker, probe: Probe) -> Result<Step, String> {
+        let mut up = BTreeSet::new();
+        if probe.targets.is_none() {
+            self.learn_interest(tenant).await;
+            up = self.edges_up().await;
+        }
+        let tenant = Arc::clone(tenant);
+        self.run(move |context| {
+            let trust = context.trust();
+            let edges = Edges { head: trust.bundle().head(), up: &up };
+            let role = trust.role_of(tenant.id());
+            let now = context.clock.now();
+            Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now }.step(&probe)
+        })
+        .await?
+    }
+
+    /// Waits until the table has the subscribers at other brokers, as the first publish of a session does.
+    async fn learn_interest(&self, tenant: &Tenant) {
+        let session = self.context.shared.numbers.session();
+        let control = self.context.control.clone();
+        let tenant = tenant.key();
+        // The task completes both commands, even if the asker has left.
+        let learn = self.context.tasks.spawn(async move {
+            control.apply_for(tenant, vec![Command::PublishFrom { session, tenant }]).await;
+            control.apply_for(tenant, vec![Command::CloseSession { session }]).await;
+        });
+        let _ = learn.await;
+    }
+
+    async fn edges_up(&self) -> BTreeSet<String> {
+        let _turn = self.turn().await;
+        let edges = self.context.control.edges().await;
+        edges.into_iter().filter(|edge| edge.cost.is_some()).map(|edge| edge.name).collect()
+    }
+
+    /// Waits until no other tenant has a job at the thread or at the control task.
+    async fn turn(&self) -> Option<SemaphorePermit<'j>> {
+        let (_, thread) = self.payer?;
+        thread.acquire().await.ok()
+    }
+
+    /// Runs work on a thread for blocking tasks, and charges the payer.
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce(&Context) -> T + Send + 'static) -> Result<T, String> {
+        let _turn = self.turn().await;
+        let context = self.context.clone();
+        let timed = tokio::task::spawn_blocking(move || {
+            let watch = Stopwatch::start();
+            (work(&context), watch.nanos())
+        });
+        let (result, nanos) = timed.await.map_err(|_| "the broker has failed to make the report")?;
+        if let Some((tenant, _)) = self.payer {
+            self.context.turns.charge(tenant, nanos);
+        }
+        Ok(result)
+    }
+}

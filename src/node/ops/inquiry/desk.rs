@@ -1,0 +1,126 @@
+//! Desk for inquiries that arrive over the mesh. A queue has a task only while it has requests, so idle tenants cost nothing.
+//!
+//! An answer takes the way of a home's answers: to the session that asked, and to no other subscriber of its reply subject.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::inquiry::inquiry_name;
+use glocal_core::limits::{INQUIRY_PAUSE_MS, RELIABLE_TICK_MS};
+use glocal_core::policy::DenyLine;
+use glocal_core::tenant::Tenant;
+use glocal_engine::driver::Command;
+use glocal_engine::inquiry::usage::Report;
+use glocal_engine::inquiry::{Asker, Question, Rank};
+use glocal_engine::session::client::Effects;
+use glocal_engine::session::home_port::{Answer, Port};
+use glocal_engine::shared::inquiries::{Inquiry, QueueKey};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use super::{Job, disconnect, parse};
+use crate::context::Context;
+
+/// Starts a task for each new queue, until the node ends.
+pub(crate) async fn serve(context: Context) {
+    let thread = Arc::new(Semaphore::new(1));
+    let opened = || poll_fn(|cx| context.shared.inquiries.poll_opened(cx));
+    while let Some(keys) = context.stop.run_until_cancelled(opened()).await {
+        for key in keys {
+            let queue = serve_queue(context.clone(), key, Arc::clone(&thread));
+            context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(Box::pin(queue)));
+        }
+    }
+}
+
+/// Answers the inquiries of one queue, one at a time.
+async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
+    // A tenant keeps its number until the node ends.
+    let Some(tenant) = context.shared.tenants().by_key(key.tenant).cloned() else { return };
+    let job = Job { context: &context, payer: Some((&tenant, &thread)) };
+    let mut port = Port::open(&context.shared, Arc::clone(&tenant));
+    while let Some(inquiry) = context.shared.inquiries.take(key) {
+        let payload = match answer(&job, &tenant, &inquiry).await {
+            Ok(payload) if payload.len() <= context.shared.max_payload_bytes as usize => payload,
+            Ok(_) => refusal("the answer is larger than the fabric's max_payload"),
+            Err(text) => refusal(&text),
+        };
+        let to = inquiry.reply;
+        let answer =
+            Answer { to, shown: None, reply: String::new(), headers: Bytes::new(), payload, is_delivery: false };
+        send(&context, &tenant, &mut port, answer).await;
+        tokio::time::sleep(Duration::from_millis(INQUIRY_PAUSE_MS)).await;
+    }
+}
+
+async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, String> {
+    let context = job.context;
+    let question = parse(&inquiry.payload)?;
+    let role = context.trust().role_of(inquiry.sender.tenant());
+    let asker = Asker::of(tenant, &inquiry.sender, role).filter(|asker| asker.may_ask(&question));
+    let Some(asker) = asker else { return Err(refuse(context, tenant, inquiry)) };
+
+    let answer = match question {
+        Question::Usage(query) => return Ok(fitted(context, job.usage(Some(tenant), query).await?)),
+        Question::Trace(probe) => json!(job.trace(tenant, asker, probe).await?),
+        Question::Disconnect { session } => {
+            json!(disconnect(context, Some(tenant), session, &inquiry.sender.to_string())?)
+        }
+        Question::Brokers => {
+            // The names of other tenants must cross no edge.
+            let is_local = inquiry.reply.origin == context.shared.own;
+            let is_own_tenant = inquiry.sender.tenant() == tenant.id();
+            json!(job.brokers(tenant, asker.rank == Rank::Superuser && is_local && is_own_tenant).await?)
+        }
+    };
+    Ok(encode(&answer))
+}
+
+/// Counts and logs a question that the sender may not ask. Returns the text for the sender.
+fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> String {
+    tenant.counters().deny(Access::Read, Deny::Role);
+    if tenant.lines().denials.allow(context.clock.now()) {
+        let name = inquiry_name(&context.shared.node);
+        let (access, principal, reason) = (Access::Read, &*inquiry.sender, Deny::Role);
+        tracing::warn!("{}", DenyLine { access, destination: name.as_bytes(), principal, reason });
+    }
+    "only the tenant's administrators and superusers may ask this".to_owned()
+}
+
+/// Encodes a report. Its lists are halved until it fits into one message.
+fn fitted(context: &Context, mut report: Report) -> Bytes {
+    loop {
+        let payload = serde_json::to_vec(&report).unwrap_or_default();
+        let rows = report.sessions.len().max(report.agents.len());
+        if payload.len() <= context.shared.max_payload_bytes as usize || rows <= 1 {
+            return payload.into();
+        }
+        report.sessions.truncate(rows / 2);
+        report.agents.truncate(rows / 2);
+    }
+}
+
+fn refusal(text: &str) -> Bytes {
+    encode(&json!({ "error": text }))
+}
+
+fn encode(answer: &Value) -> Bytes {
+    answer.to_string().into()
+}
+
+/// Sends an answer. Without room, it waits until the port gives it up.
+async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Answer) {
+    let shared = &context.shared;
+    let mut effects = Effects::default();
+    port.send(shared, answer, context.clock.now(), &mut effects.batch);
+    effects.flush(shared, context.clock.now());
+    while port.is_waiting() {
+        tokio::time::sleep(Duration::from_millis(RELIABLE_TICK_MS)).await;
+        port.retry(shared, context.clock.now(), &mut effects.batch);
+        effects.flush(shared, context.clock.now());
+    }
+    context.control.apply_for(tenant.key(), Command::end_finished(&mut effects.batch).collect()).await;
+}
