@@ -141,7 +141,7 @@ tests() {
 # The workspace's tests have tried 500 cells of the matrix in all naming modes, and 'run/long.sh release' runs each script in full.
 declare -A OPTIONS=(
     [insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short
-    [enrolment_test]=--short [lifetimes_test]=--short
+    [enrolment_test]=--short [lifetimes_test]=--short [on_call_test]=--short
     [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -151,7 +151,7 @@ declare -A NEEDS=(
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
-    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl'
+    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
 )
 

@@ -1,7 +1,7 @@
 //! `glocal trace`: shows the way of a message without sending it.
 //!
 //! The first broker names the next edges and the target brokers behind them. The command asks the broker at the end of each edge in the
-//! same way. If one does not answer, the command asks its targets directly.
+//! same way. If one does not answer, or only relays a sealed tenant, the command asks its targets directly.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -98,26 +98,23 @@ async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<
 
 /// Asks the brokers after the first one, each at most once.
 async fn follow(desk: &mut Desk, probe: &Probe, first: Step) -> Trace {
-    let onward =
-        |step: &Step| step.onward.iter().map(|next| (next.to.clone(), next.targets.clone())).collect::<Vec<_>>();
     let mut asked = BTreeSet::from([first.node.clone()]);
-    let mut next = onward(&first);
+    let mut next = next_brokers(&first);
     let mut trace = Trace { steps: vec![first], ..Trace::default() };
     while !next.is_empty() {
         let round: Vec<_> = next.drain(..).filter(|(node, _)| asked.insert(node.clone())).collect();
-        let question =
-            |targets: &Vec<String>| Question::Trace(Probe { targets: Some(targets.clone()), ..probe.clone() });
+        let question = |targets: &[String]| Question::Trace(Probe { targets: Some(targets.to_vec()), ..probe.clone() });
         let questions = round.iter().map(|(node, targets)| (node.clone(), question(targets))).collect();
         for (answer, (node, targets)) in desk.ask_all::<Step>(questions).await.into_iter().zip(round) {
             match answer {
                 Ok(step) => {
-                    next.extend(onward(&step));
+                    next.extend(next_brokers(&step));
                     trace.steps.push(step);
                 }
                 Err(reason) => {
                     // An earlier broker knows of subscribers there.
                     trace.has_receiver |= targets.contains(&node);
-                    next.extend(targets.into_iter().map(|target| (target.clone(), vec![target])));
+                    next.extend(directly(&targets));
                     trace.silent.push(Silent { node, reason });
                 }
             }
@@ -125,6 +122,18 @@ async fn follow(desk: &mut Desk, probe: &Probe, first: Step) -> Trace {
     }
     trace.has_receiver |= trace.steps.iter().any(receives);
     trace
+}
+
+/// Returns the brokers to ask after a step, each with the targets for which it gets the message.
+fn next_brokers(step: &Step) -> Vec<(String, Vec<String>)> {
+    let behind = |next: &Onward| {
+        if next.is_relay { directly(&next.targets) } else { vec![(next.to.clone(), next.targets.clone())] }
+    };
+    step.onward.iter().flat_map(behind).collect()
+}
+
+fn directly(targets: &[String]) -> Vec<(String, Vec<String>)> {
+    targets.iter().map(|target| (target.clone(), vec![target.clone()])).collect()
 }
 
 fn receives(step: &Step) -> bool {
@@ -190,10 +199,11 @@ fn subscriber_line(subscriber: &Subscriber) -> String {
 }
 
 fn onward_line(onward: &Onward) -> String {
-    let Onward { edge, to, targets, queued_bytes } = onward;
+    let Onward { edge, to, is_relay, targets, queued_bytes } = onward;
+    let sealed = if *is_relay { " sealed" } else { "" };
     let targets =
         if targets == std::slice::from_ref(to) { String::new() } else { format!(", for {}", targets.join(", ")) };
     let queued =
         if *queued_bytes == 0 { String::new() } else { format!(", behind {}", show_size(*queued_bytes as u64)) };
-    format!("sends it over the edge {edge} to {to}{targets}{queued}")
+    format!("sends it{sealed} over the edge {edge} to {to}{targets}{queued}")
 }

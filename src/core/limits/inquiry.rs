@@ -11,8 +11,8 @@ pub const INQUIRY_TENANTS_MAX: usize = 32;
 
 /// Least time between two readings of a session's counters, in milliseconds. All askers within this time share one reading.
 pub const USAGE_READING_MS: u64 = 1_000;
-/// Age at which a reading is too old for current rates, in milliseconds.
-pub const USAGE_STALE_MS: u64 = 10_000;
+/// Age at which a reading is too old for current rates, in milliseconds. An agent that has stopped must not look like the flooder.
+pub const USAGE_STALE_MS: u64 = 3_000;
 /// Maximum number of ended sessions of a tenant that are kept for the next reading.
 pub const USAGE_ENDED_MAX: usize = 256;
 /// Maximum number of rows in each list of a report.

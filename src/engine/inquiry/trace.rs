@@ -12,6 +12,7 @@ use std::sync::Arc;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
+use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::{TRACE_LISTED_MAX, TRACE_WAITED_MS};
 use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
 use glocal_core::name::{Class, Destination, NodeId, RawName};
@@ -95,6 +96,8 @@ pub struct Onward {
     pub edge: String,
     /// Broker at its other end.
     pub to: String,
+    /// True if that broker only relays the sealed tenant, and cannot be asked.
+    pub is_relay: bool,
     /// Target brokers behind it.
     pub targets: Vec<String>,
     /// Bytes that wait in the tenant's lane of this class.
@@ -188,7 +191,9 @@ impl Tracer<'_> {
         }
 
         let found = self.tenant.table().find(class, name, &self.tenant.section());
-        let home = HomeCopy::of(self.shared, self.tenant, name, &found).filter(|home| home.group == HomeGroup::Serves);
+        let home = HomeCopy::of(self.shared, self.tenant, name, &found);
+        // The copy of an inquiry would tell whether a broker of any name exists.
+        let home = home.filter(|home| home.group == HomeGroup::Serves && !is_inquiry(name.as_str()));
         let is_origin = probe.targets.is_none();
         let mut targets = probe.targets.as_ref().map_or_else(|| self.targets(&found), |names| self.indexes(names));
         let is_for_here = targets.remove(&self.shared.own) || is_origin;
@@ -313,6 +318,7 @@ impl Tracer<'_> {
         step.onward.push(Onward {
             edge: edge.name().to_string(),
             to: edge.peer().to_string(),
+            is_relay: self.tenant.section().is_sealed_against(edge.peer()),
             targets: brokers.iter().map(|broker| self.name(*broker)).collect(),
             queued_bytes: backlog(class).bytes,
         });
@@ -383,7 +389,7 @@ impl Tracer<'_> {
         };
         let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
         if others.is_empty() {
-            step.stop("no-subscriber", "no subscription and no stream matches this name".to_owned());
+            step.stop("no-subscriber", "no subscription and no stream within reach matches this name".to_owned());
             step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
         } else {
             let others: Vec<_> = others.into_iter().map(Class::as_str).collect();

@@ -23,13 +23,13 @@ const RULE_WORK: usize = 10;
 /// [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are left out, because whoever knows one can forge replies.
 pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>, name: RawName<'_>) -> Vec<String> {
     let policy = shared.policy();
-    let may_read = |text: &str| {
+    // A filter that matches belongs to a broker out of reach.
+    let may_suggest = |text: &str| {
         let filter = Filter::qualify(tenant.id(), text.as_bytes());
-        filter.is_ok_and(|filter| policy.authorize(reader, Read(filter)).is_ok())
+        filter.is_ok_and(|filter| !filter.raw().matches(name) && policy.authorize(reader, Read(filter)).is_ok())
     };
     let policy_work = RULE_WORK * tenant.section().rules.len();
     let subject = name.as_str();
-    let edits_max = (1 + subject.len() / 8).min(EDITS_MAX);
 
     let mut nearest = BTreeSet::new();
     let mut work = 0;
@@ -37,10 +37,10 @@ pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>,
         work += VISIT_WORK + filter.len() + subject.len();
         if counts
             && filter.split('.').next() != Some(REPLY_TOKEN)
-            && let Some(edits) = edits(subject, &filled(filter, subject), edits_max, &mut work)
+            && let Some(edits) = edits(filter, subject, &mut work)
         {
             work += policy_work;
-            if may_read(filter) {
+            if may_suggest(filter) {
                 nearest.insert((edits, filter.to_owned()));
             }
             if nearest.len() > TRACE_SIMILAR_MAX {
@@ -58,7 +58,7 @@ fn filled(filter: &str, subject: &str) -> String {
     let mut parts = Vec::new();
     for part in filter.split('.') {
         let token = tokens.next();
-        parts.push(if matches!(part, "*" | ">") { token.unwrap_or(part) } else { part });
+        parts.extend(if matches!(part, "*" | ">") { token } else { Some(part) });
         if part == ">" {
             parts.extend(tokens.by_ref());
         }
@@ -66,9 +66,12 @@ fn filled(filter: &str, subject: &str) -> String {
     parts.join(".")
 }
 
-/// Returns the number of edits between two different texts, if it is at most `max`. The case of letters does not count.
-fn edits(subject: &str, other: &str, max: usize, work: &mut usize) -> Option<usize> {
-    if subject == other || subject.len().abs_diff(other.len()) > max {
+/// Returns the number of edits between a filter and a subject, if they are few for the filter's length. Wildcards and the case of
+/// letters cost nothing.
+fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
+    let max = (1 + filter.len() / 10).min(EDITS_MAX);
+    let other = filled(filter, subject);
+    if subject.len().abs_diff(other.len()) > max {
         return None;
     }
     *work += subject.len() * other.len();
@@ -84,12 +87,12 @@ mod tests {
         for (filter, subject, wanted) in [
             ("orders.>", "ordres.eu.new", Some(1)),
             ("orders.*.new", "orders.eu.nwe", Some(1)),
-            ("orders.>", "orders", Some(2)),
+            ("orders.>", "orders", Some(0)),
             ("orders.new", "ORDERS.new", Some(0)),
-            ("orders.*", "orders.new", None),
+            ("images.*", "wages.may", None),
             ("invoices.>", "orders.new", None),
         ] {
-            assert_eq!(edits(subject, &filled(filter, subject), 2, &mut 0), wanted, "{filter} {subject}");
+            assert_eq!(edits(filter, subject, &mut 0), wanted, "{filter} {subject}");
         }
     }
 }

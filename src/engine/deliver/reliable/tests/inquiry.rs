@@ -35,7 +35,7 @@ impl Line {
         line
     }
 
-    fn ask(&mut self, client: &mut Client, name: &str, reply: &str) -> Vec<Got> {
+    fn inquire(&mut self, client: &mut Client, name: &str, reply: &str) -> Vec<Got> {
         let mut got = client.send(&mut self.nodes[A], &publish(Some(Class::Ctrl), Some(1), name, reply, b"{}"));
         self.carry();
         got.extend(client.read());
@@ -75,7 +75,7 @@ fn no_subscriber_gets_an_inquiry_or_its_answer() {
         assert_eq!(denied(&line.say(at, spy, subscribe(2, ASK_B)))[0].2, "home-only");
     }
     line.say(A, &mut alice, subscribe(1, "_INBOX.a"));
-    assert_eq!(acks(&line.ask(&mut alice, ASK_B, "_INBOX.a")), [(1, 1)]);
+    assert_eq!(acks(&line.inquire(&mut alice, ASK_B, "_INBOX.a")), [(1, 1)]);
     assert!(line.inquiries(A).is_empty() && line.inquiries(0).is_empty());
     let inquiry = line.inquiries(B).remove(0);
     assert_eq!(inquiry.sender.agent(), Some(&label("alice")));
@@ -96,12 +96,12 @@ fn only_superusers_ask_about_another_tenant_and_a_reply_is_no_inquiry() {
     let mut line = Line::new();
     let name = format!("T.tenantA.ctrl.{ASK_B}");
     let mut bob = line.nodes[A].client("tenantB", "bob");
-    assert_eq!(denied(&line.ask(&mut bob, &name, "_INBOX.a"))[0].2, "cross-tenant");
+    assert_eq!(denied(&line.inquire(&mut bob, &name, "_INBOX.a"))[0].2, "cross-tenant");
     let mut root = line.nodes[A].client("cresco-system", "root");
-    assert_eq!(denied(&line.ask(&mut root, "T.tenantA.ctrl.$JS.API.INFO", "_INBOX.a"))[0].2, "cross-tenant");
-    assert_eq!(acks(&line.ask(&mut root, &name, "")), [(1, 0)]);
+    assert_eq!(denied(&line.inquire(&mut root, "T.tenantA.ctrl.$JS.API.INFO", "_INBOX.a"))[0].2, "cross-tenant");
+    assert_eq!(acks(&line.inquire(&mut root, &name, "")), [(1, 0)]);
     assert!(line.inquiries(B).is_empty());
-    line.ask(&mut root, &name, "_INBOX.a");
+    line.inquire(&mut root, &name, "_INBOX.a");
     assert_eq!(line.inquiries(B).len(), 1);
 
     let tenant = line.nodes[B].tenant("tenantA");
@@ -113,12 +113,12 @@ fn a_flood_of_inquiries_is_bounded_and_leaves_room_for_administrators() {
     let mut line = Line::administered(&[rule("alice", false, true, "only.this")]);
     let mut alice = line.client(A, "alice");
     for _ in 0..INQUIRIES_WAITING_MAX {
-        assert_eq!(acks(&line.ask(&mut alice, ASK_B, "_INBOX.a")), [(1, 1)], "it needs no allow rule");
+        assert_eq!(acks(&line.inquire(&mut alice, ASK_B, "_INBOX.a")), [(1, 1)], "it needs no allow rule");
     }
-    assert_eq!(acks(&line.ask(&mut alice, ASK_B, "_INBOX.a")), [(1, 0)]);
+    assert_eq!(acks(&line.inquire(&mut alice, ASK_B, "_INBOX.a")), [(1, 0)]);
     assert_eq!(line.drops(B, Class::Ctrl, DropReason::Rate), 1);
     let mut boss = line.client(A, "boss");
-    assert_eq!(acks(&line.ask(&mut boss, ASK_B, "_INBOX.a")), [(1, 1)]);
+    assert_eq!(acks(&line.inquire(&mut boss, ASK_B, "_INBOX.a")), [(1, 1)]);
     assert_eq!(line.inquiries(B).len(), INQUIRIES_WAITING_MAX + 1);
 }
 
