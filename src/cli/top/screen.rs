@@ -15,7 +15,7 @@ use crate::cli::sessions::view::{self, List};
 
 const KEYS: &str = "Tab list   ←→ order   ↑↓ row   q quit";
 /// Maximum number of lines about brokers that do not answer.
-const WARNINGS_MAX: usize = 3;
+const WARNINGS_SHOWN: usize = 3;
 /// Number of columns with names. The others have figures, except for the filters of sessions.
 const NAME_COLUMNS: usize = 2;
 
@@ -133,10 +133,11 @@ impl Screen {
     fn warnings(&self) -> Vec<Line<'static>> {
         let silent = &self.survey.silent;
         let mut texts: Vec<_> = self.error.iter().cloned().collect();
-        texts
-            .extend(silent.iter().take(WARNINGS_MAX).map(|one| format!("no answer from {}: {}", one.node, one.reason)));
-        if silent.len() > WARNINGS_MAX {
-            texts.push(format!("'glocal sessions' names {} more", silent.len() - WARNINGS_MAX));
+        texts.extend(
+            silent.iter().take(WARNINGS_SHOWN).map(|one| format!("no answer from {}: {}", one.node, one.reason)),
+        );
+        if silent.len() > WARNINGS_SHOWN {
+            texts.push(format!("'glocal sessions' names {} more", silent.len() - WARNINGS_SHOWN));
         }
         if self.survey.more_tenants > 0 {
             texts.push(format!("{} quieter tenants are not asked; name one with --tenant", self.survey.more_tenants));

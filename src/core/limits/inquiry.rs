@@ -26,5 +26,7 @@ pub const TRACE_LISTED_MAX: usize = 20;
 pub const TRACE_WAITED_MS: u64 = 1_000;
 /// Maximum number of similar subjects in a trace.
 pub const TRACE_SIMILAR_MAX: usize = 5;
+/// Maximum number of edits between a subject and a similar one.
+pub const TRACE_EDITS_MAX: usize = 3;
 /// Maximum work of the search for similar subjects, in compared characters: some milliseconds.
 pub const TRACE_SIMILAR_WORK_MAX: usize = 2_000_000;

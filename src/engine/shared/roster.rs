@@ -117,6 +117,8 @@ pub struct Samples {
 pub struct Roster {
     /// Locked before the members of a tenant, and never while waiting for them.
     tenants: Mutex<BTreeMap<TenantKey, Arc<Mutex<Members>>>>,
+    /// Time of the last question about one tenant, or about all (`None`).
+    asked: Mutex<BTreeMap<Option<TenantKey>, Time>>,
 }
 
 #[derive(Debug)]
@@ -140,7 +142,9 @@ struct Entry {
 impl Roster {
     /// Adds a session.
     pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
-        let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at: now, sample: None };
+        // A new tenant joins the rhythm of its asker, so that it is in the next report.
+        let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
+        let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None };
         let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));
         let entry = Entry { handle: Arc::clone(handle), since: now, last: Counts::default() };
         members.lock().open.insert(handle.id(), entry);
@@ -149,7 +153,8 @@ impl Roster {
     /// Removes a session, if it was added.
     pub fn leave(&self, tenant: TenantKey, session: u64, now: Time) {
         if let Some(members) = self.members(tenant) {
-            members.lock().remove(session, now);
+            let is_watched = self.asked_at(Some(tenant), now).is_some();
+            members.lock().remove(session, is_watched);
         }
         self.forget_if_idle(tenant, now);
     }
@@ -170,7 +175,14 @@ impl Roster {
     /// Returns the samples of `one` tenant, or of all. Reads the counters where that is due.
     #[must_use]
     pub fn sample(&self, one: Option<TenantKey>, now: Time) -> Samples {
-        let mut samples = Samples::default();
+        // The first asker waits even if no session is open, because short ones may come.
+        let complete_at = self.asked_at(one, now).is_none().then(|| now.plus_millis(USAGE_READING_MS));
+        let mut samples = Samples { ready: Vec::new(), complete_at };
+        let mut asked = self.asked.lock();
+        asked.retain(|_, time| is_recent(*time, now));
+        asked.insert(one, now);
+        drop(asked);
+
         for tenant in self.tenants(one) {
             let Some(sampled) = self.members(tenant).map(|members| members.lock().sample(tenant, now)) else {
                 continue;
@@ -182,6 +194,12 @@ impl Roster {
             }
         }
         samples
+    }
+
+    /// Returns the time of the last question that has covered `one` tenant, or all, if that is recent.
+    fn asked_at(&self, one: Option<TenantKey>, now: Time) -> Option<Time> {
+        let asked = self.asked.lock();
+        asked.get(&one).max(asked.get(&None)).copied().filter(|time| is_recent(*time, now))
     }
 
     fn members(&self, tenant: TenantKey) -> Option<Arc<Mutex<Members>>> {
@@ -200,17 +218,16 @@ impl Roster {
 
 impl Members {
     fn is_stale(&self, now: Time) -> bool {
-        now >= self.read_at.plus_millis(USAGE_STALE_MS)
+        !is_recent(self.read_at, now)
     }
 
     fn is_idle(&self, now: Time) -> bool {
         self.open.is_empty() && (self.ended.is_empty() || self.is_stale(now))
     }
 
-    fn remove(&mut self, session: u64, now: Time) {
+    fn remove(&mut self, session: u64, is_watched: bool) {
         let Some(entry) = self.open.remove(&session) else { return };
-        if self.is_stale(now) {
-            // Nobody is asking.
+        if !is_watched {
             self.ended = Vec::new();
             self.sample = None;
         } else if self.ended.len() < USAGE_ENDED_MAX {
@@ -271,6 +288,10 @@ impl Line {
     fn empty(principal: &Arc<Principal>) -> Self {
         Self { principal: Arc::clone(principal), session: 0, figures: Figures::default() }
     }
+}
+
+fn is_recent(time: Time, now: Time) -> bool {
+    now < time.plus_millis(USAGE_STALE_MS)
 }
 
 /// Returns the figures of a session, without rates.

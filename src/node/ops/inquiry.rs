@@ -96,7 +96,6 @@ impl<'j> Job<'j> {
         let (mut report, complete_at) = self.run(sample).await?;
         if let Some(time) = complete_at {
             tokio::time::sleep_until(self.context.clock.instant(time)).await;
-            // A tenant whose first session has begun meanwhile is in the next report.
             (report, _) = self.run(sample).await?;
         }
 

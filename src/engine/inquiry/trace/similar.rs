@@ -5,15 +5,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TRACE_SIMILAR_MAX, TRACE_SIMILAR_WORK_MAX};
+use glocal_core::limits::{TRACE_EDITS_MAX, TRACE_SIMILAR_MAX, TRACE_SIMILAR_WORK_MAX};
 use glocal_core::name::{Filter, REPLY_TOKEN, RawName};
 use glocal_core::policy::Read;
 use glocal_core::tenant::Tenant;
 
 use crate::shared::Shared;
 
-/// Maximum number of edits between similar names.
-const EDITS_MAX: usize = 3;
 /// Work for a visit of one subscription, beside that for its characters.
 const VISIT_WORK: usize = 20;
 /// Work for asking the policy, for each rule of the tenant.
@@ -69,7 +67,7 @@ fn filled(filter: &str, subject: &str) -> String {
 /// Returns the number of edits between a filter and a subject, if they are few for the filter's length. Wildcards and the case of
 /// letters cost nothing.
 fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
-    let max = (1 + filter.len() / 10).min(EDITS_MAX);
+    let max = (1 + filter.len() / 10).min(TRACE_EDITS_MAX);
     let other = filled(filter, subject);
     if subject.len().abs_diff(other.len()) > max {
         return None;

@@ -4,7 +4,9 @@ use super::*;
 use crate::session::machine::Machine;
 use crate::testing::{Client, NOW, Node, subscribe};
 
+/// Opens a session while somebody watches all tenants.
 fn join(node: &mut Node, tenant: &str, agent: &str) -> Client {
+    let _ = node.shared.roster.sample(None, NOW);
     let client = node.client(tenant, agent);
     node.shared.roster.enter(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
     client
@@ -105,4 +107,10 @@ fn short_sessions_count_for_their_agent_and_an_idle_tenant_has_no_entry() {
     assert_eq!((rates(&first.agents), first.sessions.len()), (vec![("region-a/brief", USAGE_ENDED_MAX as u64)], 0));
     assert_eq!(report(&node, None, Query::default(), 2_000), Report::default());
     assert_eq!(node.shared.roster.tenants(None), []);
+
+    let unwatched = NOW.plus_millis(2_000 + USAGE_STALE_MS);
+    let client = node.client("tenantA", "brief");
+    node.shared.roster.enter(key, client.session.handle().unwrap(), unwatched);
+    node.shared.roster.leave(key, client.session.id(), unwatched);
+    assert_eq!(node.shared.roster.tenants(None), [], "nothing is kept while nobody asks");
 }
