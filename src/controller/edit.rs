@@ -2,7 +2,7 @@
 //!
 //! Each change names `home` and `resigner`. With their defaults, a second broker would end all streams.
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Home};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
@@ -78,7 +78,8 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     describe_broker(node, broker, NodeRole::Global);
     node.insert("enroll_port", value(i64::from(enroll_port)));
     for tenant in tenants {
-        describe_tenant(append(&mut document, "tenant"), tenant, Some(&broker.id));
+        let home = tenant.home.as_ref().unwrap_or(&broker.id).clone().into();
+        describe_tenant(append(&mut document, "tenant"), tenant, Some(&home));
     }
     format!(
         "# The plan of this fabric. Commands such as 'glocal fabric add' change it, and keep your comments.\n\
@@ -119,7 +120,7 @@ impl Draft {
         for table in tables(&mut self.document, "tenant").filter(|table| !table.contains_key("home")) {
             let section = table.get("id").and_then(Item::as_str).and_then(|id| bundle.section(id));
             if let Some(terms) = section.and_then(|section| section.streams.as_ref()) {
-                table.insert("home", value(terms.home.to_string()));
+                table.insert("home", home_value(&terms.home));
             }
         }
         self.document.insert("resigner", value(node.to_string()));
@@ -182,12 +183,17 @@ impl Draft {
         let known = self.before.tenant(tenant.id.as_str()).map(|known| known.regions.clone());
         let is_new = known.is_none();
         let regions = [known.unwrap_or_default(), tenant.regions.clone()].concat();
+        let named_home = tenant.home.as_ref().map(|broker| self.before.home_at(broker));
         if is_new {
             let controller = self.controller()?;
             let nearby = self.before.nodes.iter().map(|node| &node.id).filter(|node| regions.contains(node.region()));
-            let home = nearby.min_by_key(|node| **node != controller).cloned();
+            let nearest = nearby.min_by_key(|node| **node != controller);
+            let home = named_home.or_else(|| nearest.map(|broker| self.before.home_at(broker)));
             describe_tenant(append(&mut self.document, "tenant"), tenant, home.as_ref());
         } else if let Some(table) = self.find("tenant", "id", tenant.id.as_str()) {
+            if let Some(home) = &named_home {
+                table.insert("home", home_value(home));
+            }
             // A first CA of its own must not lock out the agents that the tenant already has.
             if tenant.ca.is_some() && !table.contains_key("ca") {
                 extend(table, "ca", ["regions"]);
@@ -224,8 +230,8 @@ impl Draft {
     /// [`EditError`] for unknown brokers, and if the tenant's home is missing.
     pub fn seal(&mut self, tenant: &TenantId, members: &[NodeId]) -> Result<(), EditError> {
         members.iter().try_for_each(|member| self.known_broker(member))?;
-        let home = self.before.tenant(tenant.as_str()).and_then(|tenant| Some(&tenant.streams.as_ref()?.home));
-        if let Some((home, first)) = home.filter(|home| !members.contains(home)).zip(members.first()) {
+        let homes = self.before.tenant(tenant.as_str()).map_or(&[][..], TenantPlan::home_brokers);
+        if let Some((home, first)) = homes.iter().find(|home| !members.contains(home)).zip(members.first()) {
             return Err(EditError(format!(
                 "{home} stores the streams of '{tenant}', so it must be a member; add it to --at, or first move the home to \
                  a member such as {first} (docs/STREAMS.md, 'Move a home')"
@@ -282,7 +288,7 @@ impl Draft {
         if *node == self.controller()? {
             return Err(EditError(format!("{node} is the controller, and cannot be removed")));
         }
-        let is_at_home = |tenant: &&TenantPlan| tenant.streams.as_ref().is_some_and(|terms| terms.home == *node);
+        let is_at_home = |tenant: &&TenantPlan| tenant.home_brokers().contains(node);
         let at_home = some(self.before.tenants.iter().filter(is_at_home).map(|tenant| &tenant.id));
         if !at_home.is_empty() {
             return Err(EditError(format!(
@@ -390,12 +396,12 @@ fn set_given(table: &mut Table, broker: &NewBroker) {
     }
 }
 
-fn describe_tenant(table: &mut Table, tenant: &NewTenant, default_home: Option<&NodeId>) {
+fn describe_tenant(table: &mut Table, tenant: &NewTenant, home: Option<&Home>) {
     table.insert("id", value(tenant.id.as_str()));
     if let Some(name) = &tenant.name {
         table.insert("name", value(name));
     }
-    table.insert("home", value(default_home.map_or_else(|| "off".to_owned(), NodeId::to_string)));
+    table.insert("home", home.map_or_else(|| value("off"), home_value));
     extend_tenant(table, tenant);
 }
 
@@ -404,9 +410,6 @@ fn extend_tenant(table: &mut Table, tenant: &NewTenant) {
     if !tenant.administrators.is_empty() {
         let names: Vec<_> = tenant.administrators.iter().map(NodeId::to_string).collect();
         extend(table, "administrators", names.iter().map(String::as_str));
-    }
-    if let Some(home) = &tenant.home {
-        table.insert("home", value(home.to_string()));
     }
     if let Some(file) = &tenant.ca {
         extend(table, "ca", [file.as_str()]);
@@ -448,5 +451,12 @@ fn extend<'t>(table: &mut Table, key: &str, texts: impl IntoIterator<Item = &'t 
         if !list.iter().any(|entry| entry.as_str() == Some(text)) {
             list.push(text);
         }
+    }
+}
+
+fn home_value(home: &Home) -> Item {
+    match home {
+        Home::Broker(broker) => value(broker.to_string()),
+        Home::Cell(_) => value(home.brokers().iter().map(NodeId::to_string).collect::<Array>()),
     }
 }

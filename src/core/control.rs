@@ -26,6 +26,7 @@ use crate::time::Time;
 
 mod change;
 mod deliver_subjects;
+mod homes;
 mod interest;
 mod mesh;
 mod presence;

@@ -18,6 +18,7 @@
 //! | [`seal`] | keys and replay windows of a sealed tenant |
 //! | [`queue`] | lanes of sessions and edges, and their schedulers |
 //! | [`mesh`] | edges, topology, routes, and the interest of other brokers |
+//! | [`seat`] | the broker that gets the messages for a tenant's home |
 //! | [`delivery`] | acknowledgements between brokers, reply routes, and loss reports |
 //! | [`table`] | routing table of one tenant |
 //! | [`tenant`] | all state of one tenant |
@@ -43,6 +44,7 @@ pub mod policy;
 pub mod queue;
 pub mod quota;
 pub mod seal;
+pub mod seat;
 pub mod table;
 pub mod tenant;
 pub mod text;

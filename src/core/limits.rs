@@ -12,6 +12,7 @@ mod processor;
 mod reliable;
 mod store;
 mod streams;
+mod takeover;
 
 pub use administration::*;
 pub use client::*;
@@ -23,6 +24,7 @@ pub use processor::*;
 pub use reliable::*;
 pub use store::*;
 pub use streams::*;
+pub use takeover::*;
 
 /// Longest tenant id, region or agent label, in bytes: one leading character and 62 more.
 pub const LABEL_BYTES_MAX: usize = 63;

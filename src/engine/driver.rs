@@ -142,6 +142,8 @@ pub enum Command {
         /// True while the subjects are unknown.
         is_unopened: bool,
     },
+    /// This broker is active in its cell in this term, or with 0 stands by.
+    Term(u64),
     /// A control message for this broker has arrived from another broker of the tenant's mesh.
     RoutedControl(RoutedControl),
     /// The bundle, the configuration or the tenants of an edge have changed.
@@ -306,6 +308,7 @@ impl Driver {
             }
             Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
             Command::SetUnopened { tenant, is_unopened } => self.control.set_unopened(tenant, is_unopened),
+            Command::Term(term) => self.control.topology_mut().announce_term(term),
             Command::RoutedControl(routed) => self.on_routed_control(&routed),
             Command::EndStartup => self.control.end_startup(),
         }

@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use glocal_core::access::bundle::Home;
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -177,7 +178,7 @@ pub struct Applied {
     /// Re-signer in the bundle. The directory can change the plan's default.
     pub resigner: Option<NodeId>,
     /// Homes of streams in the bundle. The directory can change the plan's defaults.
-    pub homes: BTreeMap<TenantId, NodeId>,
+    pub homes: BTreeMap<TenantId, Home>,
 }
 
 impl Applied {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
     Bundle, BundleError, ClientAddresses, EdgeEntry, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry, Revocation,
-    Sealing, Section, SectionDigest, SectionId, StreamTerms, TenantKeyId, operator_version,
+    Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -103,12 +103,12 @@ impl Contents {
         head.edges.sort_by(|x, y| x.name.cmp(&y.name));
         head.revocations = revocations(plan, &plan.operator, keys);
         let carried = carried(plan);
-        let section = |tenant: &TenantPlan| Section {
-            streams: tenant
-                .streams
-                .clone()
-                .map(|terms| StreamTerms { generation: homes.generation(&tenant.id), ..terms }),
-            ..section(plan, tenant, carried.get(&tenant.id), keys, salt)
+        let section = |tenant: &TenantPlan| {
+            let mut section = section(plan, tenant, carried.get(&tenant.id), keys, salt);
+            if let Some(terms) = &mut section.streams {
+                terms.generation = homes.generation(&tenant.id);
+            }
+            section
         };
         let mut contents = Self { head, sections: Vec::new() };
         contents.list(plan.tenants.iter().map(section).collect())?;
@@ -322,6 +322,7 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
         let members = tenant.sealed_at.iter().map(|node| Member { node: node.clone(), copy: None }).collect();
         section.set_sealing(&Sealing { key_id: TenantKeyId::default(), members });
     }
+    section.set_streams(tenant.streams.clone());
     bind_id_to_critical_types(&mut section);
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();

@@ -71,8 +71,13 @@ pub(crate) fn too_new(newer: NewerFormat) -> String {
 /// # Errors
 /// The problem of a file that a later release wrote.
 pub fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
+    state_lines_up_to(file, format::FIRST)
+}
+
+/// Like [`state_lines`], for a file of which this release reads the versions up to `known`.
+pub(crate) fn state_lines_up_to(file: &[u8], known: u64) -> Result<Vec<(usize, String)>, String> {
     let text = String::from_utf8_lossy(file);
-    let rest = format::after_version_line(&text, format::FIRST).map_err(too_new)?;
+    let rest = format::after_version_line(&text, known).map_err(too_new)?;
     let first = if rest.len() < text.len() { 2 } else { 1 };
     Ok((first..).zip(rest.lines().map(str::to_owned)).collect())
 }

@@ -1,38 +1,49 @@
 //! The last home of each tenant's streams, with its generation.
 //!
 //! A bundle forgets a home when the plan no longer has it, but the broker still has the streams. The file `bundle/homes` therefore
-//! remembers all homes, one per line: `<tenant> <broker> <generation>`.
+//! remembers all homes, one per line: `<tenant> <broker> <generation>`. A cell has `[<broker>, <broker>]` in place of the broker.
 
 use std::collections::BTreeMap;
 
-use glocal_core::access::bundle::{Bundle, StreamTerms};
+use glocal_core::access::bundle::{Bundle, Home, StreamTerms};
 use glocal_core::name::{NodeId, TenantId};
 
-use crate::files::state_lines;
-use crate::plan::Plan;
+use crate::files::state_lines_up_to;
+use crate::plan::{Plan, in_plan};
+
+/// Version of a file that names a cell.
+const WITH_CELLS: u64 = 2;
 
 /// Last home of each tenant.
 #[derive(Clone, Default)]
-pub(crate) struct Homes(BTreeMap<TenantId, Home>);
+pub(crate) struct Homes(BTreeMap<TenantId, Last>);
 
 #[derive(Clone)]
-struct Home {
-    broker: NodeId,
+struct Last {
+    home: Home,
     /// Number that rises with each move, from 1.
     generation: u32,
 }
 
-fn parse_line(line: &str) -> Option<(TenantId, Home)> {
+fn parse_line(line: &str) -> Option<(TenantId, Last)> {
     let (tenant, rest) = line.split_once(' ')?;
-    let (broker, generation) = rest.split_once(' ')?;
-    let home = Home { broker: NodeId::parse(broker).ok()?, generation: generation.parse().ok()? };
-    Some((TenantId::parse(tenant).ok()?, home))
+    let (home, generation) = rest.rsplit_once(' ')?;
+    let home = match home.strip_prefix('[') {
+        Some(list) => Home::parse_cell(list.strip_suffix(']')?)?,
+        None => NodeId::parse(home).ok()?.into(),
+    };
+    Some((TenantId::parse(tenant).ok()?, Last { home, generation: generation.parse().ok()? }))
+}
+
+/// Returns the broker on which the commands for a home's streams run, in words.
+fn place(home: &Home) -> String {
+    if home.is_cell() { format!("the active broker of {home}") } else { home.to_string() }
 }
 
 impl Homes {
     pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
         let mut homes = BTreeMap::new();
-        for (number, line) in state_lines(file)? {
+        for (number, line) in state_lines_up_to(file, WITH_CELLS)? {
             let Some((tenant, home)) = parse_line(&line) else {
                 return Err(format!("line {number} is not '<tenant> <broker> <generation>'; restore the file"));
             };
@@ -42,7 +53,9 @@ impl Homes {
     }
 
     pub(crate) fn render(&self) -> String {
-        self.0.iter().map(|(tenant, home)| format!("{tenant} {} {}\n", home.broker, home.generation)).collect()
+        let version = self.0.values().any(|last| last.home.is_cell()).then(|| format!("format {WITH_CELLS}\n"));
+        let lines = self.0.iter().map(|(tenant, last)| format!("{tenant} {} {}\n", last.home, last.generation));
+        version.into_iter().chain(lines).collect()
     }
 
     /// Adds the homes of a bundle, unless later generations are known.
@@ -50,8 +63,8 @@ impl Homes {
         for section in bundle.sections() {
             let Some(terms) = &section.streams else { continue };
             if self.0.get(&section.tenant).is_none_or(|known| known.generation <= terms.generation) {
-                let home = Home { broker: terms.home.clone(), generation: terms.generation };
-                self.0.insert(section.tenant.clone(), home);
+                let last = Last { home: terms.home.clone(), generation: terms.generation };
+                self.0.insert(section.tenant.clone(), last);
             }
         }
     }
@@ -62,30 +75,32 @@ impl Homes {
         for tenant in &plan.tenants {
             let id = &tenant.id;
             if let Some(StreamTerms { home, .. }) = &tenant.streams {
-                let first = || Home { broker: home.clone(), generation: 1 };
-                let Home { broker: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
-                if last != home {
+                let first = || Last { home: home.clone(), generation: 1 };
+                let Last { home: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
+                if !last.has_store_of(home) {
                     notes.push(format!(
-                        "tenant '{id}': its home moves; run 'glocal stream export --close' on {last} before it gets \
-                         this bundle, then 'glocal stream import' on {home}"
+                        "tenant '{id}': its home moves; run 'glocal stream export --close' on {} before it gets \
+                         this bundle, then 'glocal stream import' on {}",
+                        place(last),
+                        place(home)
                     ));
                     *generation = generation.saturating_add(1);
-                    *last = home.clone();
                 }
+                last.clone_from(home);
             } else if let Some(old) = held.and_then(|held| held.section(id.as_str())?.streams.as_ref()) {
-                let home = &old.home;
-                notes.push(format!("tenant '{id}' no longer has streams; to keep them, set home = \"{home}\""));
+                let home = in_plan(&old.home);
+                notes.push(format!("tenant '{id}' no longer has streams; to keep them, set home = {home}"));
             }
         }
         notes
     }
 
     /// Returns the last home of a tenant.
-    pub(crate) fn last(&self, tenant: &TenantId) -> Option<&NodeId> {
-        self.0.get(tenant).map(|home| &home.broker)
+    pub(crate) fn last(&self, tenant: &TenantId) -> Option<&Home> {
+        self.0.get(tenant).map(|last| &last.home)
     }
 
     pub(crate) fn generation(&self, tenant: &TenantId) -> u32 {
-        self.0.get(tenant).map_or(1, |home| home.generation)
+        self.0.get(tenant).map_or(1, |last| last.generation)
     }
 }

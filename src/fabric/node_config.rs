@@ -92,7 +92,8 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
         ("bundle_signing_key_file", signing(SIGNING_KEY)),
         ("state_dir", quoted("state")),
     ];
-    for (key, value) in lines {
+    let store = node.store.iter().map(|(key, value)| (*key, quoted(value)));
+    for (key, value) in lines.into_iter().chain(store) {
         if key.is_empty() {
             text.push('\n');
         } else if !value.is_empty() {

@@ -4,6 +4,7 @@
 //! are mistakes at every depth, and every used name must be declared. A [`Plan`] is always valid. This module does not
 //! access files.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -15,6 +16,7 @@ use glocal_settings::{ConfigErrors, Problem};
 
 mod ca;
 mod controller;
+mod homes;
 mod names;
 mod omitted;
 mod parse;
@@ -25,6 +27,7 @@ mod sealed;
 mod topology;
 
 pub use ca::CaPlan;
+pub(crate) use homes::in_plan;
 pub use names::{BadName, label_name, node_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
@@ -135,6 +138,8 @@ pub struct NodePlan {
     pub enroll_port: Option<u16>,
     /// True if the broker makes its own key, and gets its files from the controller.
     pub join: bool,
+    /// Keys of its configuration that name the database of its cell, and the master key of its streams.
+    pub store: BTreeMap<&'static str, String>,
 }
 
 impl NodePlan {

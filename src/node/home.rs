@@ -12,13 +12,15 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{COMMIT_DELAY_MS_MAX, HOME_RETRY_MS};
+use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS};
 use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
+use glocal_engine::session::home_port::Port;
 use glocal_engine::shared::home_queues::News;
+use glocal_store::Role;
 use glocal_stream::Now;
-use glocal_stream::home::Home;
-use tokio::sync::{mpsc, oneshot};
+use glocal_stream::home::{Action, Home};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::context::Context;
@@ -28,6 +30,7 @@ use crate::os::state::unix_ns;
 mod jobs;
 mod ledger;
 mod messages;
+mod role;
 mod tenants;
 mod unopened;
 
@@ -38,6 +41,18 @@ use tenants::Served;
 struct Task {
     context: Arc<Context>,
     home: Home,
+    /// Role of the store in which the home has read its rows.
+    role: Role,
+    roles: watch::Receiver<Role>,
+    /// Term that the mesh was told last, or 0.
+    announced_term: u64,
+    is_announcing_term: bool,
+    /// Actions that wait until the lease is renewed.
+    withheld: Vec<Action>,
+    /// Tenants whose home names this broker, but does not fit its store.
+    unfit: Vec<TenantKey>,
+    /// Ports for the refusals of tenants that are not served here.
+    refusing: BTreeMap<TenantKey, Port>,
     ledger: Ledger,
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
@@ -70,6 +85,7 @@ struct Task {
 pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>) {
     let context = Arc::new(context);
     let mut changes = context.changes.subscribe();
+    let mut roles = context.streams.store().role();
     let mut task = Task::new(Arc::clone(&context));
     let mut epoch = context.shared.policy().epoch();
     task.follow_bundle();
@@ -101,6 +117,7 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
                         task.follow_bundle();
                     }
                 }
+                Ok(()) = roles.changed() => task.follow_role(),
                 Some(request) = requests.recv() => task.on_request(request),
                 Some(done) = task.jobs.join_next() => task.on_joined(done),
                 news = arrived(&context) => task.on_news(news),
@@ -117,9 +134,18 @@ async fn arrived(context: &Context) -> News {
 
 impl Task {
     fn new(context: Arc<Context>) -> Self {
+        let roles = context.streams.store().role();
+        let role = *roles.borrow();
         Self {
             context,
             home: Home::default(),
+            role,
+            roles,
+            announced_term: 0,
+            is_announcing_term: false,
+            withheld: Vec::new(),
+            unfit: Vec::new(),
+            refusing: BTreeMap::new(),
             ledger: Ledger::default(),
             served: BTreeMap::new(),
             backlog: BTreeSet::new(),
@@ -165,6 +191,7 @@ impl Task {
 
         self.act(now);
         self.open_stored();
+        self.announce_term();
         if self.opening.is_empty() && self.listings == 0 && self.unmarkings == 0 {
             for waiter in self.waiters.drain(..) {
                 let _ = waiter.send(());
@@ -174,7 +201,10 @@ impl Task {
         // The queues of the mesh announce only new messages, not those that were left for lack of room.
         let takes_at = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
         let retries_at = (!self.congested.is_empty()).then_some(self.retry_at);
-        [self.home.wakes_at(), takes_at, retries_at].into_iter().flatten().min()
+        let is_withholding = !self.withheld.is_empty();
+        let acts_at =
+            if is_withholding { Some(now.time.plus_millis(CELL_LEASE_CHECK_MS)) } else { self.home.wakes_at() };
+        [acts_at, takes_at, retries_at].into_iter().flatten().min()
     }
 
     fn on_joined(&mut self, done: Result<Done, JoinError>) {
@@ -216,7 +246,7 @@ impl Task {
             }
             Request::Refusals(done) => {
                 let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
-                _ = done.send(self.home.refusals().filter_map(line).collect());
+                _ = done.send(self.home.refusals().chain(self.mismatches()).filter_map(line).collect());
             }
         }
     }

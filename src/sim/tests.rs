@@ -3,6 +3,7 @@
 use crate::oracle::filter_matches;
 use crate::run::{Report, STEPS_DEFAULT, Stats, run};
 
+mod cell;
 mod sealed;
 mod streams;
 

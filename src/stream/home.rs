@@ -24,6 +24,7 @@ use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
+use crate::error::ApiError;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
@@ -307,7 +308,8 @@ impl Home {
                 (Some(member), Err(error)) => member.fail(error, operations, answers, now.time),
                 // The tenant was removed during the commit. Its changes are stored all the same.
                 (None, Ok(())) => answers,
-                (None, Err(_)) => continue,
+                (None, Err(CommitError::Unknown(_))) => continue,
+                (None, Err(_)) => operations.iter().filter_map(|operation| self.turn_away(operation)).collect(),
             };
             send(&mut self.actions, tenant, answers);
         }
@@ -346,6 +348,21 @@ impl Home {
             self.begin_commit(now.time);
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// Returns the actions that have arisen since the last [`Self::poll`]. Their answers are refusals, or a commit has confirmed
+    /// them. So they are true even if another broker may have taken over the store since.
+    pub fn take_settled(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Refuses an operation without looking at the rows. Returns its answer, and counts it if it is lost without one.
+    pub fn turn_away(&mut self, operation: &Operation) -> Option<Answer> {
+        let refusal = operation.refusal(&ApiError::unavailable(), "");
+        if refusal.is_none() && operation.is_counted_if_lost() {
+            self.faults.lost.unavailable += 1;
+        }
+        refusal
     }
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.

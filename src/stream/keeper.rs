@@ -133,6 +133,8 @@ pub struct Quota {
     pub consumers: u32,
     /// Maximum size of a message in bytes.
     pub payload_bytes: u32,
+    /// True in a cell. Its database makes the replicas, so a stream may ask for any number of them.
+    pub is_replicated: bool,
 }
 
 /// Delivery that was acknowledged. A client that has missed the answer repeats the acknowledgement.

@@ -29,7 +29,7 @@ pub use interest::{
 };
 
 pub use bundle::{AllowedApplied, AllowedUpdate, BundleGet, BundleNotice, BundlePart, SectionOffer};
-pub use link::{LinkAgree, LinkDigest, LinkDown, LinkKey, LinkObserver, LinkPropose, LinkUp, PathProbeAck};
+pub use link::{LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkUp, PathProbeAck};
 
 use crate::data::LEN_BYTES;
 use crate::frame::CONTROL_HEAD_BYTES;
@@ -135,6 +135,7 @@ control! {
     BundleGet = 0x34;
     BundlePart = 0x35;
     PathProbeAck = 0x36;
+    LinkHome = 0x37;
     Presence = 0x38;
     PresenceEnd = 0x39;
     InterestPull = 0x3a;

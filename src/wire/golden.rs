@@ -10,9 +10,10 @@ use crate::control::{
     Ack, AllowedApplied, AllowedSet, AllowedUpdate, AnnounceBroker, AnnounceSender, BridgeError, BridgeHello,
     BundleGet, BundleNotice, BundlePart, Control, Delivered, Denied, EdgeExclusion, Error, FEATURE_DEDICATED,
     ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LinkAgree, LinkDigest,
-    LinkDown, LinkKey, LinkObserver, LinkPropose, LinkUp, LossQuery, LossReport, Memberless, NoResponders, Overflowed,
-    PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready, Routed, SectionOffer, Subscribe,
-    Subscribed, TenantAttach, TenantAttached, Undelivered, Unsendable, Unserved, Unsubscribe, Welcome,
+    LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkUp, LossQuery, LossReport, Memberless, NoResponders,
+    Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready, Routed,
+    SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unsendable, Unserved, Unsubscribe,
+    Welcome,
 };
 use crate::data::{DataFrame, DataHead, DataKind};
 use crate::ext::ExtBuilder;
@@ -186,6 +187,10 @@ fn interest_controls() -> Vec<(&'static str, Control)> {
     let gone = InterestChange { add: false, classes: 1, queue: None, observer: true, ..change.clone() };
     let update = InterestUpdate { stream: 9, number: 0, start: 1, changes: vec![change, gone], complete: Some(sum) };
     vec![
+        (
+            "link-home",
+            LinkHome { node: text("global/g1"), incarnation: 8, seq: 2, term: 1 << 50, signature: [6; 64] }.into(),
+        ),
         ("presence", Presence { origin: 1, incarnation: 1_700_000_000_000, seq: 5, present: true }.into()),
         ("presence-gone", Presence { origin: 1, incarnation: 8, seq: 6, present: false }.into()),
         ("presence-end", PresenceEnd { sent: 3 }.into()),

@@ -80,7 +80,7 @@ pub(super) struct TenantArgs {
     /// Agents that may make tokens, revoke, and change the tenant's rules.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     administrators: Vec<NodeId>,
-    /// Broker that stores its streams; by default the controller, or another broker of its regions.
+    /// Broker that stores its streams, or one broker of a cell; by default the controller, or another broker of its regions.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     home: Option<NodeId>,
     /// Certificate of the tenant's own CA, which issues its agents. An existing tenant also keeps the regions' CAs.
@@ -351,6 +351,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
         "name": tenant.name.as_deref().unwrap_or(tenant.id.as_str()),
         "regions": tenant.regions.iter().map(Label::as_str).collect::<Vec<_>>(),
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
+        "cell": tenant.streams.as_ref().and_then(|terms| super::show::cell(&terms.home)),
         "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
         "edges": edges_of(plan, tenant),
         "sealed_at": tenant.sealed_at.iter().map(NodeId::to_string).collect::<Vec<_>>(),

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, KNOWN_EXTENSIONS, Section};
+use glocal_core::access::bundle::{AgentRule, Bundle, BundleState, EdgeTerms, Grant, Home, KNOWN_EXTENSIONS, Section};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_fabric::apply::now;
@@ -245,11 +245,16 @@ fn section_document(section: &Section) -> Value {
         "class_weights": by_class(section.terms.class_weights),
         "memory_bytes": section.memory_bytes,
         "streams": section.streams.as_ref().map(|terms| json!({
-            "home": terms.home.to_string(), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
+            "home": terms.home.to_string(), "cell": cell(&terms.home), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
             "streams_max": terms.streams_max, "consumers_max": terms.consumers_max,
         })),
         "edge_bytes_per_s": section.terms.bytes_per_s,
         "edge_class_bytes_per_s": by_class(section.terms.class_bytes_per_s),
         "revocations": section.revocations.len(),
     })
+}
+
+/// Returns the brokers of a home that is a cell.
+pub(super) fn cell(home: &Home) -> Option<Vec<String>> {
+    home.is_cell().then(|| home.brokers().iter().map(ToString::to_string).collect())
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, Member, OWN_CAS, SEALED};
+use glocal_core::access::bundle::{Bundle, CELL, Member, OWN_CAS, SEALED};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -84,9 +84,10 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
 
 /// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
-    let kinds: [(u16, HasExtension, _); 2] = [
+    let kinds: [(u16, HasExtension, _); 3] = [
         (OWN_CAS, TenantPlan::has_own_ca, "a tenant with its own CA"),
         (SEALED, TenantPlan::is_sealed, "a sealed tenant"),
+        (CELL, TenantPlan::has_cell, "a tenant with streams in a cell"),
     ];
     for node in new.nodes.iter().filter(|node| node.enroll_port.is_none()) {
         let report = read(directory, &node.id);

@@ -16,7 +16,7 @@ pub(crate) fn cut_off(old: &Plan, new: &Plan) -> Vec<String> {
         let Some(old_edges) = before.get(&tenant.id) else { continue };
         let own: Vec<_> =
             new.nodes.iter().map(|node| &node.id).filter(|id| tenant.regions.contains(id.region())).collect();
-        let Some(centre) = tenant.streams.as_ref().map(|terms| &terms.home).or(own.first().copied()) else { continue };
+        let Some(centre) = tenant.home_brokers().first().or(own.first().copied()) else { continue };
         let reached = reachable(centre, old_edges);
         let still = reachable(centre, after.get(&tenant.id).map_or(&[], Vec::as_slice));
         let lost = some(own.iter().filter(|id| reached.contains(**id) && !still.contains(**id)));

@@ -20,7 +20,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("region {region} of tenant {id}"));
         }
         if let Some(terms) = &tenant.streams
-            && next.streams.as_ref().is_none_or(|next| next.home != terms.home)
+            && next.streams.as_ref().is_none_or(|next| !next.home.has_store_of(&terms.home))
         {
             lost.push(format!("home {} of tenant {id}", terms.home));
         }

@@ -19,7 +19,7 @@ fn a_second_broker_keeps_comments_streams_and_its_key_at_home() {
     assert!(text.contains("# pays"));
     assert_eq!(
         (&acme.streams.as_ref().unwrap().home, acme.edges.len(), acme.issuers.len()),
-        (&node("hq/broker"), 1, 2)
+        (&node("hq/broker").into(), 1, 2)
     );
     assert!(!fabric.directory.path("nodes/plant-b1").exists());
 
@@ -39,7 +39,7 @@ fn a_tenant_crosses_only_the_edges_between_its_regions() {
     }
     let plan = fabric.directory.applied().unwrap();
     assert_eq!(plan.edges[0].tenants, [id("acme"), id("both")]);
-    assert_eq!(plan.tenant("one").unwrap().streams.as_ref().unwrap().home, node("plant/b1"));
+    assert_eq!(plan.tenant("one").unwrap().streams.as_ref().unwrap().home, node("plant/b1").into());
     assert_refused(
         fabric.directory.turn().unwrap().draft().unwrap().remove_broker(&node("plant/b1")),
         "stores the streams of one",

@@ -5,11 +5,15 @@
 //!
 //! A broker without a publisher follows the tenant's home alone, while a subscription may listen to a push consumer. So it learns
 //! the deliver subjects.
+//!
+//! Of a cell, all brokers are followed. The list of one that begins a term is requested again: its new subjects may still be on
+//! their way when the term is known, and until they have come, nobody may be told that there are no responders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::RecordError;
+use super::homes::{awaits_takeover, remote_homes, seat};
 use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
 use super::tables::{ListId, Tables};
@@ -21,6 +25,7 @@ use crate::mesh::interest::stream::{Pull, Streams, Update};
 use crate::mesh::interest::{Change, Interest, Local};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
+use crate::seat::Seat;
 use crate::time::{Time, Timers};
 
 /// A message to another broker of a tenant's mesh, at any distance.
@@ -64,7 +69,7 @@ struct TenantInterest {
 impl TenantInterest {
     /// Returns true if a subscription here may listen to a push consumer on another broker.
     fn needs_home(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        self.candidates > 0 && remote_home(mesh, tenant).is_some()
+        self.candidates > 0 && !remote_homes(mesh, tenant).is_empty()
     }
 
     /// Returns the tenant's next deadline.
@@ -85,11 +90,31 @@ struct Following {
     /// Time at which the last publisher ended, or since which only the home is followed.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
+    /// Seat of the home at the last refresh.
+    seat: Option<Seat>,
 }
 
 impl Following {
     const fn of_home(now: Time) -> Self {
-        Self { is_whole: false, since: now, publishers: BTreeSet::new(), idle: now, origins: BTreeMap::new() }
+        Self {
+            is_whole: false,
+            since: now,
+            publishers: BTreeSet::new(),
+            idle: now,
+            origins: BTreeMap::new(),
+            seat: None,
+        }
+    }
+
+    /// Notes the seat of the home, and doubts the list of a broker that has begun a term there.
+    fn follow_seat(&mut self, seat: Option<Seat>) {
+        let before = std::mem::replace(&mut self.seat, seat);
+        if let Some(Seat { broker, term: Some(1..) }) = seat
+            && before != seat
+            && let Some(followed) = self.origins.get_mut(&broker)
+        {
+            followed.pulled.doubt();
+        }
     }
 
     fn ends_at(&self) -> Option<Time> {
@@ -261,7 +286,7 @@ impl Interests {
     pub(super) fn add_candidate(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let state = self.tenants.entry(tenant).or_default();
         state.candidates += 1;
-        if state.candidates == 1 && state.following.is_none() && remote_home(mesh, tenant).is_some() {
+        if state.candidates == 1 && state.following.is_none() && state.needs_home(mesh, tenant) {
             self.refresh(mesh, presences, tenant);
         }
     }
@@ -362,25 +387,27 @@ impl Interests {
     pub(super) fn refresh(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
-        let home = remote_home(mesh, tenant);
+        let homes = remote_homes(mesh, tenant);
+        let seat = seat(mesh, tenant);
         // A home without streams is not present, so its tenant's subscribers cost it nothing.
-        let present_home = home.filter(|home| unsynced.binary_search(home).is_ok());
+        let present_homes: BTreeSet<_> =
+            homes.iter().copied().filter(|home| unsynced.binary_search(home).is_ok()).collect();
         if let Some(state) =
-            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && present_home.is_some())
+            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && !present_homes.is_empty())
         {
             state.following.get_or_insert_with(|| Following::of_home(mesh.now));
         }
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
             // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
-            if let Some(home) = home.filter(|_| following.is_whole)
-                && let Err(at) = unsynced.binary_search(&home)
-            {
-                unsynced.insert(at, home);
+            if following.is_whole {
+                unsynced.extend(homes.iter().filter(|home| !present_homes.contains(home)));
+                unsynced.sort_unstable();
             }
+            following.follow_seat(seat);
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
                 unsynced.iter().copied().chain(mesh.topology.observing()).collect()
             } else {
-                present_home.into_iter().collect()
+                present_homes
             };
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);
@@ -404,7 +431,7 @@ impl Interests {
             self.visits.wake(tenant, Time::IMMEDIATELY);
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|f| !f.pulled.is_complete()));
         }
-        let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started();
+        let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, seat);
         mesh.tables.set_sync(tenant, unsynced, in_sync);
     }
 
@@ -477,10 +504,10 @@ impl Interests {
             }
             let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
             self.visits.set(tenant, state.wakes_at());
-            let Some(Following { origins, .. }) = ended else { continue };
+            let Some(Following { origins, seat, .. }) = ended else { continue };
             if state.needs_home(mesh, tenant) {
                 // The refresh ends all lists but that of the home.
-                state.following = Some(Following { origins, ..Following::of_home(now) });
+                state.following = Some(Following { origins, seat, ..Following::of_home(now) });
             } else {
                 for (origin, mut followed) in origins {
                     followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);
@@ -538,10 +565,4 @@ impl Interests {
         let is_known = |f: &Following| f.is_whole && f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
         mesh.is_presence_complete(tenant) && self.following(tenant).is_some_and(is_known)
     }
-}
-
-/// Returns the home of a tenant, if that is another broker.
-fn remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<BrokerIndex> {
-    let section = mesh.tables.tenants.by_key(tenant)?.section();
-    mesh.topology.brokers().index(&section.streams.as_ref()?.home).filter(|home| *home != mesh.topology.own())
 }

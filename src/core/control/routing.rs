@@ -158,7 +158,7 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         known => known,
     });
     let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links);
-    Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
+    Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations)).with_terms(mesh.topology.terms())
 }
 
 /// By the bundle: an edge that is down or excluded now may have been in use when something was sent.

@@ -129,6 +129,8 @@ pub struct Routes {
     hops: Vec<Option<Hop>>,
     behind: Arc<Behind>,
     incarnations: Arc<Vec<u64>>,
+    /// Terms of the brokers that say that they are active in a cell.
+    terms: BTreeMap<BrokerIndex, u64>,
     /// Brokers that became unreachable a short time ago, each with the time of the loss.
     missed: BTreeMap<BrokerIndex, Time>,
 }
@@ -137,7 +139,19 @@ impl Routes {
     /// Returns routes with these next hops and the known incarnations of the brokers.
     #[must_use]
     pub const fn new(hops: Vec<Option<Hop>>, behind: Arc<Behind>, incarnations: Arc<Vec<u64>>) -> Self {
-        Self { hops, behind, incarnations, missed: BTreeMap::new() }
+        Self { hops, behind, incarnations, terms: BTreeMap::new(), missed: BTreeMap::new() }
+    }
+
+    /// Adds the terms of the brokers that say that they are active in a cell.
+    #[must_use]
+    pub fn with_terms(self, terms: impl Iterator<Item = (BrokerIndex, u64)>) -> Self {
+        Self { terms: terms.collect(), ..self }
+    }
+
+    /// Returns the term of `broker`, if it says that it is active in its cell.
+    #[must_use]
+    pub fn term(&self, broker: BrokerIndex) -> Option<u64> {
+        self.terms.get(&broker).copied()
     }
 
     /// Takes over missed brokers from the routes `before`. A broker that has become unreachable is missed for [`MISSED_MS_MAX`].
@@ -169,7 +183,7 @@ impl Routes {
         self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX))
     }
 
-    /// Returns true if both lead every message the same way, to the same incarnations of brokers.
+    /// Returns true if both lead every message the same way, to the same incarnations and terms of brokers.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
@@ -182,6 +196,7 @@ impl Routes {
             && self.behind == other.behind
             && self.missed.keys().eq(other.missed.keys())
             && self.incarnations == other.incarnations
+            && self.terms == other.terms
     }
 
     /// Returns the next hop towards `broker`; `None` for this node and for unreachable brokers.

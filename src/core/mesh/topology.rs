@@ -22,6 +22,7 @@ use crate::name::Label;
 use crate::time::{Time, UnixTime};
 
 pub(crate) mod digest;
+mod home;
 mod incarnation;
 mod observer;
 mod own;
@@ -29,6 +30,7 @@ mod record;
 mod review;
 
 pub use digest::{BUCKETS, Digest};
+pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
 pub use observer::Observer;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
@@ -42,6 +44,8 @@ enum Item {
     State(usize),
     /// Observer record of a broker.
     Observer(BrokerIndex),
+    /// Home record of a broker.
+    Home(BrokerIndex),
 }
 
 /// Reason why a record of a peer was refused. Only a wrong signature or number is the peer's fault.
@@ -163,7 +167,7 @@ pub enum LinkMessage {
 /// Changes that the owner of the topology has not taken yet.
 #[derive(Debug, Default)]
 struct Changes {
-    /// True if the state of any edge has changed.
+    /// True if the state of any edge, or the term of any broker, has changed.
     edges: bool,
     /// True if an observer record of another broker has changed.
     observers: bool,
@@ -182,6 +186,7 @@ pub struct Topology {
     own_edges: BTreeMap<EdgeKey, OwnEdge>,
     keys: BTreeMap<BrokerIndex, LinkKey>,
     observers: BTreeMap<BrokerIndex, Observer>,
+    homes: BTreeMap<BrokerIndex, HomeRecord>,
     crypto: Box<dyn LinkCrypto>,
     brokers: Arc<Brokers>,
     changes: Changes,
@@ -215,6 +220,7 @@ impl Topology {
             own_edges: BTreeMap::new(),
             keys,
             observers: BTreeMap::new(),
+            homes: BTreeMap::new(),
             crypto,
             brokers,
             changes: Changes { edges: true, ..Changes::default() },
@@ -255,6 +261,9 @@ impl Topology {
         }
         if let Some(present) = self.observers.get(&own).map(|record| record.present) {
             self.observe(present);
+        }
+        if let Some(term) = self.homes.get(&own).map(|record| record.term) {
+            self.announce_term(term);
         }
         self.changes.edges = true;
         self.flood(Item::Key(own), None);
@@ -386,6 +395,7 @@ impl Topology {
                     .get(place)
                     .and_then(|edge| Some(LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? })),
                 Item::Observer(broker) => self.observers.get(&broker).cloned().map(LinkRecord::Observer),
+                Item::Home(broker) => self.homes.get(&broker).cloned().map(LinkRecord::Home),
             };
             // The record may have been forgotten since it was marked.
             if let Some(record) = record {
@@ -408,6 +418,7 @@ impl Topology {
             LinkMessage::Record(LinkRecord::Key(link_key)) => self.on_key(key, link_key),
             LinkMessage::Record(LinkRecord::State { edge, state }) => self.on_state(key, &edge, state),
             LinkMessage::Record(LinkRecord::Observer(record)) => self.on_observer(key, record),
+            LinkMessage::Record(LinkRecord::Home(record)) => self.on_home(key, record),
         }
     }
 
@@ -445,6 +456,7 @@ impl Topology {
         }
         self.keys.insert(broker, link_key);
         self.forget_observer(broker);
+        self.homes.remove(&broker);
         self.changes.edges = true;
         self.changes.keys.insert(broker);
         self.flood(Item::Key(broker), Some(from));

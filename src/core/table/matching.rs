@@ -392,8 +392,10 @@ impl<'t> Search<'t> {
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
         let unsynced: Vec<BrokerIndex> = unsynced.copied().collect();
-        if section.streams.is_some() {
-            matched.homes.extend(unsynced.iter().map(|broker| (Some(*broker), HomeGroup::Serves)));
+        if let Some(terms) = &section.streams {
+            // A broker that stands by would refuse every request, even one that a subscriber answers.
+            let may_store = |broker: &&BrokerIndex| !terms.home.is_cell() || table.routes.term(**broker).is_some();
+            matched.homes.extend(unsynced.iter().filter(may_store).map(|broker| (Some(*broker), HomeGroup::Serves)));
         }
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));

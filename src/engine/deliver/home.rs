@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::bundle::Home;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::inquiry::{addressee, is_inquiry};
@@ -18,6 +19,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
 use glocal_core::queue::session::{SessionHandle, Subscription};
+use glocal_core::seat::Seat;
 use glocal_core::table::{Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -47,20 +49,52 @@ impl HomeCopy {
     #[inline]
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
-        if !is_request && (found.homes.is_empty() || !may_be_stored(name)) {
+        // A table is never in sync while a broker could refuse for a vacant seat.
+        let is_unwanted = found.homes.is_empty() && found.in_sync;
+        if !is_request && (is_unwanted || !may_be_stored(name)) {
             return None;
         }
         if is_inquiry(name.as_str()) {
             let broker = shared.brokers().index(&addressee(name.as_str())?)?;
             return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
         }
-        let broker = shared.brokers().index(&tenant.section().streams.as_ref()?.home)?;
+        let section = tenant.section();
+        let home = &section.streams.as_ref()?.home;
+        let seat = Seat::find(home, &shared.brokers(), &found.routes)?;
+        let broker = seat.broker;
         if is_request {
             return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
         }
-        let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
-        Some(Self { broker, group: of_home.map(|(_, group)| *group).min()?, class: Class::Bulk })
+        let group = if seat.is_vacant() {
+            group_for_refusal(shared, home, found)
+        } else {
+            let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
+            of_home.map(|(_, group)| *group).min()?
+        };
+        Some(Self { broker, group, class: Class::Bulk })
     }
+}
+
+/// Returns the group of a message for a cell without an active broker. The subjects of the last one still count if they are
+/// known, so that their messages are refused or counted even if they have subscribers.
+fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
+    let brokers = shared.brokers();
+    let is_of_cell =
+        |at: Option<BrokerIndex>| brokers.name(at.unwrap_or(shared.own)).is_some_and(|name| cell.contains(name));
+    let groups = found.homes.iter().filter(|(at, _)| is_of_cell(*at)).map(|(_, group)| *group);
+    groups.min().unwrap_or(HomeGroup::Unknown)
+}
+
+/// Returns the class of a message if this broker belongs to the tenant's cell, but is not the active one. It must refuse the
+/// message itself: an origin whose message is not wanted tells the publisher that there are no responders.
+fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> Option<Class> {
+    let section = message.tenant.section();
+    let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
+    let seat = Seat::find(cell, &shared.brokers(), &found.routes)?;
+    let is_active = seat.broker == shared.own && !seat.is_vacant();
+    let name = message.destination.raw();
+    let is_for_streams = is_for_home(name.as_str()) || may_be_stored(name);
+    (is_for_streams && !is_active && cell.contains(&shared.node)).then(|| message.destination.class())
 }
 
 /// Queues a message that another broker has sent to `group`. Returns false if this broker is not the home, or does not want it.
@@ -75,13 +109,14 @@ pub(crate) fn accept(
     now: Time,
 ) -> Result<bool, Full> {
     let wanted = HomeCopy::of(shared, message.tenant, message.destination.raw(), found);
-    let Some(copy) = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group) else { return Ok(false) };
+    let class = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group).map(|copy| copy.class);
     if is_inquiry(message.destination.raw().as_str()) {
-        return Ok(shared.inquiries.push(message));
+        return Ok(class.is_some() && shared.inquiries.push(message));
     }
-    if message.redelivered && copy.class == Class::Bulk {
+    let Some(class) = class.or_else(|| class_for_refusal(shared, message, found)) else { return Ok(false) };
+    if message.redelivered && class == Class::Bulk {
         // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat it safely.
-        message.tenant.counters().class(copy.class).dropped(DropReason::Repeat, 1);
+        message.tenant.counters().class(class).dropped(DropReason::Repeat, 1);
     } else {
         shared.reliable.home.push(message, None, now)?;
     }

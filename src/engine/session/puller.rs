@@ -21,6 +21,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
 use glocal_core::queue::session::SessionHandle;
+use glocal_core::seat::Seat;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
@@ -41,6 +42,7 @@ mod listeners;
 struct Reach {
     home: BrokerIndex,
     home_incarnation: u64,
+    term: u64,
     own_incarnation: u64,
 }
 
@@ -62,7 +64,7 @@ pub(crate) struct Puller {
     session: Arc<SessionHandle>,
     sender: Arc<Sender>,
     pulls: Arc<Mutex<SessionPulls>>,
-    /// `None` while no route leads to the home.
+    /// `None` while no route leads to the home, or no broker of its cell is active.
     reach: Option<Reach>,
     /// Number of changes of `reach`.
     era: u64,
@@ -173,12 +175,14 @@ impl Puller {
     }
 
     fn find_home(&self) -> Option<Reach> {
-        let home = self.shared.brokers().index(&self.tenant.section().streams.as_ref()?.home)?;
         let table = self.tenant.table();
         let routes = table.routes();
+        let seat = Seat::find(&self.tenant.section().streams.as_ref()?.home, &self.shared.brokers(), routes)?;
+        let home = seat.broker;
+        let term = seat.term?;
         let is_reached = home == self.shared.own || routes.hop(home).is_some();
         let own_incarnation = self.shared.incarnation();
-        is_reached.then(|| Reach { home, home_incarnation: routes.incarnation(home), own_incarnation })
+        is_reached.then(|| Reach { home, home_incarnation: routes.incarnation(home), term, own_incarnation })
     }
 
     fn give_credit(&mut self, now: Time, batch: &mut Batch) {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use glocal_core::limits::LINK_RECORDS_AT_ONCE;
 use glocal_core::mesh::topology::{
-    Consent, Digest, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer,
+    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer,
 };
 use glocal_core::name::{Label, NodeId};
 use glocal_core::queue::inbox::Lanes;
@@ -71,6 +71,10 @@ pub fn to_wire(message: LinkMessage) -> Control {
             let Consent { incarnation, signature } = end;
             wire::LinkObserver { node: node.to_string(), incarnation, seq, present, signature }.into()
         }
+        LinkMessage::Record(LinkRecord::Home(HomeRecord { node, seq, term, end })) => {
+            let Consent { incarnation, signature } = end;
+            wire::LinkHome { node: node.to_string(), incarnation, seq, term, signature }.into()
+        }
     }
 }
 
@@ -116,6 +120,10 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
             let end = Consent { incarnation, signature };
             Ok(of_node(&node, |node| LinkRecord::Observer(Observer { node, seq, present, end })))
         }
+        Control::LinkHome(wire::LinkHome { node, incarnation, seq, term, signature }) => {
+            let end = Consent { incarnation, signature };
+            Ok(of_node(&node, |node| LinkRecord::Home(HomeRecord { node, seq, term, end })))
+        }
         Control::LinkUp(wire::LinkUp { edge, epoch, revision, cost, incarnations: [a, b], signatures: [c, d] }) => {
             let ends = [Consent { incarnation: a, signature: c }, Consent { incarnation: b, signature: d }];
             Ok(of_edge(&edge, LinkState::Up { epoch, revision, cost, ends }))
@@ -157,6 +165,7 @@ mod tests {
         let observer = Observer { node: node("r/n"), seq: 2, present: true, end: consent(5) };
         let messages = [
             LinkMessage::Record(LinkRecord::Observer(observer)),
+            LinkMessage::Record(LinkRecord::Home(HomeRecord { node: node("r/n"), seq: 2, term: 3, end: consent(5) })),
             LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: 1, metric: 2 }),
             LinkMessage::Neighbour(NeighbourMessage::Agree { epoch: 1, end: consent(7) }),
             LinkMessage::Neighbour(NeighbourMessage::Presence { root: 9 }),

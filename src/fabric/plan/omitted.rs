@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::StreamTerms;
+use glocal_core::access::bundle::{Home, StreamTerms};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_settings::Problem;
 
@@ -61,7 +61,7 @@ impl Quotas {
     }
 
     /// Returns the terms of streams at this home.
-    pub(crate) fn at(self, home: NodeId) -> StreamTerms {
+    pub(crate) fn at(self, home: Home) -> StreamTerms {
         let default = StreamTerms::new(home);
         StreamTerms {
             stream_bytes: self.stream_bytes.unwrap_or(default.stream_bytes),

@@ -7,33 +7,34 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Home};
 use glocal_core::limits::{
     CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT, MEMORY_BYTES_MAX,
     NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
     TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX, VALIDITY_DAYS_MAX,
 };
-use glocal_core::name::{Class, Label, NodeId, RawFilter, TenantId};
+use glocal_core::name::{Class, Label, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
 use glocal_settings::units::{DAY, MILLISECOND};
 use glocal_settings::{ConfigErrors, Parsed, Place, Problem};
 
 use super::ca::{check_own_cas, read_ca};
 use super::controller::{check_controller, check_tenant_names};
+use super::homes::{check_homes, read_home, read_streams};
 use super::names::{label_name, namespace_name, node_name, tenant_name};
-use super::omitted::{Omitted, QUOTA_WITHOUT_HOME, Quotas};
+use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
 use super::read::{At, Problems, Reader};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
-use crate::bundle::{sections_of, tenants_of};
+use crate::bundle::sections_of;
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
 const MAX_PAYLOAD_BYTES_MIN: u32 = 1024;
 
 /// Value of `resigner` and `home` that names no broker.
-const OFF: &str = "off";
+pub(super) const OFF: &str = "off";
 
 /// Declared tenants by id.
 type Tenants<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
@@ -127,26 +128,6 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
     plan.warnings = std::mem::take(&mut root.at.remarks().warnings);
     plan.warnings.sort();
     Some(plan)
-}
-
-/// Reports named homes that do not carry their tenant, and removes such default homes.
-fn check_homes(plan: &mut Plan, named: &[Option<At<'_, NodeId>>]) {
-    let homes: BTreeSet<_> = plan.tenants.iter().filter_map(|tenant| Some(&tenant.streams.as_ref()?.home)).collect();
-    let carried: BTreeMap<_, _> =
-        homes.into_iter().map(|home| (home.clone(), BTreeSet::from_iter(tenants_of(plan, home)))).collect();
-    for (TenantPlan { id, streams, .. }, named) in plan.tenants.iter_mut().zip(named) {
-        let is_stray = |terms: &mut StreamTerms| {
-            id.is_shared() || !carried.get(&terms.home).is_some_and(|tenants| tenants.contains(id))
-        };
-        match streams.take_if(is_stray).and(named.as_ref()) {
-            Some(at) if id.is_shared() => at.report("shared names have no streams; remove the key"),
-            Some(at) => at.report_reference(format!(
-                "node '{}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another node",
-                at.value
-            )),
-            None => {}
-        }
-    }
 }
 
 /// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all keys of a table before it returns.
@@ -250,7 +231,7 @@ fn read_tenants<'a>(
     regions: &[Label],
     nodes: &[NodePlan],
     operator: Option<&TenantId>,
-) -> Vec<(TenantPlan, Option<At<'a, NodeId>>)> {
+) -> Vec<(TenantPlan, Option<At<'a, Home>>)> {
     let mut seen = BTreeSet::new();
     each(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
@@ -284,7 +265,7 @@ fn read_tenants<'a>(
                 first.report("the operator's own tenant has no administrators; change the plan instead");
             }
         }
-        let home = table.string("home").filter(|text| text.value != OFF).and_then(|text| text.name(node_name));
+        let home = read_home(table, nodes);
         let plan = TenantPlan {
             name: table.string("name").map(|name| name.value),
             streams: read_streams(table, home.as_ref(), nodes),
@@ -302,21 +283,6 @@ fn read_tenants<'a>(
         };
         is_new(&id?, &mut seen, "tenant").then_some((plan, home))
     })
-}
-
-/// Returns the terms of a tenant's streams. Without the key `home`, an apply may still find a home in its directory.
-fn read_streams(table: &Reader<'_>, home: Option<&At<'_, NodeId>>, nodes: &[NodePlan]) -> Option<StreamTerms> {
-    let quotas = Quotas::read(table);
-    let home = match (table.value("home"), nodes) {
-        (Some(at), _) if at.value.text() == Some(OFF) => {
-            Quotas::first(table)?.report(QUOTA_WITHOUT_HOME);
-            return None;
-        }
-        (Some(_), _) => known_node(home?, nodes)?,
-        (None, [only]) => only,
-        (None, _) => return None,
-    };
-    Some(quotas.at(home.id.clone()))
 }
 
 fn read_terms(table: &Reader<'_>) -> EdgeTerms {

@@ -32,7 +32,7 @@ pub(super) struct At<'a, T = ()> {
 
 impl<'a, T> At<'a, T> {
     /// Returns another value with the same position.
-    fn with<U>(&self, value: U) -> At<'a, U> {
+    pub(super) fn with<U>(&self, value: U) -> At<'a, U> {
         At { value, line: self.line, key: self.key.clone(), problems: self.problems }
     }
 

@@ -60,7 +60,7 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
     let mut mistakes: Vec<String> = strangers
         .map(|member| format!("node '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
         .collect();
-    if let Some(home) = tenant.streams.as_ref().map(|terms| &terms.home).filter(|home| !tenant.is_open_at(home)) {
+    for home in tenant.home_brokers().iter().filter(|home| !tenant.is_open_at(home)) {
         mistakes
             .push(format!("lacks '{home}', the home of the tenant's streams; add it, or first make a member the home"));
     }

@@ -7,6 +7,7 @@ use glocal_core::limits::{EDGES_MAX, NODES_MAX};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use rustls_pki_types::ServerName;
 
+use super::homes::read_store;
 use super::names::{label_name, node_name};
 use super::parse::{distinct, each, is_new, listed, word};
 use super::read::{At, Reader};
@@ -106,6 +107,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         })
     });
     let port = |key| table.number(key, 0..=u16::MAX);
+    let join = table.flag("join").unwrap_or(false);
     let mut node = NodePlan {
         // An invalid role is already reported. The default avoids further errors about this node's edges.
         role: role.unwrap_or(NodeRole::Region),
@@ -117,7 +119,8 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         nats_port: port("nats_port"),
         nats_ws_port: port("nats_ws_port"),
         enroll_port: table.number("enroll_port", 1..=u16::MAX),
-        join: table.flag("join").unwrap_or(false),
+        join,
+        store: read_store(table, join),
         ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
         id: id.as_ref()?.value.clone(),
     };

@@ -68,6 +68,11 @@ impl Streams {
         &self.store
     }
 
+    /// Returns true if the store is the database of a cell.
+    pub(crate) fn has_database(&self) -> bool {
+        *self.store.role().borrow() != glocal_store::Role::Embedded
+    }
+
     /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
     /// have their subscriptions, or after [`HOME_START_MS_MAX`].
     pub async fn reopen(&self, tenant: TenantKey) {
@@ -123,4 +128,15 @@ pub fn database(config: &Config) -> Option<Database> {
         database_client_config(verifier).map_err(|error| report(&error))
     };
     Some(Database { url, password_file, tls: Arc::new(tls) })
+}
+
+/// Returns the reason why a broker with or without a database does not serve a home that names it.
+pub(crate) const fn cell_mismatch(has_database: bool) -> &'static str {
+    if has_database {
+        "the plan names this broker alone as the home, but it has stream_store and serves only a cell; write the home as a \
+         list, or remove the key"
+    } else {
+        "the plan lists this broker in a cell, but it has no stream_store; set the key and restart it, or remove it from \
+         the list"
+    }
 }

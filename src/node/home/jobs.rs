@@ -28,6 +28,7 @@ pub(super) enum Done {
     Subscribed(TenantKey, Vec<Answer>),
     /// Other brokers know them, too.
     Announced(TenantKey, Vec<Answer>),
+    TermAnnounced,
     Nothing,
 }
 
@@ -35,7 +36,7 @@ impl Task {
     /// Lets the home decide, and carries out its actions.
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
-        let mut actions = self.home.poll(now);
+        let mut actions = self.allowed_actions(now);
         // The disk works while the answers are sent. Answers may also wait for new subscriptions.
         actions.sort_by_key(|action| matches!(action, Action::Send(..)));
         for action in actions {
@@ -127,6 +128,7 @@ impl Task {
                 self.on_subscribed(tenant);
             }
             Done::Announced(tenant, answers) => self.release(tenant, answers),
+            Done::TermAnnounced => self.is_announcing_term = false,
             Done::Nothing => {}
         }
     }

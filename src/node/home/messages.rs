@@ -7,7 +7,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
 use glocal_engine::session::home_port;
-use glocal_engine::session::home_port::Report;
+use glocal_engine::session::home_port::{Port, Report};
 use glocal_engine::shared::caller::Caller;
 use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
 use glocal_stream::keeper::{Answer, Operation, Rights, Target};
@@ -16,9 +16,9 @@ use super::{Done, Task};
 use crate::context::Context;
 
 impl Task {
-    /// Returns true if a tenant's messages can be taken: the home has room for them, or they are dropped.
+    /// Returns true if a tenant's messages can be taken: the home has room for them, or they are refused.
     pub(super) fn has_room(&self, tenant: TenantKey) -> bool {
-        self.home.has_room(tenant) || !self.served.contains_key(&tenant)
+        self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer()
     }
 
     pub(super) fn on_news(&mut self, news: News) {
@@ -43,26 +43,31 @@ impl Task {
             }
             let Taken { arrivals, since, left_since, is_left } = self.context.shared.reliable.home.take(tenant);
             // The tenant may have got another home since the messages were queued.
-            if self.served.contains_key(&tenant) || self.open(tenant) {
-                // The home dates each operation by the backlog, so that no lease ends while its acknowledgement is queued.
-                self.home.set_backlog(tenant, since);
-                for arrival in arrivals {
-                    self.offer(tenant, arrival);
-                }
-                self.home.set_backlog(tenant, left_since);
+            let is_served = self.served.contains_key(&tenant) || self.open(tenant);
+            let is_answering = is_served && self.may_answer();
+            // The home dates each operation by the backlog, so that no lease ends while its acknowledgement is queued.
+            self.home.set_backlog(tenant, since);
+            for arrival in arrivals {
+                self.offer(tenant, arrival, is_answering);
             }
+            self.home.set_backlog(tenant, left_since);
             is_left
         });
         self.backlog = backlog;
     }
 
-    fn offer(&mut self, tenant: TenantKey, arrival: Arrival) {
+    /// Gives the home one message. While it cannot answer, only acknowledgements and pulls wait for it, as far as it has room.
+    fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
             Arrival::Request(Request { subject, headers, payload, reply, caller }) => {
                 let rights =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
                 let origin = reply.as_ref().map(|to| to.origin);
                 let operation = Operation { subject, headers, payload, reply, rights };
+                if !is_answering && (operation.can_be_refused() || !self.home.has_room(tenant)) {
+                    let refusal = self.home.turn_away(&operation);
+                    return self.send_unserved(tenant, refusal);
+                }
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
                     && (operation.is_pull() || operation.is_listen())
@@ -84,7 +89,7 @@ impl Task {
     }
 
     pub(super) fn send(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
-        let Some(served) = self.served.get_mut(&tenant) else { return };
+        let Some(served) = self.served.get_mut(&tenant) else { return self.send_unserved(tenant, answers) };
         let shared = &self.context.shared;
         let now = self.context.clock.now();
         let mut commands = Vec::new();
@@ -109,6 +114,33 @@ impl Task {
         self.report(tenant);
     }
 
+    /// Sends answers that need no open tenant: refusals, and those of a commit that has ended after the tenant was closed.
+    fn send_unserved(&mut self, key: TenantKey, answers: impl IntoIterator<Item = Answer>) {
+        let shared = &self.context.shared;
+        let Some(tenant) = shared.tenants().by_key(key).cloned() else { return };
+        let now = self.context.clock.now();
+        for Answer { target, reply, headers, payload, is_delivery, .. } in answers {
+            let Target::Requester { to, shown } = target else { continue };
+            let port = self.refusing.entry(key).or_insert_with(|| Port::open(shared, Arc::clone(&tenant)));
+            port.send(
+                shared,
+                home_port::Answer { to, shown, reply, headers, payload, is_delivery },
+                now,
+                &mut self.batch,
+            );
+        }
+        self.report_unserved(key);
+    }
+
+    fn report_unserved(&mut self, tenant: TenantKey) {
+        let Some(port) = self.refusing.get_mut(&tenant) else { return };
+        // No keeper here has leased these deliveries any more. Their leases expire.
+        port.take_reports();
+        if port.is_waiting() {
+            self.congested.insert(tenant);
+        }
+    }
+
     /// Sends answers that were held back until other brokers knew the subscriptions.
     pub(super) fn release(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
@@ -121,6 +153,10 @@ impl Task {
 
     /// Sends the answers of a tenant that have waited for room.
     pub(super) fn retry(&mut self, tenant: TenantKey) {
+        if let Some(port) = self.refusing.get_mut(&tenant) {
+            port.retry(&self.context.shared, self.context.clock.now(), &mut self.batch);
+            self.report_unserved(tenant);
+        }
         let Some(served) = self.served.get_mut(&tenant) else { return };
         served.port.retry(&self.context.shared, self.context.clock.now(), &mut self.batch);
         self.report(tenant);

@@ -10,6 +10,7 @@ use glocal_core::name::{RawFilter, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
+use glocal_store::Role;
 use glocal_stream::keeper::{Answer, Quota};
 
 use super::{Done, Task};
@@ -48,8 +49,13 @@ impl Task {
     /// Returns a tenant of the bundle with its terms, if this broker is its home.
     pub(super) fn terms(&self, key: TenantKey) -> Option<(Arc<Tenant>, StreamTerms)> {
         let tenant = self.context.shared.tenant(self.id(key)?.as_str())?;
-        let terms = tenant.section().streams.clone().filter(|terms| terms.home == self.context.shared.node)?;
+        let terms = tenant.section().streams.clone().filter(|terms| self.serves(terms))?;
         Some((tenant, terms))
+    }
+
+    /// Returns true if this broker stores the streams of these terms, and does not stand by.
+    fn serves(&self, terms: &StreamTerms) -> bool {
+        self.role != Role::Standby && terms.home.is_served_by(&self.context.shared.node, self.role != Role::Embedded)
     }
 
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
@@ -63,27 +69,18 @@ impl Task {
         }
         // Waiting pulls get their last status.
         self.act(self.now());
+        let mut closings = Vec::new();
         for tenant in left {
             self.opening.remove(&tenant);
-            let commands = match self.served.remove(&tenant) {
-                Some(served) => vec![served.port.close()],
-                None => Vec::new(),
-            };
-            self.command(tenant, commands, Done::Nothing);
+            closings.extend(self.served.remove(&tenant).map(|served| (tenant, served.port.close())));
         }
+        self.close_ports(closings);
+        self.refusing.retain(|_, port| port.is_waiting());
+        self.review_homes();
 
-        // After a move, a tenant is opened even without rows, so that the log asks for the import.
-        let mut is_home = false;
-        for tenant in self.context.shared.tenants().iter() {
-            if let Some(terms) = &tenant.section().streams
-                && terms.home == self.context.shared.node
-            {
-                is_home = true;
-                if terms.generation > 1 {
-                    self.open(tenant.key());
-                }
-            }
-        }
+        let is_served =
+            |tenant: &Arc<Tenant>| tenant.section().streams.as_ref().is_some_and(|terms| self.serves(terms));
+        let is_home = self.context.shared.tenants().iter().any(is_served);
         if is_home {
             let store = Arc::clone(self.context.streams.store());
             self.listings += 1;
@@ -108,6 +105,7 @@ impl Task {
             streams: terms.streams_max,
             consumers: terms.consumers_max,
             payload_bytes: shared.max_payload_bytes,
+            is_replicated: terms.home.is_cell(),
         };
         self.context.streams.store().set_generation(tenant.id(), generation);
         let secret = u128::from(rand_u64()) << 64 | u128::from(rand_u64());

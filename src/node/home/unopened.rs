@@ -19,7 +19,15 @@ impl Task {
             Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).map(|tenant| tenant.key()).collect(),
             Err(_) => tenants.iter().map(|tenant| tenant.key()).collect(),
         };
-        stored.retain(|key| !self.served.contains_key(key) && !self.unopened.contains(key));
+        // After a move, a tenant is opened even without rows, so that the log asks for the import.
+        let moved =
+            tenants.iter().filter(|tenant| tenant.section().streams.as_ref().is_some_and(|terms| terms.generation > 1));
+        stored.extend(moved.map(|tenant| tenant.key()));
+        stored.sort_unstable();
+        stored.dedup();
+        // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.
+        let is_open = |key: &TenantKey| self.served.contains_key(key) && !self.opening.contains(key);
+        stored.retain(|key| !is_open(key) && !self.unopened.contains(key));
         stored.retain(|key| self.terms(*key).is_some());
 
         let control = self.context.control.clone();

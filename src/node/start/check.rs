@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Home};
 use glocal_store::{Database, Keys};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
@@ -49,6 +49,7 @@ pub fn check_files(config: &Config) -> Findings {
     {
         let bundle = holding.bundle();
         is_home = is_home_in(config, bundle);
+        notes.extend(cell_remark(config, bundle));
         let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
         known = with_known_edges(known, bundle);
         notes.extend(remarks(&known));
@@ -100,7 +101,17 @@ fn further_missing(config: &Config, known: &[Problem]) -> Vec<Problem> {
 }
 
 fn is_home_in(config: &Config, bundle: &Bundle) -> bool {
-    bundle.sections().any(|section| section.streams.as_ref().is_some_and(|terms| terms.home == config.node))
+    bundle.sections().any(|section| section.streams.as_ref().is_some_and(|terms| terms.home.contains(&config.node)))
+}
+
+/// Returns a warning for the first tenant whose home names this broker, but does not fit its store.
+fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
+    let has_database = config.stream_store.is_some();
+    let is_unfit = |home: &Home| home.contains(&config.node) && !home.is_served_by(&config.node, has_database);
+    let section =
+        bundle.sections().find(|section| section.streams.as_ref().is_some_and(|terms| is_unfit(&terms.home)))?;
+    let text = format!("streams of '{}': {}", section.tenant, streams::cell_mismatch(has_database));
+    Some(Note { warning: true, what: Problem::new(Place::file(&config.file), "stream_store", text) })
 }
 
 /// Checks that the directory can be made or written, and that the broker understands its files.

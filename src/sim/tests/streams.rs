@@ -23,7 +23,7 @@ mod cycles;
 mod guarantees;
 mod watchers;
 
-const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20 };
+const QUOTA: Quota = Quota { bytes: 1 << 30, streams: 10, consumers: 10, payload_bytes: 1 << 20, is_replicated: false };
 
 fn fault(text: &str) -> Source {
     Arc::new(std::io::Error::other(text.to_owned()))

@@ -174,6 +174,11 @@ impl StreamConfig {
         Ok((config, filters))
     }
 
+    /// Returns the number of replicas that the client has asked for.
+    pub(crate) const fn replicas(&self) -> u32 {
+        self.num_replicas
+    }
+
     fn fill(&mut self) {
         let limits = [
             &mut self.max_consumers,
@@ -225,9 +230,6 @@ impl StreamConfig {
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
         if !is_name(&self.name) {
             return refuse("a stream's name is one word without '.', '*', '>' and slashes");
-        }
-        if self.num_replicas > 1 {
-            return Err(ApiError::replicas());
         }
         if self.max_age != 0 && self.max_age < SHORTEST_NS {
             return refuse("max age needs to be >= 100ms");
@@ -365,7 +367,6 @@ mod tests {
             (r#""subjects":["1.2.3.4.5.6.7.8.9.a.b.c.d.e.f.g.h"]"#, "16 tokens"),
             (&format!(r#""subjects":{:?}"#, ["a"; 129]), "128 subjects"),
             (&format!(r#""description":"{}""#, "x".repeat(32 * 1024)), "larger than 32768 bytes"),
-            (r#""num_replicas":3"#, "replicas > 1"),
         ] {
             let error = read(&format!(r#"{{"name":"S",{settings}}}"#)).unwrap_err();
             assert!(error.description.contains(reason), "{settings}: {error}");

@@ -199,7 +199,7 @@ impl Member {
     /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
     fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         let refusal = self.keeper.refusal(operation, error);
-        if refusal.is_none() && !operation.subject.starts_with("$JS.API.") && !operation.is_flow() {
+        if refusal.is_none() && operation.is_counted_if_lost() {
             self.keeper.lost.unavailable += 1;
         }
         refusal

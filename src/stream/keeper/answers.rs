@@ -65,17 +65,20 @@ impl Answer {
     }
 }
 
-impl Keeper {
-    /// Returns the answer to a refused operation, if it gets one.
-    pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
-        if !operation.can_be_refused() {
+impl Operation {
+    /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their senders.
+    pub(crate) fn is_counted_if_lost(&self) -> bool {
+        !self.subject.starts_with("$JS.API.") && !self.is_flow()
+    }
+
+    /// Returns the refusal, if the operation gets one. That of a publish names the `stream`.
+    pub(crate) fn refusal(&self, error: &ApiError, stream: &str) -> Option<Answer> {
+        if !self.can_be_refused() {
             return None;
         }
-        let to = operation.reply.clone()?;
-        let Some(request) = operation.subject.strip_prefix("$JS.API.") else {
-            // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
-            let name = if self.is_open() { self.confirming_stream(&operation.subject)? } else { "" };
-            return Some(Answer::plain(to, json!({ "error": error, "stream": name, "seq": 0 }).to_string()));
+        let to = self.reply.clone()?;
+        let Some(request) = self.subject.strip_prefix("$JS.API.") else {
+            return Some(Answer::plain(to, json!({ "error": error, "stream": stream, "seq": 0 }).to_string()));
         };
         if !request.starts_with("DIRECT.GET.") {
             return Some(Answer::typed(to, request, json!({ "error": error })));
@@ -83,7 +86,7 @@ impl Keeper {
 
         // With "not found", clients would take a missing bucket for a missing key.
         if *error == ApiError::stream_not_found() {
-            return Some(Answer::no_responders(to, &operation.subject));
+            return Some(Answer::no_responders(to, &self.subject));
         }
         // Clients would take the body of this answer for the stored message, so the error is a status.
         let status = match (error.code, error.err_code) {
@@ -94,6 +97,16 @@ impl Keeper {
             _ => &format!("500 {}", error.description),
         };
         Some(Answer::status(to, status).unordered())
+    }
+}
+
+impl Keeper {
+    /// Returns the answer to a refused operation, if it gets one.
+    pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
+        // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
+        let knows_stream = operation.is_publish() && self.is_open();
+        let stream = if knows_stream { self.confirming_stream(&operation.subject)? } else { "" };
+        operation.refusal(error, stream)
     }
 
     /// Returns the name of the stream that stores a subject, if that stream answers publishes.

@@ -475,7 +475,8 @@ impl Keeper {
             "pause_remaining": remaining,
             "push_bound": (config.is_push() && !consumer.pulls.queue.is_empty()).then_some(true),
         });
-        Ok(name_ignored(merged(always, more), config.ignored()))
+        let ignored = config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas"));
+        Ok(name_ignored(merged(always, more), ignored))
     }
 }
 

@@ -82,7 +82,7 @@ impl Operation {
     }
 
     /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
-    pub(crate) fn can_be_refused(&self) -> bool {
+    pub fn can_be_refused(&self) -> bool {
         self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
     }
 }

@@ -45,6 +45,7 @@ impl Keeper {
         if self.catalog.stream_count() >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
         }
+        self.check_replicas(&config, 1)?;
         self.check_max_bytes(&config, None)?;
         done!(self.check_subjects(None, &filters)?);
         self.check_config(&config, 0)?;
@@ -61,6 +62,11 @@ impl Keeper {
     fn configured(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         let unknown = unknown_settings::<StreamConfig>(&read_json(&operation.payload)?);
         Ok(name_ignored(self.stream_info(stream_id, Value::Null)?, unknown))
+    }
+
+    /// Refuses more replicas than before, except in a cell. A stream that has come from a cell keeps its number.
+    fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
+        if config.replicas() > before.max(1) && !self.quota.is_replicated { Err(ApiError::replicas()) } else { Ok(()) }
     }
 
     /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of deleting old ones.
@@ -86,6 +92,7 @@ impl Keeper {
         }
 
         was.check_update(&config)?;
+        self.check_replicas(&config, was.replicas())?;
         self.check_max_bytes(&config, limit(was.max_bytes))?;
         if was.consumer_limits() != config.consumer_limits() {
             for consumer in self.catalog.consumers_of(stream_id) {

@@ -92,7 +92,7 @@ const START_NS: u64 = 1_800_000_000_000_000_000;
 
 impl Home {
     pub(super) fn new() -> Self {
-        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20 };
+        let quota = Quota { bytes: 1 << 30, streams: 20, consumers: 50, payload_bytes: 1 << 20, is_replicated: false };
         let keeper = Keeper::new(quota, 7);
         Self {
             keeper,

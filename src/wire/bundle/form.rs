@@ -5,9 +5,9 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{
-    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Grant, Head, IssuerEntry, NodeEntry,
-    Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm, TenantPart,
-    TenantRequest,
+    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Grant, Head, Home, IssuerEntry,
+    NodeEntry, Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm,
+    TenantPart, TenantRequest,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId};
@@ -74,6 +74,7 @@ impl Layout for Section {
             if section.extensions.is_empty() {
                 return Err(DecodeError::Other("the list of extensions is empty").into());
             }
+            section.complete_home();
         }
         Ok(section)
     }
@@ -202,6 +203,17 @@ fields! {
     TenantRequest { at, change }
     TenantChange { base, part }
     TenantAnswer { version, digest, part }
+}
+
+/// Only the first broker is written. The others of a cell are in an extension of the section.
+impl Form for Home {
+    fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
+        self.brokers().first().ok_or(EncodeError::Other("a home has no broker"))?.write(to)
+    }
+
+    fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
+        NodeId::read(from).map(Self::Broker)
+    }
 }
 
 impl Form for SectionEntry {

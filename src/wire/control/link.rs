@@ -103,3 +103,18 @@ pub struct LinkObserver {
     /// Signature by the broker's link key.
     pub signature: [u8; 64],
 }
+
+/// Notice that a broker of a cell is active, or stands by.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LinkHome {
+    /// Node id of the broker.
+    pub node: String,
+    /// Incarnation of the broker.
+    pub incarnation: u64,
+    /// Sequence number of the notice within the incarnation.
+    pub seq: u64,
+    /// Term in which the broker holds the cell's database, or 0 if it stands by.
+    pub term: u64,
+    /// Signature by the broker's link key.
+    pub signature: [u8; 64],
+}

@@ -81,9 +81,9 @@ fn check_bridge(control: &Control) -> Checked {
             at_most("macs", macs.len(), ALLOWED_SET_MACS_MAX)
         }
         Control::AnnounceSender(body) => identity(&body.tenant, &body.region, &body.agent, &body.uid),
-        Control::AnnounceBroker(AnnounceBroker { node, .. }) | Control::LinkObserver(LinkObserver { node, .. }) => {
-            at_most("node", node.len(), NODE_ID_BYTES_MAX)
-        }
+        Control::AnnounceBroker(AnnounceBroker { node, .. })
+        | Control::LinkObserver(LinkObserver { node, .. })
+        | Control::LinkHome(LinkHome { node, .. }) => at_most("node", node.len(), NODE_ID_BYTES_MAX),
         // The inner frame is checked by its target. Brokers on the path do not decode it.
         Control::Routed(body) => at_most("body", body.body.len(), ROUTED_BYTES_MAX),
         Control::TenantAttach(TenantAttach { edge, .. })

@@ -20,6 +20,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/reliable.rs",
     "src/core/limits/store.rs",
     "src/core/limits/streams.rs",
+    "src/core/limits/takeover.rs",
     "src/store/limits.rs",
 ];
 

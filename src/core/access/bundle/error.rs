@@ -114,6 +114,9 @@ pub enum BundleError {
     /// The extension of a sealed tenant is not critical, or cannot be decoded.
     #[error("the members of the sealed tenant '{0}' are malformed")]
     Sealing(TenantId),
+    /// The extension of a cell is not critical, cannot be decoded, or does not begin with the section's home.
+    #[error("the cell of tenant '{0}' is malformed")]
+    Cell(TenantId),
     /// The home of a sealed tenant could not read the messages that it must store.
     #[error("the home of the sealed tenant '{0}' is {1}, which is not in its sealed_at")]
     SealedHome(TenantId, NodeId),

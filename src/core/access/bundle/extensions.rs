@@ -17,8 +17,11 @@ pub const OWN_CAS: u16 = 1;
 /// Type of the critical extension of a sealed tenant. Its bytes are a [`Sealing`](super::Sealing).
 pub const SEALED: u16 = 2;
 
+/// Type of the critical extension with the brokers of a [cell](super::Home).
+pub const CELL: u16 = 3;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;
@@ -87,6 +90,7 @@ impl Section {
         if let Some(kind) = self.unknown_critical_type() {
             return Err(BundleError::UnknownExtension(self.tenant.clone(), kind));
         }
+        self.check_home()?;
         self.check_own_cas()
     }
 

@@ -124,11 +124,10 @@ impl Section {
         }
         let sealing = self.sealing().filter(|_| self.critical_types().contains(&SEALED));
         let sealing = sealing.ok_or_else(|| BundleError::Sealing(self.tenant.clone()))?;
-        match &self.streams {
-            Some(terms) if sealing.member(&terms.home).is_none() => {
-                Err(BundleError::SealedHome(self.tenant.clone(), terms.home.clone()))
-            }
-            _ => Ok(()),
+        let mut homes = self.streams.iter().flat_map(|terms| terms.home.brokers());
+        match homes.find(|home| sealing.member(home).is_none()) {
+            Some(home) => Err(BundleError::SealedHome(self.tenant.clone(), home.clone())),
+            None => Ok(()),
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
+use super::Home;
 use crate::limits::{CONSUMERS_DEFAULT, STREAM_BYTES_DEFAULT, STREAMS_DEFAULT};
-use crate::name::NodeId;
 
 /// Home and quotas of a tenant's streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamTerms {
-    /// Broker that stores the streams.
-    pub home: NodeId,
-    /// 1 for the first home, and one more for each move to another broker. A home starts empty only in generation 1, so that two
+    /// Brokers that store the streams.
+    pub home: Home,
+    /// 1 for the first home, and one more for each move to another store. A home starts empty only in generation 1, so that two
     /// brokers cannot write two histories.
     pub generation: u32,
     /// Maximum size of all stored messages, in bytes.
@@ -24,9 +24,9 @@ pub struct StreamTerms {
 impl StreamTerms {
     /// Returns the terms of a first home, with default quotas.
     #[must_use]
-    pub const fn new(home: NodeId) -> Self {
+    pub fn new(home: impl Into<Home>) -> Self {
         Self {
-            home,
+            home: home.into(),
             generation: 1,
             stream_bytes: STREAM_BYTES_DEFAULT,
             streams_max: STREAMS_DEFAULT,

@@ -23,6 +23,7 @@ impl Topology {
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
         own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric }));
         own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer: false }));
+        self.introduce_homes(key);
         self.changes.edges = true;
     }
 
@@ -68,6 +69,7 @@ impl Topology {
                 let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
                 own.messages.push(LinkMessage::Neighbour(message));
             }
+            self.repeat_homes();
         }
     }
 

@@ -3,7 +3,7 @@
 //! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
 //! which is one bridge. No record names a tenant.
 
-use super::Observer;
+use super::{HomeRecord, Observer};
 use crate::name::{Label, NodeId};
 
 /// An Ed25519 signature.
@@ -69,6 +69,8 @@ pub enum LinkRecord {
     },
     /// Observers of all tenants at a broker.
     Observer(Observer),
+    /// Term of a broker of a cell.
+    Home(HomeRecord),
 }
 
 /// Key with which a broker signs for its edges in one incarnation, certified by its leaf.

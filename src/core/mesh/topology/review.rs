@@ -37,6 +37,7 @@ impl Topology {
     fn forget_broker(&mut self, broker: BrokerIndex) {
         self.keys.remove(&broker);
         self.forget_observer(broker);
+        self.homes.remove(&broker);
         for edge in &mut self.edges {
             if edge.ends.contains(&broker) {
                 edge.state = None;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Home};
 use glocal_core::limits::{BUNDLE_BYTES_MAX, PEM_BYTES_MAX};
 use glocal_core::name::{NodeId, TenantId};
 
@@ -93,9 +93,10 @@ impl Work<'_> {
         let mut kept = BTreeSet::new();
         for tenant in plan.tenants.iter_mut().filter(|_| self.plan.nodes.len() != 1) {
             let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
+            // A cell is never a default.
             let home = known.homes.last(&tenant.id).filter(|home| {
-                let is_planned = || self.plan.nodes.iter().any(|node| node.id == **home);
-                if !entitled.contains(&tenant.id) || !is_planned() {
+                let Home::Broker(home) = home else { return false };
+                if !entitled.contains(&tenant.id) || self.plan.node(home).is_none() {
                     return false;
                 }
                 let tenants = carried.entry(home).or_insert_with(|| tenants_of(self.plan, home).into_iter().collect());

@@ -1,6 +1,6 @@
 //! Homes of streams in plans, and their generations in bundles.
 
-use glocal_core::access::bundle::StreamTerms;
+use glocal_core::access::bundle::{CELL, StreamTerms};
 use glocal_core::name::TenantId;
 
 use super::*;
@@ -89,4 +89,67 @@ fn a_default_home_stays_when_brokers_are_added() {
     assert!(streams("plain").is_none() && streams("quota").is_some());
     let notes = fabric.apply(&plan(1, &later)).unwrap().0.notes.concat();
     assert!(notes.contains("stores streams on its disk for these tenants: plain, later"), "{notes}");
+}
+
+/// Returns a plan with four brokers in one region. `node` is added to the first one.
+fn with_homes(node: &str, homes: &[&str]) -> Result<Plan, String> {
+    let broker = |name| format!("[[node]]\nname = 'r/{name}'\nrole = 'region'\nhosts = ['{name}.example']\n");
+    let tenant = |(number, home)| format!("[[tenant]]\nid = 't{number}'\nregions = ['r']\nhome = {home}\n");
+    let others = ["b", "c", "d"].map(broker).concat();
+    let tenants: String = homes.iter().enumerate().map(tenant).collect();
+    let head = "fabric = 'f'\noperator = 'o'\nregion = [{ name = 'r' }]";
+    Plan::parse(&format!("{head}\n{}{node}\n{others}{tenants}", broker("a")), "p").map_err(|error| error.to_string())
+}
+
+#[test]
+fn the_generation_grows_with_each_other_store_but_not_with_the_brokers_of_a_cell() {
+    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: with_homes("", &["'r/a'", "'off'"]).unwrap() };
+    let section = |id| fabric.bundle("bundle/bundle.glocal").section(id).unwrap().clone();
+    fabric.apply(&fabric.plan).unwrap();
+    let first = [section("t0"), section("t1")];
+    for (home, shown, generation, moves) in [
+        ("['r/b', 'r/a']", "[r/a, r/b]", 2, true),
+        ("['r/a', 'r/b', 'r/c']", "[r/a, r/b, r/c]", 2, false),
+        ("['r/c']", "[r/c]", 2, false),
+        ("['r/a', 'r/d']", "[r/a, r/d]", 3, true),
+        ("'r/a'", "r/a", 4, true),
+    ] {
+        let plan = with_homes("", &[home, "'off'"]).unwrap();
+        let notes = fabric.apply(&plan).unwrap().0.notes.concat();
+        assert!(fabric.apply(&plan).unwrap().0.is_unchanged());
+        let signed = section("t0");
+        let terms = signed.streams.as_ref().unwrap();
+        assert_eq!((&*terms.home.to_string(), terms.generation, notes.contains("moves")), (shown, generation, moves));
+        // A broker that cannot read the cell must not go on with the section before.
+        assert_eq!(signed.id() != first[0].id(), terms.home.is_cell());
+        assert_eq!(signed.critical_types(), Vec::from_iter(terms.home.is_cell().then_some(CELL)));
+        assert_eq!(section("t1"), first[1]);
+    }
+}
+
+#[test]
+fn a_broker_has_one_store() {
+    const STORE: &str = "stream_store = 'postgresql://glocal@db/glocal'";
+    for (node, homes, text) in [
+        ("", &["[]"][..], "tenant[0].home: a cell has 1 to 8 brokers"),
+        ("", &["['r/a', 'r/x']"], "tenant[0].home[1]: unknown node 'r/x'"),
+        ("", &["['r/a', 'r/a']"], "broker 'r/a' is declared twice"),
+        ("", &["['r/a', 5]"], "tenant[0].home[1]: expected a string"),
+        (
+            "",
+            &["['r/a', 'r/b']", "['r/b', 'r/c']"],
+            r#"tenant[1].home: node 'r/b' has one store, and tenant 't0' has home = ["r/a", "r/b"]"#,
+        ),
+        ("", &["'r/a'", "['r/a']"], "tenant[1].home: node 'r/a' has one store"),
+        ("", &["['r/a', 'r/b']\nsealed_at = ['r/a']"], "lacks 'r/b', the home"),
+        (STORE, &["'r/a'"], "node 'r/a' has stream_store, so it serves only a list"),
+        ("stream_store = 'postgresql://glocal:secret@db/glocal'", &[], "must not contain a password"),
+    ] {
+        let error = with_homes(node, homes).unwrap_err();
+        assert!(error.contains(text) && !error.contains("secret"), "{error}");
+    }
+    let plan = with_homes(STORE, &["['r/a', 'r/b']", "['r/b', 'r/a']", "['r/c']", "'r/d'"]).unwrap();
+    let config: toml::Table = crate::node_config::render(&plan, &plan.nodes[0]).parse().unwrap();
+    assert_eq!(config["stream_store"].as_str(), Some("postgresql://glocal@db/glocal"));
+    assert_eq!(plan.home_at(&node("r/b")).to_string(), "[r/a, r/b]");
 }

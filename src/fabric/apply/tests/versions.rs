@@ -63,7 +63,7 @@ fn files_of_a_later_release_are_refused_by_name_and_change_nothing() {
     let fabric = Fabric::new();
     let changed = Plan::parse(&format!("format = 1\n{PLAN}[[tenant]]\nid = 'new'\nregions = []"), "p").unwrap();
     for (path, text) in [
-        ("bundle/homes", "format 2\nanything"),
+        ("bundle/homes", "format 3\nanything"),
         ("bundle/default-homes", "format 2\n"),
         ("bundle/salt", "format 2\n01234567890123456789012"),
         ("nodes/global-broker-g/node.toml", "format = 2\n"),
@@ -71,6 +71,7 @@ fn files_of_a_later_release_are_refused_by_name_and_change_nothing() {
         let file = fabric.out().join(path);
         let saved = std::fs::read(&file);
         std::fs::write(&file, text).unwrap();
+        let newer = if path == "bundle/homes" { newer.replace('2', "3").replace('1', "2") } else { newer.to_owned() };
         assert_eq!(fabric.conflicts(&changed), [format!("{path}: {newer}")]);
         saved.map_or_else(|_| std::fs::remove_file(&file), |saved| std::fs::write(&file, saved)).unwrap();
     }

@@ -50,6 +50,12 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
+        ["stream_store", "URL without a password", "the embedded store",
+         "PostgreSQL database of the broker's [cell](CELL.md). This key and the next three are copied to its \
+          [configuration](CONFIG.md), so their paths are those of its machine. Not with `join`."],
+        ["stream_store_ca", "file", "none", "CA of the database's certificate."],
+        ["stream_store_password_file", "file", "none", "Password of the database."],
+        ["stream_key_file", "file", "in the broker's `state_dir`", "Master key of streams. All brokers of a cell need the same one."],
     ]),
     ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[
         ["id", "name", REQUIRED, "`O=` in the certificates of its agents. `tn-shared`, without `regions`, stands for shared names."],
@@ -61,12 +67,13 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["administrators", "list of `<region>/<agent>`", "`[]`",
          "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
-        ["home", "name of a `[[node]]`, or `\"off\"`", "the only broker; with several brokers, no streams",
+        ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
          "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant. \
-          A default home stays when brokers are added."],
+          A default home stays when brokers are added. A list names a [cell](CELL.md): brokers that share a database. \
+          All homes with the same broker must be equal."],
         ["sealed_at", "list of names of `[[node]]`", "not sealed",
-         "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its agents, at most 64. Its `home` must be \
-          one of them."],
+         "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its agents, at most 64. They must include \
+          the brokers of its `home`."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
         ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],

@@ -88,7 +88,9 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
     let trust = context.trust();
     let terms = trust.bundle().section(tenant.as_str()).and_then(|section| section.streams.as_ref());
-    let generation = terms.filter(|terms| terms.home == *trust.node()).map(|terms| terms.generation);
+    let generation = terms
+        .filter(|terms| terms.home.is_served_by(trust.node(), context.streams.has_database()))
+        .map(|terms| terms.generation);
     tracing::info!(%tenant, ?action, "an operator's command for streams begins");
     let subject = Subject { context, tenant };
     match action {

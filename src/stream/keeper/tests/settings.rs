@@ -78,3 +78,15 @@ fn each_delivery_may_have_its_own_backoff() {
     home.create("S", json!({}));
     assert_eq!(consumer(&mut home, json!({ "backoff": [1, 2, 3], "max_deliver": 3 }))["name"], "c");
 }
+
+#[test]
+fn only_a_cell_accepts_replicas_and_a_stream_keeps_them_after_a_move() {
+    let mut home = Home::new();
+    let config = |replicas| json!({ "name": "R", "num_replicas": replicas });
+    assert_eq!(home.ask("STREAM.CREATE.R", &config(3))["error"]["err_code"], 10074);
+    home.keeper.quota.is_replicated = true;
+    assert_eq!(home.ask("STREAM.CREATE.R", &config(3))["config"]["num_replicas"], 3);
+    home.keeper.quota.is_replicated = false;
+    assert_eq!(home.ask("STREAM.UPDATE.R", &config(3))["config"]["num_replicas"], 3);
+    assert_eq!(home.ask("STREAM.UPDATE.R", &config(5))["error"]["err_code"], 10074);
+}

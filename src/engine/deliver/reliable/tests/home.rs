@@ -46,12 +46,12 @@ impl Line {
         }
     }
 
-    fn port(&self, at: usize) -> Port {
+    pub(super) fn port(&self, at: usize) -> Port {
         Port::open(&self.nodes[at].shared, self.nodes[at].tenant("tenantA"))
     }
 
     /// Changes the subscription of a home, without transferring its interest.
-    fn store(&mut self, at: usize, port: &mut Port, names: Option<&str>) {
+    pub(super) fn store(&mut self, at: usize, port: &mut Port, names: Option<&str>) {
         let node = &mut self.nodes[at];
         let names = names.map(filter);
         for command in port.subscribe(&node.shared, names.as_ref().map(std::slice::from_ref)) {
@@ -68,7 +68,7 @@ impl Line {
         has_no_responders(client)
     }
 
-    fn arrivals(&self, at: usize) -> Vec<Arrival> {
+    pub(super) fn arrivals(&self, at: usize) -> Vec<Arrival> {
         self.nodes[at].shared.reliable.home.take(self.nodes[at].tenant("tenantA").key()).arrivals
     }
 

@@ -1,0 +1,27 @@
+//! Brokers that store a tenant's streams, as the control half sees them.
+
+use super::mesh::Mesh;
+use crate::keys::TenantKey;
+use crate::mesh::routes::BrokerIndex;
+use crate::seat::Seat;
+
+/// Returns the brokers of a tenant's home, without this one.
+pub(super) fn remote_homes(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
+    let Some(tenant) = mesh.tables.tenants.by_key(tenant) else { return Vec::new() };
+    let section = tenant.section();
+    let names = section.streams.iter().flat_map(|terms| terms.home.brokers());
+    let brokers = names.filter_map(|name| mesh.topology.brokers().index(name));
+    brokers.filter(|broker| *broker != mesh.topology.own()).collect()
+}
+
+/// Returns the seat of a tenant's home by the newest routes.
+pub(super) fn seat(mesh: &Mesh, tenant: TenantKey) -> Option<Seat> {
+    let section = mesh.tables.tenants.by_key(tenant)?.section();
+    Seat::find(&section.streams.as_ref()?.home, mesh.topology.brokers(), &mesh.tables.routes(tenant))
+}
+
+/// Returns true if a broker of a tenant's cell is reachable, but none is active. Any name may then belong to a stream.
+pub(super) fn awaits_takeover(mesh: &Mesh, tenant: TenantKey, seat: Option<Seat>) -> bool {
+    let is_reached = |broker| broker == mesh.topology.own() || mesh.tables.routes(tenant).hop(broker).is_some();
+    seat.is_some_and(|seat| seat.is_vacant() && is_reached(seat.broker))
+}

@@ -1,0 +1,42 @@
+//! Choice of the broker that gets the messages for a tenant's home.
+
+use std::cmp::Reverse;
+
+use crate::access::bundle::Home;
+use crate::mesh::routes::{BrokerIndex, Brokers, Routes};
+
+/// Broker to which the messages for a home go at present.
+///
+/// In a cell, it is the reachable broker with the highest term. If none has a term, the seat is vacant: the nearest broker of the
+/// cell gets the messages, and refuses them. Brokers may disagree for a moment. That is safe, because the database takes only
+/// the writes of one term, and a broker answers only under its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seat {
+    /// The broker. It is unreachable only if all brokers of the home are.
+    pub broker: BrokerIndex,
+    /// Its term in a cell, and 0 for a single broker. `None` if the seat is vacant.
+    pub term: Option<u64>,
+}
+
+impl Seat {
+    /// Returns the seat of a home, or `None` if the fabric has none of its brokers.
+    #[must_use]
+    pub fn find(home: &Home, brokers: &Brokers, routes: &Routes) -> Option<Self> {
+        if let Home::Broker(name) = home {
+            return Some(Self { broker: brokers.index(name)?, term: Some(0) });
+        }
+        let ranked = home.brokers().iter().filter_map(|name| {
+            let broker = brokers.index(name)?;
+            let cost = if brokers.own() == Some(broker) { Some(0) } else { routes.hop(broker).map(|hop| hop.cost) };
+            let term = cost.and(routes.term(broker));
+            Some((Reverse(term), cost.unwrap_or(u32::MAX), broker))
+        });
+        ranked.min().map(|(Reverse(term), _, broker)| Self { broker, term })
+    }
+
+    /// Returns true if no reachable broker of the cell is active.
+    #[must_use]
+    pub const fn is_vacant(self) -> bool {
+        self.term.is_none()
+    }
+}

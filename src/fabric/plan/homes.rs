@@ -1,0 +1,157 @@
+//! The key `home` of a tenant, and the keys of a broker of a cell.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::access::bundle::{Home, StreamTerms};
+use glocal_core::limits::CELL_BROKERS_MAX;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_settings::RawValue;
+
+use super::names::node_name;
+use super::omitted::{QUOTA_WITHOUT_HOME, Quotas};
+use super::parse::{OFF, distinct};
+use super::read::{At, Reader};
+use super::topology::known_node;
+use super::{NodePlan, Plan, TenantPlan};
+use crate::bundle::tenants_of;
+
+const KEY: &str = "home";
+const STORE: &str = "stream_store";
+
+/// Keys of a `[[node]]` that are copied to its configuration. The broker checks their values.
+const STORE_KEYS: [&str; 4] = [STORE, "stream_store_ca", "stream_store_password_file", "stream_key_file"];
+
+impl TenantPlan {
+    /// Returns the brokers that store its streams.
+    pub fn home_brokers(&self) -> &[NodeId] {
+        self.streams.as_ref().map_or(&[], |terms| terms.home.brokers())
+    }
+
+    /// Returns true if its streams are in a cell.
+    pub fn has_cell(&self) -> bool {
+        self.streams.as_ref().is_some_and(|terms| terms.home.is_cell())
+    }
+}
+
+impl Plan {
+    /// Returns the home of a further tenant at a broker: the broker's cell, if it is in one.
+    pub fn home_at(&self, broker: &NodeId) -> Home {
+        let mut homes = self.tenants.iter().filter_map(|tenant| Some(&tenant.streams.as_ref()?.home));
+        let known = homes.find(|home| home.contains(broker)).cloned();
+        known.or_else(|| self.node(broker)?.own_home()).unwrap_or_else(|| broker.clone().into())
+    }
+}
+
+impl NodePlan {
+    /// Returns the home that consists of this broker alone.
+    fn own_home(&self) -> Option<Home> {
+        if self.store.contains_key(STORE) { Home::cell(vec![self.id.clone()]) } else { Some(self.id.clone().into()) }
+    }
+}
+
+/// Returns a home as the value of its key.
+pub(crate) fn in_plan(home: &Home) -> String {
+    let names = crate::diff::join(home.brokers().iter().map(|broker| format!("\"{broker}\"")));
+    if home.is_cell() { format!("[{names}]") } else { names }
+}
+
+/// Reads the [`STORE_KEYS`] of a broker.
+pub(super) fn read_store(table: &Reader<'_>, joins: bool) -> BTreeMap<&'static str, String> {
+    let mut settings = BTreeMap::new();
+    for key in STORE_KEYS {
+        let Some(text) = table.string(key) else { continue };
+        if joins {
+            text.report("an apply writes no files for a broker that joins; set the key in its own configuration");
+        } else if key == STORE && has_password(&text.value) {
+            text.report("must not contain a password; put it into the file that stream_store_password_file names");
+        }
+        settings.insert(key, text.value);
+    }
+    settings
+}
+
+fn has_password(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    rest.split_once('@').is_some_and(|(user, _)| user.contains(':')) || rest.contains("password=")
+}
+
+/// Returns the home that a tenant's table names, if it is valid.
+pub(super) fn read_home<'a>(table: &Reader<'a>, nodes: &[NodePlan]) -> Option<At<'a, Home>> {
+    let at = table.value(KEY)?;
+    let known = |text: At<'a, String>| text.name(node_name).filter(|name| known_node(name, nodes).is_some());
+    let RawValue::List(items) = at.value else {
+        let name = known(table.string(KEY).filter(|text| text.value != OFF)?)?;
+        return Some(name.with(name.value.clone().into()));
+    };
+    if !(1..=CELL_BROKERS_MAX).contains(&items.len()) {
+        at.report(format!("a cell has 1 to {CELL_BROKERS_MAX} brokers; for a tenant without streams, set \"{OFF}\""));
+    }
+    let names: Vec<_> = table.strings(KEY)?.into_iter().filter_map(known).collect();
+    let brokers = distinct(&names, "broker");
+    // A part of the list would only cause further errors.
+    let is_whole = brokers.len() == items.len();
+    Home::cell(brokers).filter(|_| is_whole).map(|cell| at.with(cell))
+}
+
+/// Returns the terms of a tenant's streams. Without the key `home`, an apply may still find a home in its directory.
+pub(super) fn read_streams(table: &Reader<'_>, home: Option<&At<'_, Home>>, nodes: &[NodePlan]) -> Option<StreamTerms> {
+    let quotas = Quotas::read(table);
+    let home = match (table.value(KEY), nodes) {
+        (Some(at), _) if at.value.text() == Some(OFF) => {
+            Quotas::first(table)?.report(QUOTA_WITHOUT_HOME);
+            return None;
+        }
+        (Some(_), _) => home?.value.clone(),
+        (None, [only]) => only.own_home()?,
+        (None, _) => return None,
+    };
+    Some(quotas.at(home))
+}
+
+/// Reports the mistakes of the `named` homes, and removes default homes that do not carry their tenant.
+pub(super) fn check_homes(plan: &mut Plan, named: &[Option<At<'_, Home>>]) {
+    let brokers: BTreeSet<_> = plan.tenants.iter().flat_map(TenantPlan::home_brokers).collect();
+    let carried: BTreeMap<_, _> =
+        brokers.into_iter().map(|broker| (broker.clone(), BTreeSet::from_iter(tenants_of(plan, broker)))).collect();
+    for (tenant, named) in plan.tenants.iter_mut().zip(named) {
+        let id = &tenant.id;
+        let is_stray = |broker: &&NodeId| id.is_shared() || !carried.get(*broker).is_some_and(|of| of.contains(id));
+        let Some(stray) = tenant.home_brokers().iter().find(is_stray) else { continue };
+        match named {
+            Some(at) if id.is_shared() => at.report("shared names have no streams; remove the key"),
+            Some(at) => at.report_reference(format!(
+                "node '{stray}' does not carry tenant '{id}'; add the tenant to one of its edges, or choose another node"
+            )),
+            None => {}
+        }
+        tenant.streams = None;
+    }
+    check_stores(plan, named);
+}
+
+/// Reports homes that no broker could serve. A broker has one store, so all homes with this broker must be equal.
+fn check_stores(plan: &Plan, named: &[Option<At<'_, Home>>]) {
+    let mut homes: Vec<_> = plan.tenants.iter().zip(named).collect();
+    // A default has no place at which a mistake could be reported, so it counts as the earlier home.
+    homes.sort_by_key(|(_, named)| named.is_some());
+    let mut first: BTreeMap<&NodeId, (&TenantId, &Home)> = BTreeMap::new();
+    for (tenant, named) in homes {
+        let Some(StreamTerms { home, .. }) = &tenant.streams else { continue };
+        let mistake = home.brokers().iter().find_map(|broker| {
+            if !home.is_cell() && plan.node(broker).is_some_and(|node| node.store.contains_key(STORE)) {
+                return Some(format!("node '{broker}' has {STORE}, so it serves only a list; write [\"{broker}\"]"));
+            }
+            let (other, theirs) = *first.entry(broker).or_insert((&tenant.id, home));
+            (theirs != home).then(|| {
+                format!(
+                    "node '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
+                     different brokers",
+                    in_plan(theirs)
+                )
+            })
+        });
+        if let Some((at, text)) = named.as_ref().zip(mistake) {
+            at.report_reference(text);
+        }
+    }
+}

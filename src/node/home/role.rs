@@ -1,0 +1,123 @@
+//! Part of the home in a cell: it follows the role of the store, tells the mesh its term, and answers only under the lease.
+//!
+//! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could then be
+//! stale. So the lease is checked *after* the home has decided, and the actions wait until it is renewed in the same term. With
+//! the embedded store, the role never changes and the lease never ends.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::CELL_LINGER_MS;
+use glocal_engine::driver::Command;
+use glocal_store::Role;
+use glocal_stream::Now;
+use glocal_stream::home::Action;
+
+use super::{Done, Task};
+use crate::context::streams::cell_mismatch;
+
+impl Task {
+    /// Returns true if no other broker can have changed the rows that the home has read.
+    pub(super) fn may_answer(&self) -> bool {
+        // In this order, because the lease may already be that of a later term.
+        self.context.streams.store().may_answer() && *self.roles.borrow() == self.role
+    }
+
+    /// Lets the home decide, and returns the actions that may be carried out.
+    pub(super) fn allowed_actions(&mut self, now: Now) -> Vec<Action> {
+        let mut allowed = self.home.take_settled();
+        // A home that decides nothing more needs no limit for withheld answers.
+        if self.withheld.is_empty() {
+            self.withheld = self.home.poll(now);
+        }
+        if self.may_answer() {
+            allowed.append(&mut self.withheld);
+        } else if self.role == Role::Standby {
+            // The home waits for the results of its other actions, which the store refuses.
+            allowed.extend(self.withheld.drain(..).filter(|action| !matches!(action, Action::Send(..))));
+        }
+        allowed
+    }
+
+    /// Adopts a new role of the store: forgets all tenants, and begins again if this broker is active.
+    pub(super) fn follow_role(&mut self) {
+        let role = *self.roles.borrow();
+        if role == self.role {
+            return;
+        }
+        self.role = Role::Standby;
+        self.follow_bundle();
+        if role != Role::Standby {
+            self.role = role;
+            self.follow_bundle();
+        }
+    }
+
+    /// Tells the mesh a new term, once this broker wants the messages of all stored tenants. Tells it when the term has ended.
+    pub(super) fn announce_term(&mut self) {
+        let term = match self.role {
+            Role::Active { term } if self.listings == 0 || term == self.announced_term => term,
+            Role::Active { .. } | Role::Standby | Role::Embedded => 0,
+        };
+        // Two jobs could overtake each other.
+        if term == self.announced_term || self.is_announcing_term {
+            return;
+        }
+        self.announced_term = term;
+        self.is_announcing_term = true;
+        let control = self.context.control.clone();
+        self.jobs.spawn(async move {
+            control.apply(vec![Command::Term(term)]).await;
+            Done::TermAnnounced
+        });
+    }
+
+    /// Applies the commands that close the ports of tenants. After a term, they wait for [`CELL_LINGER_MS`].
+    pub(super) fn close_ports(&mut self, closings: Vec<(TenantKey, Command)>) {
+        if closings.is_empty() {
+            return;
+        }
+        let linger = Duration::from_millis(if self.role == Role::Standby { CELL_LINGER_MS } else { 0 });
+        let control = self.context.control.clone();
+        let stop = self.context.stop.clone();
+        self.jobs.spawn(async move {
+            if !linger.is_zero() && stop.run_until_cancelled(tokio::time::sleep(linger)).await.is_none() {
+                return Done::Nothing;
+            }
+            join_all(closings.into_iter().map(|(tenant, close)| control.apply_for(tenant, vec![close]))).await;
+            Done::Nothing
+        });
+    }
+
+    /// Compares the homes that name this broker with its kind of store.
+    pub(super) fn review_homes(&mut self) {
+        let shared = &self.context.shared;
+        let has_database = self.role != Role::Embedded;
+        let mut unfit = Vec::new();
+        let mut is_listed = false;
+        for tenant in shared.tenants().iter() {
+            let section = tenant.section();
+            let Some(terms) = section.streams.as_ref().filter(|terms| terms.home.contains(&shared.node)) else {
+                continue;
+            };
+            is_listed |= terms.home.is_cell();
+            if !terms.home.is_served_by(&shared.node, has_database) {
+                unfit.push(tenant.key());
+            }
+        }
+        // A broker that no list names would hold the database, and get no messages.
+        self.context.streams.store().set_candidate(is_listed);
+        if unfit != self.unfit
+            && let Some(first) = unfit.first().and_then(|tenant| self.id(*tenant))
+        {
+            tracing::warn!(tenants = unfit.len(), "streams of '{first}': {}", cell_mismatch(has_database));
+        }
+        self.unfit = unfit;
+    }
+
+    /// Returns the tenants whose home names this broker but does not fit its store, with the reason.
+    pub(super) fn mismatches(&self) -> impl Iterator<Item = (TenantKey, &str)> {
+        self.unfit.iter().map(|tenant| (*tenant, cell_mismatch(self.role != Role::Embedded)))
+    }
+}
