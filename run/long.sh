@@ -29,6 +29,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cost       a lone commit has one sync and writes at most 16 KiB, also beside 5 GiB; large messages are written and stored at most
              1.2 times; their space returns while the broker runs (needs 6 GiB in TMPDIR)
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
+  cell       a cell on PostgreSQL loses nothing answered, gives no stale read, and stores again within 5 s, in 200 rounds of faults
+             and in each scenario (run/tests/cell_test.sh; 10 min)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
@@ -43,12 +45,12 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
 
-'release', 'clients', 'join', 'cost' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
+'release', 'clients', 'join', 'cost', 'cell' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
 binaries to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover join turns power flips cost kills timing modes matrix models soak cellsoak differential)
+PARTS=(release clients upgrade failover join turns power flips cost kills cell timing modes matrix models soak cellsoak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -90,7 +92,7 @@ release_scripts() {
     for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
     JOBS_MAX=1
     for script in run/tests/*.sh; do
-        [[ $script == */nats_* || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
+        [[ $script == */nats_* || $script == */cell_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
     done
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
@@ -166,6 +168,12 @@ part_cost() {
 
 # shellcheck disable=SC2329
 part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture; }
+
+# shellcheck disable=SC2329
+part_cell() {
+    local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
+    prepare python openssl postgres && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3
+}
 
 # shellcheck disable=SC2329
 part_timing() {

@@ -1,0 +1,140 @@
+"""Situations that an operator causes or must repair. They run without load, each with a stream of its own."""
+
+import asyncio
+import shutil
+
+from mesh import DIRECTORY, helper, require, run, until
+from nats.js.errors import ServiceUnavailableError
+from workload import UNAVAILABLE, patiently, read_all
+
+# Longer than a standby waits before it takes over.
+VACANT_SECONDS = 5
+
+
+class Log:
+    """A stream with the payloads that it must have."""
+
+    def __init__(self, connection, name):
+        self.connection = connection
+        self.streams = connection.jetstream()
+        self.name = name
+        self.payloads = []
+
+    @classmethod
+    async def create(cls, mesh, name, tenant="shop"):
+        log = cls(await mesh.gateway.connect(tenant), name)
+        await patiently(lambda: log.streams.add_stream(name=name, subjects=[name]))
+        await log.append("first")
+        return log
+
+    async def append(self, text):
+        """Stores a message, and compares the whole stream."""
+        await patiently(lambda: self.streams.publish(self.name, text.encode(), headers={"Nats-Msg-Id": text}))
+        self.payloads.append(text.encode())
+        stored = await read_all(self.connection, self.name)
+        require(stored == dict(enumerate(self.payloads, 1)), f"{self.name} has {stored} instead of {self.payloads}")
+
+    async def is_refused(self):
+        """Returns true if a read and then a publish get error 10008."""
+        for request in (lambda: self.streams.stream_info(self.name), lambda: self.streams.publish(self.name, b"no")):
+            try:
+                await request()
+                return False
+            except TimeoutError:
+                return False
+            except ServiceUnavailableError as error:
+                require(error.err_code == UNAVAILABLE, f"a caller got {error!r}")
+        return True
+
+
+async def is_unready(broker, text):
+    code, body = await broker.get("/readyz")
+    return code == 503 and text in body
+
+
+async def no_database(mesh, active, standby):
+    log = await Log.create(mesh, "outage")
+    await helper("postgres_stop", mesh.clusters[0])
+    await until("callers get 10008", log.is_refused)
+    for broker in mesh.cell:
+        await until(f"{broker.name} is not ready", lambda broker=broker: is_unready(broker, "cell:"))
+    await helper("postgres_start", mesh.clusters[0])
+    await log.append("second")
+    return log
+
+
+async def wrong_key(mesh, active, standby):
+    log = await Log.create(mesh, "keyed")
+    # The first stream of the embedded store makes a master key, which is not that of the cell.
+    await (await Log.create(mesh, "other", "lab")).connection.close()
+    await standby.stop()
+    await standby.start(f"GLOCAL_STREAM_KEY_FILE={mesh.gateway.state / 'stream-key'}")
+    await until("the standby names its key", lambda: is_unready(standby, "key"))
+    await until("the standby has its bridges", lambda: standby.is_on("edge_up"))
+    await active.kill()
+    await asyncio.sleep(VACANT_SECONDS)
+    require(not await standby.is_on("cell_active"), "a broker with a wrong key has taken over")
+    await until("callers get 10008", log.is_refused)
+    await standby.stop()
+    await asyncio.gather(active.start(), standby.start())
+    await log.append("second")
+    return log
+
+
+async def restore(mesh, active, standby):
+    """The database goes back to a backup under running brokers. They must not answer from their memory afterwards."""
+    log = await Log.create(mesh, "restored")
+    cluster = mesh.clusters[0]
+    await helper("postgres_stop", cluster)
+    await run("cp", "-a", cluster / "data", cluster / "backup")
+    await helper("postgres_start", cluster)
+    await log.append("lost")
+    await helper("postgres_stop", cluster)
+    shutil.rmtree(cluster / "data")
+    (cluster / "backup").rename(cluster / "data")
+    await helper("postgres_start", cluster)
+    log.payloads.pop()
+    await log.append("second")
+    return log
+
+
+async def shrink(mesh, active, standby):
+    """The plan removes the active broker from the cell, and adds it again. The streams need no move."""
+    log = await Log.create(mesh, "shrunk")
+    printed = await mesh.set_home("shop", [standby.name])
+    await log.append("second")
+    require(await standby.is_on("cell_active"), "the broker that is left is not active")
+    printed += await mesh.set_home("shop", [broker.name for broker in mesh.cell])
+    require("moves" not in printed, printed)
+    await standby.command("stream", "handover")
+    await log.append("third")
+    return log
+
+
+async def move(mesh, active, standby):
+    """A tenant moves from the embedded store to the cell and back. Its consumer keeps its place."""
+    log = await Log.create(mesh, "moved", "lab")
+    await patiently(lambda: log.streams.add_consumer(log.name, durable_name="reader"))
+    reader = await log.streams.pull_subscribe_bind("reader", log.name)
+
+    async def take(expected):
+        [message] = await patiently(reader.fetch)
+        require(message.data == expected, f"the consumer got {message.data} instead of {expected}")
+        await patiently(message.ack_sync)
+
+    await take(b"first")
+    cell = [broker.name for broker in mesh.cell]
+    for step, source, target, home in [("there", mesh.gateway, active, cell), ("back", active, mesh.gateway, mesh.gateway.name)]:
+        file = ["lab", DIRECTORY / f"{step}.streams", "--key-file", DIRECTORY / "move.key"]
+        await source.command("stream", "export", *file, "--close")
+        require("its home moves" in await mesh.set_home("lab", home), "the apply does not ask for the move")
+        await until("the new home asks for the import", lambda target=target: is_unready(target, "import"))
+        await until("callers get 10008", log.is_refused)
+        await target.command("stream", "import", *file)
+        await log.append(step)
+        await take(step.encode())
+        await source.command("stream", "erase", "lab", "--yes")
+    return log
+
+
+ALL = {"no-database": no_database, "wrong-key": wrong_key, "restore": restore, "shrink": shrink, "move": move}
