@@ -38,6 +38,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/isolation_matrix_test.sh)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
              no two brokers of a cell may answer at once, for 5,000 seeds
+  http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
+             64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
              (run/tests/streams_soak.sh)
   cellsoak   the same on a cell and over HTTP, with a takeover every five minutes (run/tests/streams_soak.sh --cell)
@@ -45,12 +47,12 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
 
-'release', 'clients', 'join', 'cost', 'cell' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
+'release', 'clients', 'join', 'cost', 'cell', 'http' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
 binaries to use instead.
 END
 }
 
-PARTS=(release clients upgrade failover join turns power flips cost kills cell timing modes matrix models soak cellsoak differential)
+PARTS=(release clients upgrade failover join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -205,6 +207,9 @@ part_models() {
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
+
+# shellcheck disable=SC2329
+part_http() { prepare python curl jq && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/http_test.sh --long; }
 
 # shellcheck disable=SC2329
 part_soak() { run/tests/streams_soak.sh --minutes 60; }

@@ -93,8 +93,8 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres)
-    $QUICK || others+=(node_20 nats_server ip namespaces curl jq faketime)
+    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq)
+    $QUICK || others+=(node_20 nats_server ip namespaces faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -113,6 +113,7 @@ start_linters_and_downloads() {
     start_if_possible 'git python' tests/lint/run.sh python
     start_if_possible 'git node' tests/lint/run.sh javascript
     is_missing python || start_job tests/clients/install.sh python
+    $QUICK || is_missing python || start_job tests/clients/install.sh http
     if $QUICK || is_missing python || is_missing node; then return 0; fi
     start_job tests/clients/install.sh javascript python-programs
     start_job run/bench/peers/install.sh nats-2.15
@@ -130,7 +131,7 @@ lints() (
 
 tests() {
     local skipped=()
-    can_run 'the commands and charts in the documents' python || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
+    can_run 'the commands and charts in the documents' python curl jq || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)
     # Most tests with brokers wait more than they compute.
@@ -142,7 +143,7 @@ tests() {
 declare -A OPTIONS=(
     [insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [lifetimes_test]=--short [on_call_test]=--short
-    [cell_test]=--short
+    [cell_test]=--short [http_test]=--short
     [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -155,6 +156,7 @@ declare -A NEEDS=(
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
+    [http_test]='python curl jq'
 )
 
 scripts() {

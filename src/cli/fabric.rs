@@ -303,7 +303,7 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
     out.line(&format!("fabric '{}', operator '{}'", plan.fabric, plan.operator))?;
     for node in &plan.nodes {
         let mut ports = format!("tcp {}, quic {}, bridge {}", node.broker_port, node.quic_port, node.bridge_port);
-        for (name, port) in [("nats", node.nats_port), ("nats ws", node.nats_ws_port)] {
+        for (name, port) in [("nats", node.nats_port), ("nats ws", node.nats_ws_port), ("http", node.http_port)] {
             if let Some(port) = port {
                 ports = format!("{ports}, {name} {port}");
             }

@@ -243,6 +243,7 @@ pub(crate) fn ports(settings: &NodeSettings) -> Vec<Port> {
         ("bridge_port", Some(settings.bridge_port), true),
         ("nats_port", settings.nats_port, false),
         ("nats_ws_port", settings.nats_ws_port, false),
+        ("http_port", settings.http_port, false),
     ];
     all.into_iter().filter_map(|(key, number, is_udp)| Some(Port { key, number: number?, is_udp })).collect()
 }

@@ -6,6 +6,7 @@
 mod config;
 mod error;
 mod key_value;
+mod names;
 mod objects;
 mod patience;
 mod reader;
@@ -16,6 +17,7 @@ pub use config::{BucketConfig, BucketInfo, BucketKind};
 pub use error::BucketError;
 use error::NO_STREAM;
 pub use key_value::{Change, Condition, Entry, KeyValue, Watch, Watched};
+pub use names::Names;
 pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Upload};
 use patience::Patience;
 pub use reader::WatchFrom;

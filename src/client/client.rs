@@ -44,10 +44,15 @@ impl Client {
         let established = establish(&options).await?;
         let inner = Arc::new(Inner::new(options, established.session.clone()));
         inner.go_online(&established.session);
-        let closing = inner.closing.clone();
         // The task gets the state but no handle, so that dropping the last handle ends it.
         tokio::spawn(supervise(Arc::clone(&inner), established));
-        Ok(Self(Arc::new(Handle { inner, closing })))
+        Ok(Self::of(inner))
+    }
+
+    /// Returns the first handle of a client.
+    pub(crate) fn of(inner: Arc<Inner>) -> Self {
+        let closing = inner.closing.clone();
+        Self(Arc::new(Handle { inner, closing }))
     }
 
     pub(crate) fn inner(&self) -> &Inner {

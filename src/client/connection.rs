@@ -31,6 +31,10 @@ const LINGER: Duration = Duration::from_millis(250);
 /// Time for the reader to receive the broker's reason after the writer has failed.
 const REASON_WAIT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 * 1024;
+/// Memory that an empty buffer of a client may keep, in bytes.
+const KEPT_BYTES: usize = 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX;
+/// The same for a client inside a broker.
+const ATTACHED_KEPT_BYTES: usize = READ_BYTES / 2;
 
 /// Serves one client until it is closed. `established` is its first connection.
 pub(crate) async fn supervise(inner: Arc<Inner>, mut established: Established) {
@@ -82,8 +86,9 @@ async fn redial(inner: &Inner) -> Option<Established> {
 async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let Established { link, session, received } = established;
     let activity = AtomicU64::new(0);
-    let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer));
-    let reading = read_all(inner, link.reader, received, FrameLimits::open(session.max_payload), &activity);
+    let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer, KEPT_BYTES));
+    let limits = FrameLimits::open(session.max_payload);
+    let reading = read_all(inner, link.reader, received, limits, &activity, usize::MAX);
     tokio::pin!(reading);
     let reason = tokio::select! {
         reason = &mut reading => reason,
@@ -122,7 +127,36 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     if is_reset { "the broker has restarted or given up the connection (stateless reset)".to_owned() } else { reason }
 }
 
-async fn write_all(inner: Arc<Inner>, mut writer: Writer) -> io::Result<()> {
+/// Serves the only connection of a client in the caller's task, until the other side ends it.
+pub(crate) async fn serve_attached(inner: Arc<Inner>, established: Established) {
+    /// Ends all waits of the client, also if the future is dropped.
+    struct Finish(Arc<Inner>);
+    impl Drop for Finish {
+        fn drop(&mut self) {
+            self.0.finish();
+        }
+    }
+    let Established { link, session, received } = established;
+    let _finish = Finish(Arc::clone(&inner));
+    let activity = AtomicU64::new(0);
+    let limits = FrameLimits::open(session.max_payload);
+    let closing = async {
+        inner.closing.cancelled().await;
+        inner.outbox.close();
+    };
+    let writing = async {
+        // After a failed write, the reader finds the end of the stream.
+        let _ = tokio::join!(closing, write_all(Arc::clone(&inner), link.writer, ATTACHED_KEPT_BYTES));
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = writing => {}
+        _ = read_all(&inner, link.reader, received, limits, &activity, ATTACHED_KEPT_BYTES) => {}
+    }
+}
+
+async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> io::Result<()> {
     let mut chunk = BytesMut::new();
     loop {
         match inner.outbox.take(&mut chunk) {
@@ -135,7 +169,7 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer) -> io::Result<()> {
                 writer.flush().await?;
                 chunk.clear();
                 // One large message must not leave its memory with the client for ever.
-                if chunk.capacity() > 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX {
+                if chunk.capacity() > kept_bytes {
                     chunk = BytesMut::new();
                 }
             }
@@ -149,12 +183,19 @@ async fn read_all(
     mut buffer: BytesMut,
     limits: FrameLimits,
     activity: &AtomicU64,
+    kept_bytes: usize,
 ) -> String {
+    let mut is_large = false;
     loop {
+        is_large |= buffer.capacity() > kept_bytes;
         let missing = match take_frames(inner, &mut buffer, &limits).await {
             Ok(missing) => missing,
             Err(reason) => return reason,
         };
+        if is_large && buffer.is_empty() {
+            buffer = BytesMut::new();
+            is_large = false;
+        }
         // The buffer grows with the bytes received, not with the announced length.
         let growth_max = buffer.len().max(READ_BYTES);
         buffer.reserve(missing.clamp(READ_BYTES / 4, growth_max));

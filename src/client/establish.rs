@@ -70,7 +70,8 @@ async fn attempt(
     let mut link = timeout_at(deadline, transport::dial(address, targets, tls, timeout))
         .await
         .map_err(|_| late("connection and TLS handshake"))??;
-    let (mut welcome, received) = timeout_at(deadline, exchange_hello(options, address, tls, &mut link))
+    let failed = |failure, link: &Link| transport::refusal(address, tls, &failure, link.quic.as_ref());
+    let (mut welcome, received) = timeout_at(deadline, exchange_hello(options, address, &mut link, failed))
         .await
         .map_err(|_| late("the broker's welcome"))??;
     // The name in the certificate takes precedence; the welcome only repeats it.
@@ -81,11 +82,12 @@ async fn attempt(
     Ok(Established { link, session, received })
 }
 
-async fn exchange_hello(
+/// Sends the `Hello` and reads the answer. `failed` explains a failure of the link.
+pub(crate) async fn exchange_hello(
     options: &ConnectOptions,
     address: &Address,
-    tls: &TlsConfig,
     link: &mut Link,
+    failed: impl FnOnce(io::Error, &Link) -> ConnectError,
 ) -> Result<(Welcome, BytesMut), ConnectError> {
     let protocol = |reason: String| ConnectError::Protocol { address: address.clone(), reason };
     let hello = Hello {
@@ -121,7 +123,7 @@ async fn exchange_hello(
             Ok(_) => continue,
             Err(error) => error,
         };
-        return Err(transport::refusal(address, tls, &failure, link.quic.as_ref()));
+        return Err(failed(failure, link));
     }
 }
 

@@ -43,6 +43,7 @@
 //! # }
 //! ```
 
+mod attach;
 mod backlog;
 mod buckets;
 mod client;
@@ -66,7 +67,7 @@ mod tls;
 mod transport;
 
 pub use buckets::{
-    BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, ObjectInfo,
+    BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, Names, ObjectInfo,
     ObjectLink, ObjectMeta, ObjectStore, Upload, Watch, WatchFrom, Watched,
 };
 pub use client::Client;

@@ -209,6 +209,10 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) fn new(options: ConnectOptions, session: Session) -> Self {
+        Self::with_events(options, session, CLIENT_EVENTS_MAX)
+    }
+
+    pub(crate) fn with_events(options: ConnectOptions, session: Session, events_max: usize) -> Self {
         let in_flight = options.in_flight_max.clamp(1, Semaphore::MAX_PERMITS);
         Self {
             max_payload: AtomicU32::new(session.max_payload),
@@ -225,7 +229,7 @@ impl Inner {
                 mux: None,
             }),
             in_flight: Semaphore::new(in_flight),
-            events: broadcast::Sender::new(CLIENT_EVENTS_MAX),
+            events: broadcast::Sender::new(events_max),
             counters: Statistics::default(),
             next_number: AtomicU64::new(1),
             next_sid: AtomicU32::new(1),

@@ -106,6 +106,18 @@ impl Streams {
         parse(&self.client.request_with(publish, self.timeout).await?)
     }
 
+    /// Changes some settings in one step of the home. `request` is `STREAM.UPDATE.<stream>` with a JSON merge patch
+    /// (RFC 7396), or `CONSUMER.CREATE.<stream>.<consumer>` with such a patch under `config`.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn merge(&self, request: &str, body: Value) -> Result<Value, StreamError> {
+        let mut publish = control(format!("$JS.API.{request}"), body.to_string());
+        // The header is constant, so adding it cannot fail.
+        let _ = publish.headers.add("Glocal-Merge", "true");
+        parse(&self.client.request_with(publish, self.timeout).await?)
+    }
+
     /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`.
     ///
     /// # Errors
@@ -176,13 +188,21 @@ impl Streams {
     /// # Errors
     /// [`StreamError::Stale`] if the message was delivered again meanwhile.
     pub async fn acknowledge(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> Result<(), StreamError> {
+        self.acknowledge_subject(pulled.message.reply().ok_or(StreamError::Malformed)?, how).await
+    }
+
+    /// Answers the delivery with this reply subject, as [`Self::acknowledge`] does.
+    ///
+    /// # Errors
+    /// As [`Self::acknowledge`].
+    pub async fn acknowledge_subject(&self, subject: &str, how: Acknowledgement<'_>) -> Result<(), StreamError> {
         let body = match how {
             Acknowledgement::Done => "+ACK".to_owned(),
             Acknowledgement::Retry(delay) => format!("-NAK {}", json!({ "delay": nanos(delay) })),
             Acknowledgement::InProgress => "+WPI".to_owned(),
             Acknowledgement::Terminate(reason) => format!("+TERM {reason}"),
         };
-        let mut publish = control(pulled.message.reply().ok_or(StreamError::Malformed)?.to_owned(), body);
+        let mut publish = control(subject.to_owned(), body);
         // The header asks the home to say if the delivery is stale. It is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Tell", "stale");
         match self.client.request_with(publish, self.timeout).await?.status() {

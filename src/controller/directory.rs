@@ -351,6 +351,7 @@ pub fn settings_of(node: &NodePlan, operator: &str) -> NodeSettings {
         bridge_port: node.bridge_port,
         nats_port: node.nats_port,
         nats_ws_port: node.nats_ws_port,
+        http_port: node.http_port,
         ops_listen: node.ops_listen.clone(),
     }
 }

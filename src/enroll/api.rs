@@ -62,6 +62,9 @@ pub struct NodeSettings {
     pub nats_port: Option<u16>,
     /// Port of NATS clients over WebSocket.
     pub nats_ws_port: Option<u16>,
+    /// Port of HTTP clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http_port: Option<u16>,
     /// Address of metrics and health, or `off`.
     pub ops_listen: String,
 }

@@ -36,8 +36,8 @@ pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
 /// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned` one.
 pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
     /// Keys that a change of the plan can remove.
-    const OPTIONAL: [&str; 5] =
-        ["nats_port", "nats_ws_port", "bundle_signing_certificate", "bundle_signing_key_file", "edges"];
+    const OPTIONAL: [&str; 6] =
+        ["nats_port", "nats_ws_port", "http_port", "bundle_signing_certificate", "bundle_signing_key_file", "edges"];
     let mark = planned.lines().next()?.strip_prefix(MARK)?;
     if edited.contains(mark) {
         return None;
@@ -82,6 +82,7 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
         ("bridge_port", node.bridge_port.to_string()),
         ("nats_port", optional(node.nats_port)),
         ("nats_ws_port", optional(node.nats_ws_port)),
+        ("http_port", optional(node.http_port)),
         ("ops_listen", quoted(&node.ops_listen)),
         ("", String::new()),
         ("fabric_root", quoted("root.pem")),

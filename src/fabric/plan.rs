@@ -132,6 +132,8 @@ pub struct NodePlan {
     pub nats_port: Option<u16>,
     /// Port of NATS clients over WebSocket; `None` means no listener, 0 any free port.
     pub nats_ws_port: Option<u16>,
+    /// Port of HTTP clients; `None` means no listener, 0 any free port.
+    pub http_port: Option<u16>,
     /// Address of metrics and health.
     pub ops_listen: String,
     /// Port on which the controller enrols brokers and agents; `None` for all other brokers.

@@ -90,6 +90,10 @@ pub struct Config {
     pub nats_ws: Option<SocketAddr>,
     /// `nats_ws_allowed_origins`: origins of web pages that may open the WebSocket.
     pub nats_ws_allowed_origins: Vec<String>,
+    /// `http_port` with `listen_address`.
+    pub http: Option<SocketAddr>,
+    /// `http_allowed_origins`: origins of web pages that may use `http_port`.
+    pub http_allowed_origins: Vec<String>,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.
     pub ops_listen: Option<SocketAddr>,
     /// `state_dir`: directory of the operators' socket and of the incarnation.

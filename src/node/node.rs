@@ -77,6 +77,7 @@ impl Node {
         let ops_listener = optional("ops_listen", config.ops_listen)?;
         let nats_listener = optional("nats_port", config.nats_tcp)?;
         let nats_ws_listener = optional("nats_ws_port", config.nats_ws)?;
+        let http_listener = optional("http_port", config.http)?;
         let bridge_certificates = ServerCertificates::new(&trust);
         let bridge_runtime = BridgeRuntime::start(config.bridge_threads).map_err(StartError::Threads)?;
         let bridge_threads = bridge_runtime.handle().clone();
@@ -124,6 +125,7 @@ impl Node {
             native_quic: local(quic.local_addr(), context.config().native_quic),
             nats: nats_listener.as_ref().and_then(|l| l.local_addr().ok()),
             nats_ws: nats_ws_listener.as_ref().and_then(|l| l.local_addr().ok()),
+            http: http_listener.as_ref().and_then(|l| l.local_addr().ok()),
             bridge: local(bridges.local_addr(), context.config().bridge),
             ops: ops_listener.as_ref().and_then(|l| l.local_addr().ok()),
             socket: socket_path,
@@ -139,6 +141,7 @@ impl Node {
         let handshakes = Handshakes::new(clock);
         context.tasks.spawn(listener::serve_tcp(context.clone(), tcp, tls, handshakes.clone()));
         serve_nats(&context, nats_listener, nats_ws_listener, &handshakes)?;
+        listener::http::start(&context, http_listener, &handshakes)?;
         context.tasks.spawn(listener::serve_quic(context.clone(), quic, handshakes));
         context.tasks.spawn_on(bridge::serve(context.clone(), bridges), &context.bridge_threads);
         start_maintenance(&context);

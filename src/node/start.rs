@@ -358,6 +358,8 @@ pub struct Listening {
     pub nats: Option<SocketAddr>,
     /// Address for NATS clients over WebSocket.
     pub nats_ws: Option<SocketAddr>,
+    /// Address for HTTP clients.
+    pub http: Option<SocketAddr>,
     /// Address for other brokers.
     pub bridge: SocketAddr,
     /// Address for operators over HTTP.

@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 usage() {
     cat <<'END'
-usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs]
+usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http]
 
 Without names: everything.
   python       nats-py into python/.venv, from PyPI
@@ -15,6 +15,7 @@ Without names: everything.
   c            nats.c: Debian's package, unpacked into c/.build
   go           nats.go and the compiler: Debian's packages, unpacked into go/.build
   nats-server  Debian's package, unpacked into .nats-server unless the machine has a nats-server; nothing is started
+  http         schemathesis and nats-py into http/.venv, from PyPI
   python-programs       FastStream and taskiq into programs/.venv, from PyPI
   javascript-programs   Moleculer and NestJS into programs/node_modules, from npm
 --check only says what is missing.
@@ -26,12 +27,12 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --check) CHECK=true ;;
-        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs) WANTED+=("$argument") ;;
+        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs | http) WANTED+=("$argument") ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
-[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs)
+[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs http)
 
 LACKS=()
 lacks() { LACKS+=("$1: $2"); }
@@ -61,6 +62,8 @@ look_javascript() {
 }
 
 look_python_programs() { look_python; }
+
+look_http() { look_python; }
 
 look_javascript_programs() {
     look_javascript
@@ -116,6 +119,8 @@ from_npm() {
 }
 
 install_python() { from_pypi python nats-py; }
+
+install_http() { from_pypi http schemathesis; }
 
 install_javascript() { from_npm javascript @nats-io/transport-node; }
 

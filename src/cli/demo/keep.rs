@@ -8,7 +8,7 @@ use glocal_core::text::shell_word;
 
 use super::Folder;
 use super::mesh::{Mesh, program};
-use super::plan::{AGENTS, Fabric, REGION_A};
+use super::plan::{AGENTS, ALICE, Fabric, REGION_A};
 use super::story::Story;
 use crate::cli::context::{Saved, Store};
 
@@ -36,6 +36,9 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
         store.save(agent.name, &Saved { server, root, cert: Some(cert), key: Some(key), node: None })?;
     }
     let socket = word(&mesh.ready(REGION_A)?.socket);
+    let http = mesh.ready(REGION_A)?.http;
+    let (cert, key) = fabric.identity(ALICE);
+    let curl = format!("curl --cacert {} --cert {} --key {}", word(&fabric.root()), word(&cert), word(&key));
     let pids: Vec<String> = mesh.keep().iter().map(ToString::to_string).collect();
     let pids = pids.join(" ");
     let stop = dir.join("stop.sh");
@@ -57,6 +60,7 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
          glocal sub --context bob 'T.tenantA.>'              # DENY\n  \
          glocal sub --context admin 'T.*.>'                  # the superuser sees both\n  \
          glocal stream dead --context alice invoices         # the job that no worker completed\n  \
+         {curl} https://{http}/v1/streams\n  \
          glocal status --socket {socket}\n  \
          tail -f {dir}/*.log\n\
          Stop it{and_remove} (processes {pids}):\n  \

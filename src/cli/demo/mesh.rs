@@ -34,6 +34,8 @@ pub(super) struct Ready {
     pub(super) native_tcp: SocketAddr,
     /// Address for clients over QUIC.
     pub(super) native_quic: SocketAddr,
+    /// Address for HTTP clients.
+    pub(super) http: SocketAddr,
     /// Address for bridges.
     pub(super) bridge: SocketAddr,
     /// Address for metrics.

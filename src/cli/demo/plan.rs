@@ -76,7 +76,7 @@ fn text() -> String {
         let role = if node == GLOBAL { "global" } else { "region" };
         text += &format!(
             "\n[[node]]\nname = \"{node}\"\nrole = \"{role}\"\nhosts = [\"localhost\", \"127.0.0.1\"]\n\
-             listen = \"127.0.0.1\"\nbroker_port = 0\nquic_port = 0\nbridge_port = 0\n\
+             listen = \"127.0.0.1\"\nbroker_port = 0\nquic_port = 0\nbridge_port = 0\nhttp_port = 0\n\
              ops_listen = \"127.0.0.1:0\"\n"
         );
     }

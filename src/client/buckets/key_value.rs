@@ -11,6 +11,7 @@ use glocal_core::name::{RawFilter, RawName};
 use serde_json::json;
 
 use super::error::WRONG_REVISION;
+use super::names::{Names, Source};
 use super::reader::{Reader, Selection, Step, WatchFrom};
 use super::{Bucket, BucketError, BucketInfo, with_header};
 use crate::error::{RequestError, StreamError};
@@ -216,6 +217,16 @@ impl KeyValue {
         Ok(keys.into_iter().collect())
     }
 
+    /// Lists the keys of [`Self::keys`] one by one, unsorted.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`] for a malformed filter.
+    pub fn names(&self, filter: &str) -> Result<Names, BucketError> {
+        let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
+        let source = Source::Keys { prefix: self.prefix.clone() };
+        Ok(Names { reader: Reader::new(&self.bucket, selection), source })
+    }
+
     /// Returns the revisions that the bucket has of a key, oldest first.
     ///
     /// # Errors
@@ -316,7 +327,7 @@ impl Watch {
 }
 
 impl Entry {
-    fn new(message: StoredMessage, prefix: &str) -> Self {
+    pub(super) fn new(message: StoredMessage, prefix: &str) -> Self {
         // The home gives its own markers a reason instead of an operation.
         let change = match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
             (Some("DEL"), _) | (None, Some("Remove")) => Change::Delete,

@@ -23,6 +23,7 @@ pub use info::{ObjectInfo, ObjectLink, ObjectMeta};
 pub use upload::Upload;
 
 use super::error::{NO_ROOM, WRONG_REVISION};
+use super::names::{Names, Source};
 use super::reader::{Reader, Selection, WatchFrom};
 use super::{Bucket, BucketError, BucketKind, with_header};
 use crate::error::StreamError;
@@ -137,6 +138,12 @@ impl ObjectStore {
         Ok(objects)
     }
 
+    /// Lists the names of all objects and links one by one, unsorted.
+    #[must_use]
+    pub fn names(&self) -> Names {
+        Names { reader: self.description_reader(), source: Source::Objects { bucket: self.bucket.name.clone() } }
+    }
+
     /// Deletes an object, or a link without its target. This also works in a full bucket.
     ///
     /// # Errors
@@ -196,13 +203,17 @@ impl ObjectStore {
         }
     }
 
-    /// Reads the descriptions of all objects that are not deleted.
-    async fn descriptions(&self) -> Result<Vec<Result<ObjectInfo, BucketError>>, BucketError> {
+    fn description_reader(&self) -> Reader {
         let filter = format!("$O.{}.M.>", self.bucket.name);
         // Each description deletes the one before, so all messages are the latest ones.
         let selection =
             Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
-        let mut reader = Reader::new(&self.bucket, selection);
+        Reader::new(&self.bucket, selection)
+    }
+
+    /// Reads the descriptions of all objects that are not deleted.
+    async fn descriptions(&self) -> Result<Vec<Result<ObjectInfo, BucketError>>, BucketError> {
+        let mut reader = self.description_reader();
         let mut objects = BTreeMap::new();
         while let Some(message) = reader.next_stored().await? {
             match ObjectInfo::read(&self.bucket.name, &message).transpose() {

@@ -8,6 +8,7 @@
 use crate::limits::RATE_FLOOR_MICROS;
 use crate::time::Time;
 
+mod admission;
 mod commands;
 mod ingress;
 mod limiter;
@@ -15,6 +16,7 @@ mod limits;
 mod lines;
 mod rest;
 
+pub use admission::Admission;
 pub use commands::{SessionCommands, TenantCommands};
 pub use ingress::Ingress;
 pub use limiter::{Excess, Over, RateLimiter};

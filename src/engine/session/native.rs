@@ -15,6 +15,7 @@ use glocal_core::limits::{
 };
 use glocal_core::name::Class;
 use glocal_core::queue::session::{Dialect, SessionHandle};
+use glocal_core::quota::rate::Admission;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::FrameError;
@@ -70,6 +71,7 @@ impl SessionEnd {
 pub struct NativeSession {
     identity: Identity,
     inbox_prefix: String,
+    admission: Option<Arc<Admission>>,
     client: Option<Client>,
 }
 
@@ -79,7 +81,13 @@ impl NativeSession {
     #[must_use]
     pub fn new(shared: Arc<Shared>, principal: Arc<Principal>, random: u64, remote: Option<SocketAddr>) -> Self {
         let identity = Identity::new(shared, principal, remote);
-        Self { inbox_prefix: identity.inbox_prefix(random), identity, client: None }
+        Self { inbox_prefix: identity.inbox_prefix(random), identity, admission: None, client: None }
+    }
+
+    /// Makes the rate limits grant or refuse whole requests, whose beginnings the caller marks in `admission`.
+    #[must_use]
+    pub fn admitting(self, admission: Arc<Admission>) -> Self {
+        Self { admission: Some(admission), ..self }
     }
 }
 
@@ -259,6 +267,9 @@ impl NativeSession {
         let tenant = self.identity.tenant().ok_or(SessionEnd::UnknownTenant)?;
         let class = Class::from_code(hello.default_class).unwrap_or(Class::Live);
         self.client = Some(Client::open(&self.identity, tenant, Dialect::Native, class, hello.echo, now));
+        if let (Some(client), Some(admission)) = (&mut self.client, self.admission.take()) {
+            client.admit_by(admission);
+        }
         let shared = &self.identity.shared;
         let principal = &self.identity.principal;
         let welcome = Welcome {

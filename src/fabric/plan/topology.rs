@@ -51,7 +51,7 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
     const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
         let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
-        [Some(node.broker_port), node.nats_port, node.nats_ws_port, node.enroll_port, ops]
+        [Some(node.broker_port), node.nats_port, node.nats_ws_port, node.http_port, node.enroll_port, ops]
     };
     let mut taken: BTreeSet<u16> = nodes.iter().flat_map(tcp_ports).flatten().collect();
     // Brokers with the same address and port are on different machines, and get the same default.
@@ -118,6 +118,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         bridge_port: port("bridge_port").unwrap_or(BRIDGE_PORT_DEFAULT),
         nats_port: port("nats_port"),
         nats_ws_port: port("nats_ws_port"),
+        http_port: port("http_port"),
         enroll_port: table.number("enroll_port", 1..=u16::MAX),
         join,
         store: read_store(table, join),
@@ -188,6 +189,7 @@ impl Ports {
             ("bridge_port", Transport::Udp, node.bridge_port),
             ("nats_port", Transport::Tcp, node.nats_port.unwrap_or(0)),
             ("nats_ws_port", Transport::Tcp, node.nats_ws_port.unwrap_or(0)),
+            ("http_port", Transport::Tcp, node.http_port.unwrap_or(0)),
             ("enroll_port", Transport::Tcp, node.enroll_port.unwrap_or(0)),
         ] {
             if port == 0 {

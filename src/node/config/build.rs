@@ -324,7 +324,7 @@ impl Rules<'_> {
     fn ports(&mut self) {
         // For port 0 the system chooses a free one, so it conflicts with no other.
         let port = |key| self.table.integer::<u16>(key).filter(|port| *port != 0);
-        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port", "enroll_port"]
+        let tcp: Vec<_> = ["broker_port", "nats_port", "nats_ws_port", "http_port", "enroll_port"]
             .into_iter()
             .filter_map(|key| Some((key, port(key)?)))
             .collect();
@@ -396,6 +396,8 @@ fn assemble(
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
         nats_ws: listen("nats_ws_port"),
         nats_ws_allowed_origins: table.get("nats_ws_allowed_origins")?,
+        http: listen("http_port"),
+        http_allowed_origins: table.get("http_allowed_origins")?,
         ops_listen: table.get("ops_listen")?,
         state_dir: table.get("state_dir")?,
         fabric_root: table.get("fabric_root")?,

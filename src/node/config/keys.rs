@@ -224,6 +224,18 @@ pub const KEYS: &[Key] = &[
          `Origin` header does not come from a web page and is accepted.",
     ),
     Key::new(
+        "http_port",
+        PORT,
+        Presence::Absent("no listener for HTTP clients"),
+        "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS. 0 lets the system choose.",
+    ),
+    Key::new(
+        "http_allowed_origins",
+        Kind::Origins,
+        Presence::Default(""),
+        "Origins of web pages that may use `http_port` with the browser's certificate.",
+    ),
+    Key::new(
         "ops_listen",
         Kind::Listen,
         Presence::Default("127.0.0.1:32080"),

@@ -163,6 +163,7 @@ const FIXED: &[Compared] = &[
     Compared(&["bridge_port"], |old, new| old.bridge != new.bridge),
     Compared(&["nats_port"], |old, new| old.nats_tcp != new.nats_tcp),
     Compared(&["nats_ws_port"], |old, new| old.nats_ws != new.nats_ws),
+    Compared(&["http_port"], |old, new| old.http != new.http),
     Compared(&["ops_listen"], |old, new| old.ops_listen != new.ops_listen),
     Compared(&["state_dir"], |old, new| old.state_dir != new.state_dir),
     Compared(&["fabric_root"], |old, new| old.fabric_root != new.fabric_root),
@@ -209,6 +210,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["busy_poll_us"], |old, new| old.busy_poll_us != new.busy_poll_us),
     Compared(&["nats_tls_first_ms"], |old, new| old.nats_tls_first_ms != new.nats_tls_first_ms),
     Compared(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
+    Compared(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
 ];
 

@@ -2,6 +2,7 @@
 //! is verified.
 
 pub(crate) mod carrier;
+pub(crate) mod http;
 pub(crate) mod nats;
 mod nats_ws;
 
@@ -25,7 +26,7 @@ use crate::net::handshakes::{Handshakes, Place, Unfinished};
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
 use crate::session;
-use crate::trust::tls::{ALPN_NATIVE, require_alpn};
+use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, require_alpn};
 use crate::trust::{PeerChain, unix_now};
 
 /// Maximum number of unsent bytes in a client's socket, on systems that can limit them. This is the size of one write.
@@ -112,7 +113,9 @@ async fn tls_handshake(
 
     let (_, tls) = stream.get_ref();
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
-    if let Err(reason) = require_alpn(tls.alpn_protocol(), alpn) {
+    // Many HTTP clients name no protocol.
+    let settled = tls.alpn_protocol().or(alpn.filter(|alpn| *alpn == ALPN_HTTP));
+    if let Err(reason) = require_alpn(settled, alpn) {
         refused(context, place, reason);
         return None;
     }

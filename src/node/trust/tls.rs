@@ -37,6 +37,8 @@ use crate::os::live::Live;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
 pub const ALPN_NATIVE: &[u8] = b"glocal/1";
+/// ALPN of HTTP. Its clients may also name none.
+pub const ALPN_HTTP: &[u8] = b"http/1.1";
 /// ALPN of bridges.
 pub const ALPN_BRIDGE: &[u8] = b"glocal-bridge/1";
 /// Server name for dialling bridges, which the API of QUIC requires. It is neither sent nor compared.
@@ -76,12 +78,17 @@ pub(crate) fn nats_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Serv
     Ok(Arc::new(config))
 }
 
+/// Configures sessions on `http_port`.
+pub(crate) fn http_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
+    server_config(ServerCertificates::new(trust), trust, Expected::Client, ALPN_HTTP).map(Arc::new)
+}
+
 /// Configures HTTP on `enroll_port`. The chain of a peer is **not** verified.
 ///
 /// # Errors
 /// An error if the provider lacks TLS 1.3.
 pub fn enrolment_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-    server_config(ServerCertificates::new(trust), trust, Expected::Applicant, b"http/1.1").map(Arc::new)
+    server_config(ServerCertificates::new(trust), trust, Expected::Applicant, ALPN_HTTP).map(Arc::new)
 }
 
 /// Configures native sessions over QUIC. The client opens one bidirectional stream. The windows are minimal at first.

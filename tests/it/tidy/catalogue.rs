@@ -14,6 +14,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/client.rs",
     "src/core/limits/enrolment.rs",
     "src/core/limits/home.rs",
+    "src/core/limits/http.rs",
     "src/core/limits/inquiry.rs",
     "src/core/limits/lanes.rs",
     "src/core/limits/processor.rs",

@@ -15,6 +15,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ("src/settings/", "glocal-settings", &["glocal-core"]),
     ("src/engine/", "glocal-engine", &["glocal-core", "glocal-wire"]),
     ("src/client/", "glocal-client", &["glocal-core", "glocal-wire", "glocal-pki"]),
+    ("src/http/", "glocal-http", &["glocal-core", "glocal-client"]),
     ("src/fabric/", "glocal-fabric", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings"]),
     ("src/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
     ("src/stream/", "glocal-stream", &["glocal-core"]),
@@ -30,6 +31,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-engine",
             "glocal-stream",
             "glocal-store",
+            "glocal-http",
         ],
     ),
     ("src/enroll/", "glocal-enroll", &["glocal-core", "glocal-pki", "glocal-client"]),
@@ -64,6 +66,7 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
         "tokio",
         &[
             "glocal-client",
+            "glocal-http",
             "glocal-enroll",
             "glocal-controller",
             "glocal-load",

@@ -95,7 +95,7 @@ impl ObjectMeta {
 
 impl ObjectInfo {
     /// Reads a stored description. Returns `None` if it marks a deleted object.
-    pub(super) fn read(bucket: &str, message: &StoredMessage) -> Result<Option<Self>, BucketError> {
+    pub(in crate::buckets) fn read(bucket: &str, message: &StoredMessage) -> Result<Option<Self>, BucketError> {
         // Clients find an object by its subject, whatever name its JSON has.
         let token = message.subject.rsplit('.').next().unwrap_or_default();
         let name = decode(token).map(name_of);

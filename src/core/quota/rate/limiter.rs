@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use super::ingress::{Answer, Demand, Ingress, Lease, limit};
-use super::{Dual, RateLimits};
+use super::{Admission, Dual, RateLimits};
 use crate::limits::RELIABLE_WAIT_MS_MAX;
 use crate::name::Class;
 use crate::time::Time;
@@ -50,6 +50,7 @@ pub struct RateLimiter {
     /// True if the last wait ended with a refusal. The next message then waits only for reserved tokens.
     in_vain: bool,
     paid: bool,
+    admission: Option<Arc<Admission>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +81,13 @@ impl RateLimiter {
             since: None,
             in_vain: false,
             paid: false,
+            admission: None,
         }
+    }
+
+    /// Grants or refuses whole requests from now on, see [`Admission`].
+    pub fn admit_by(&mut self, admission: Arc<Admission>) {
+        self.admission = Some(admission);
     }
 
     /// Charges the current message of `bytes`, unless that is done already. If it must wait, the caller repeats the
@@ -127,7 +134,20 @@ impl RateLimiter {
             self.reserved = None;
             return self.granted();
         }
+        let admission = self.admission.as_ref().filter(|_| excess != Excess::Acknowledges);
+        if let Some(admission) = admission
+            && admission.is_undecided()?
+        {
+            let admission = Arc::clone(admission);
+            let result = self.charge(class, bytes, excess, false, now);
+            admission.decide(result);
+            return result;
+        }
         let waits = class.is_reliable() || excess != Excess::ByClass;
+        self.charge(class, bytes, excess, waits, now)
+    }
+
+    fn charge(&mut self, class: Class, bytes: u64, excess: Excess, waits: bool, now: Time) -> Result<(), Over> {
         let tokens = [u64::from(excess != Excess::Acknowledges), bytes];
         let own_micros = self.own.wait_micros(tokens, waits, now);
         let stock = class.of_mut(&mut self.stock).as_mut();

@@ -8,11 +8,11 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX};
 use glocal_core::limits::RATE_TEXTS_PER_SECOND;
 use glocal_core::name::Class;
-use glocal_core::quota::rate::{Excess, LineLimit, Over, RateLimiter, SessionCommands};
+use glocal_core::quota::rate::{Admission, Excess, LineLimit, Over, RateLimiter, SessionCommands};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
-use super::{Outgoing, Unpublished};
+use super::{Client, Outgoing, Unpublished};
 
 /// Rate limiter of one session, with its tenant's counters.
 #[derive(Debug)]
@@ -62,6 +62,13 @@ impl PublishQuota {
             self.limiter.done();
         }
         is_paid
+    }
+}
+
+impl Client {
+    /// See [`RateLimiter::admit_by`].
+    pub(crate) fn admit_by(&mut self, admission: Arc<Admission>) {
+        self.quota.limiter.admit_by(admission);
     }
 }
 

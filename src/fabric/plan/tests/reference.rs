@@ -42,6 +42,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
         ["nats_port", NUMBER, "no listener", "TCP port of NATS clients, which expect 4222."],
         ["nats_ws_port", NUMBER, "no listener", "TCP port of NATS clients over WebSocket."],
+        ["http_port", NUMBER, "no listener", "TCP port of [HTTP clients](HTTP.md)."],
         ["enroll_port", NUMBER, "no controller",
          "TCP port on which the re-signer [enrols brokers and agents](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
         ["join", "boolean", "`false`",

@@ -325,3 +325,23 @@ proptest! {
         prop_assert!(size.is_none(), "not all in a minute");
     }
 }
+
+#[test]
+fn a_request_is_refused_at_once_and_whole_or_waits_for_its_rest() {
+    let (_, mut all) = limiters(messages(10), 1);
+    let limiter = &mut all[0];
+    let admission = Arc::new(Admission::default());
+    limiter.admit_by(Arc::clone(&admission));
+    assert_eq!(granted(limiter, Class::Live, 20, 0), 10);
+
+    admission.begin();
+    assert_eq!(publish(limiter, Class::Bulk, 10, 0), Err(Over::Refused(100)));
+    assert_eq!(publish(limiter, Class::Bulk, 10, SECOND), Err(Over::Refused(100)), "the rest of the request");
+    assert_eq!(limiter.pay_with(Class::Ctrl, 10, Time(SECOND), || Excess::Acknowledges), Ok(()));
+    limiter.done();
+
+    admission.begin();
+    assert_eq!(publish(limiter, Class::Bulk, 10, SECOND), Ok(()));
+    let first_over = (0..20).find_map(|_| publish(limiter, Class::Bulk, 10, SECOND).err());
+    assert!(matches!(first_over, Some(Over::Wait(_))), "{first_over:?}");
+}

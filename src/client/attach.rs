@@ -1,0 +1,46 @@
+//! A client on a byte stream that leads to a session already, such as a pipe inside a broker.
+
+use std::sync::Arc;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::Client;
+use crate::connection::serve_attached;
+use crate::error::ConnectError;
+use crate::establish::{Established, exchange_hello};
+use crate::options::{Address, ConnectOptions, Scheme};
+use crate::state::{Inner, Session};
+use crate::transport::Link;
+
+/// Number of events that such a client keeps. Each costs memory, and a broker has many of these clients.
+const KEPT_EVENTS: usize = 1;
+
+impl Client {
+    /// Opens a session over `stream`, without TLS and without reconnects. The other end decides who the client is.
+    ///
+    /// The client works only while the caller polls the returned future, so all its work is that of the caller's task.
+    /// The future ends with the stream, which the client closes when its last clone is dropped.
+    ///
+    /// # Errors
+    /// [`ConnectError::Refused`] with the broker's reason, or the failure of the stream.
+    #[doc(hidden)]
+    pub async fn attach<S>(
+        options: ConnectOptions,
+        stream: S,
+    ) -> Result<(Self, impl Future<Output = ()> + Send + use<S>), ConnectError>
+    where
+        S: AsyncRead + AsyncWrite + Send + 'static,
+    {
+        let address = Address::new(Scheme::Tls, "localhost", 0);
+        let (reader, writer) = tokio::io::split(stream);
+        let mut link = Link { reader: Box::new(reader), writer: Box::new(writer), quic: None };
+        let failed = |source, _: &Link| ConnectError::Unreachable { address: address.clone(), source };
+        let (welcome, received) = exchange_hello(&options, &address, &mut link, failed).await?;
+
+        let session = Session::new(address, welcome);
+        let inner = Arc::new(Inner::with_events(options, session.clone(), KEPT_EVENTS));
+        inner.go_online(&session);
+        let client = Self::of(Arc::clone(&inner));
+        Ok((client, serve_attached(inner, Established { link, session, received })))
+    }
+}

@@ -1,0 +1,49 @@
+//! Lists the names in a bucket one by one, so that a bucket of any size needs the memory of one batch.
+
+use super::reader::Reader;
+use super::{BucketError, Change, Entry, ObjectInfo};
+
+/// Keys or names of objects, in the order of their last change. One that changes during the list can come again.
+#[derive(Debug)]
+pub struct Names {
+    pub(super) reader: Reader,
+    pub(super) source: Source,
+}
+
+#[derive(Debug)]
+pub(super) enum Source {
+    /// Beginning of the subjects of keys.
+    Keys {
+        prefix: String,
+    },
+    Objects {
+        bucket: String,
+    },
+}
+
+impl Names {
+    /// Returns the next name, or `None` after the last one. It must not be called again after that.
+    ///
+    /// # Errors
+    /// The error of a request, or of an outage that lasts more than a minute.
+    pub async fn next(&mut self) -> Result<Option<String>, BucketError> {
+        while let Some(message) = self.reader.next_stored().await? {
+            let name = match &self.source {
+                Source::Keys { prefix } => {
+                    let entry = Entry::new(message, prefix);
+                    (entry.change == Change::Put).then_some(entry.key)
+                }
+                Source::Objects { bucket } => match ObjectInfo::read(bucket, &message) {
+                    Ok(object) => object.map(|object| object.meta.name),
+                    // Its owner needs the name to delete it.
+                    Err(BucketError::Damaged { name, .. }) => Some(name),
+                    Err(error) => return Err(error),
+                },
+            };
+            if name.is_some() {
+                return Ok(name);
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,80 @@
+//! Answers of all kinds.
+
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt as _};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
+use hyper::{Response, StatusCode};
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::memory::Memory;
+use crate::shapes::Refusal;
+
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const BYTES: &str = "application/octet-stream";
+pub(crate) const EVENTS: &str = "text/event-stream";
+
+pub(crate) type Answer = Response<UnsyncBoxBody<Bytes, Failure>>;
+pub(crate) type Outcome = Result<Answer, Failure>;
+
+/// Returns an answer without a body.
+pub(crate) fn empty(status: StatusCode) -> Answer {
+    let mut answer = Answer::default();
+    *answer.status_mut() = status;
+    answer
+}
+
+/// Returns an answer whose body is in memory.
+pub(crate) fn whole(memory: &Memory, kind: &'static str, body: Bytes) -> Answer {
+    let body = Full::new(memory.charge(body)).map_err(|never| match never {});
+    with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
+}
+
+/// Returns an answer in JSON. It ends with a line break, for terminals.
+pub(crate) fn json(memory: &Memory, value: &impl Serialize) -> Answer {
+    let mut text = text(value);
+    text.push('\n');
+    text.shrink_to_fit();
+    whole(memory, JSON, text.into())
+}
+
+/// Returns JSON on one line.
+pub(crate) fn text(value: &impl Serialize) -> String {
+    // All maps in answers have texts as their keys, so this cannot fail.
+    serde_json::to_string(value).unwrap_or_default()
+}
+
+/// Returns an answer whose parts are made as fast as the client reads. An error breaks the connection, so that the
+/// client cannot take the body for complete.
+pub(crate) fn streamed(
+    memory: &Memory,
+    kind: &'static str,
+    parts: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static,
+) -> Answer {
+    let memory = memory.clone();
+    let body = StreamBody::new(parts.map_ok(move |part| Frame::data(memory.charge(part))));
+    with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
+}
+
+/// Returns the answer for an error.
+pub(crate) fn failed(memory: &Memory, error: Failure) -> Answer {
+    let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let retry_after_ms = error.retry_after_ms;
+    let mut answer = json(memory, &Refusal { error });
+    *answer.status_mut() = status;
+    match retry_after_ms {
+        Some(millis) => with(answer, RETRY_AFTER, &millis.div_ceil(1000).to_string()),
+        None => answer,
+    }
+}
+
+/// Sets a header to a text of the broker itself.
+pub(crate) fn with(mut answer: Answer, name: HeaderName, value: &str) -> Answer {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        answer.headers_mut().insert(name, value);
+    }
+    answer
+}

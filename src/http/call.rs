@@ -1,0 +1,99 @@
+//! One request as its handler sees it, and the state of its connection.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use glocal_client::{Client, KeyValue, Streams};
+use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::rate::Admission;
+use hyper::HeaderMap;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
+
+use crate::answer::{self, Outcome};
+use crate::failure::Failure;
+use crate::memory::Memory;
+use crate::names;
+use crate::pace::Input;
+use crate::target::Target;
+
+/// Test of the value of `Origin`.
+type OriginTest = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+/// The parts of a broker that a connection needs beside its session.
+pub struct Host {
+    /// Memory of the session's tenant.
+    pub memory: Arc<Account>,
+    /// Decision of the session's rate limiter about the current request.
+    pub admission: Arc<Admission>,
+    /// Largest payload of a message.
+    pub payload_bytes_max: usize,
+    /// Returns true if web pages of an origin may send requests.
+    pub is_listed: Box<OriginTest>,
+    /// Cancelled when the broker begins to shut down.
+    pub leaving: CancellationToken,
+}
+
+/// State of a connection that has a session.
+pub(crate) struct Link {
+    pub(crate) client: Client,
+    pub(crate) host: Host,
+    pub(crate) memory: Memory,
+    /// Key-value bucket of the last request, with its name and that request's timeout. Opening one takes a round trip.
+    pub(crate) last_bucket: Mutex<Option<(String, Duration, KeyValue)>>,
+}
+
+/// A request whose route and query are checked.
+pub(crate) struct Call {
+    pub(crate) link: Arc<Link>,
+    pub(crate) target: Target,
+    pub(crate) headers: HeaderMap,
+    /// The whole body, unless `contents` has it.
+    pub(crate) body: Bytes,
+    pub(crate) contents: Option<Input>,
+    /// Time to wait for each answer.
+    pub(crate) timeout: Duration,
+    /// Memory of the body.
+    pub(crate) reserved: Reserved,
+}
+
+impl Call {
+    pub(crate) fn streams(&self) -> Streams {
+        self.link.client.streams(self.timeout)
+    }
+
+    /// Returns a name in the path, unchecked.
+    pub(crate) fn name(&self, name: &str) -> &str {
+        self.target.text(name).unwrap_or_default()
+    }
+
+    pub(crate) fn stream(&self) -> Result<&str, Failure> {
+        names::token("stream", self.name("stream"))
+    }
+
+    pub(crate) fn consumer(&self) -> Result<&str, Failure> {
+        names::token("consumer", self.name("consumer"))
+    }
+
+    /// Reads the body as JSON, whatever its content type says. An empty body is an empty object.
+    pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let text = if self.body.trim_ascii().is_empty() { b"{}" } else { &*self.body };
+        serde_json::from_slice(text)
+            .map_err(|error| Failure::invalid(format!("the JSON in the body is wrong: {error}")))
+    }
+
+    /// Answers with JSON.
+    pub(crate) fn json(&self, value: &impl Serialize) -> Outcome {
+        Ok(answer::json(&self.link.memory, value))
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").field("payload_bytes_max", &self.payload_bytes_max).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,94 @@
+//! One connection: HTTP/1.1 on one side, and a client of its session on the other.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use glocal_client::{Client, ConnectOptions, PemSource};
+use glocal_core::limits::{
+    DIRECT_GET_BYTES_MAX, HEADERS_BYTES_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_IDLE_MS_MAX,
+};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
+use tokio::time::timeout;
+
+use crate::answer;
+use crate::call::{Host, Link};
+use crate::dispatch::respond;
+use crate::failure::Failure;
+use crate::memory::Memory;
+use crate::pace::Watched;
+
+/// Time that a client has to read the last answer while it still sends.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Serves the requests on `stream` through the session at the other end of `pipe`. If the session is refused, the first
+/// request gets the reason. Returns when both are closed.
+pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: DuplexStream, host: Host) {
+    let memory = Memory::new(Arc::clone(&host.memory));
+    let mut stream = Watched::new(stream, memory.clone());
+    match Client::attach(options(&host), pipe).await {
+        Ok((client, client_work)) => {
+            let link = Arc::new(Link { client, host, memory, last_bucket: Mutex::default() });
+            let requests = async {
+                // The client is dropped with the last request. This ends the session, and with it a waiting pull.
+                serve_requests(&mut stream, link).await;
+                linger(&mut stream).await;
+            };
+            tokio::join!(biased; requests, client_work);
+        }
+        Err(error) => {
+            let failure = Failure::from(error);
+            let refuse = service_fn(|_| ready(Ok::<_, Infallible>(answer::failed(&memory, failure.clone()))));
+            let _ = builder().keep_alive(false).serve_connection(TokioIo::new(&mut stream), refuse).await;
+            linger(&mut stream).await;
+        }
+    }
+}
+
+fn options(host: &Host) -> ConnectOptions {
+    let mut options = ConnectOptions::new(Vec::new(), PemSource::Text(String::new()));
+    "http".clone_into(&mut options.client_name);
+    // A pull asks for half of this size, which the largest message must not exceed.
+    options.buffering.bytes_max = 2 * (host.payload_bytes_max.max(DIRECT_GET_BYTES_MAX) + 2 * HEADERS_BYTES_MAX);
+    options
+}
+
+fn builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(Duration::from_millis(HTTP_IDLE_MS_MAX));
+    builder.max_buf_size(HTTP_HEAD_BYTES_MAX).title_case_headers(true);
+    // This is the default of hyper, which then needs no allocation for each request.
+    const { assert!(HTTP_HEADERS_MAX == 100) };
+    builder
+}
+
+async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<Link>) {
+    let service = service_fn(|request| respond(Arc::clone(&link), request).map(Ok::<_, Infallible>).boxed());
+    let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
+    // An error concerns only this client, and it cannot be told.
+    tokio::select! {
+        biased;
+        _ = connection.as_mut() => return,
+        () = link.client.closed() => {}
+        () = link.host.leaving.cancelled() => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = connection.await;
+}
+
+/// Closes the stream. With unread input, the system would reset it before the client has read the last answer.
+async fn linger(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    let close = async {
+        let _ = stream.shutdown().await;
+        let mut rest = vec![0; HTTP_HEAD_BYTES_MAX];
+        while let Ok(1..) = stream.read(&mut rest).await {}
+    };
+    let _ = timeout(LINGER, close).await;
+}

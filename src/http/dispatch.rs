@@ -1,0 +1,129 @@
+//! The steps that all requests share: origin, route, query, body.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use glocal_core::quota::memory::Reserved;
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Method, Request, StatusCode};
+
+use crate::answer::{self, Answer};
+use crate::call::{Call, Link};
+use crate::failure::Failure;
+use crate::memory::{BODY_COPIES, reserve};
+use crate::origin;
+use crate::pace::Input;
+use crate::route::{TIMEOUT, Takes};
+use crate::routes::{find, methods};
+use crate::target::Target;
+
+/// Answers one request.
+pub(crate) async fn respond(link: Arc<Link>, request: Request<Incoming>) -> Answer {
+    let (mut answer, origin) = match origin::check(request.headers(), &link.host.is_listed) {
+        Ok(Some(origin)) if request.method() == Method::OPTIONS => {
+            let mut answer = answer::empty(StatusCode::NO_CONTENT);
+            origin::preflight(request.headers(), answer.headers_mut());
+            (answer, Some(origin))
+        }
+        Ok(origin) => (carry_out(&link, request).await, origin),
+        Err(failure) => (last(&link, failure), None),
+    };
+    let headers = answer.headers_mut();
+    // All tenants use the same URLs, and a browser must not run what one of them has stored.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if link.host.leaving.is_cancelled() || link.client.is_closed() {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    if let Some(origin) = origin {
+        origin::allow(headers, origin);
+    }
+    answer
+}
+
+async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
+    let (head, body) = request.into_parts();
+    let mut input = Input::new(body);
+    let mut reserved = link.memory.reservation();
+    let Some((route, names)) = find(head.method.as_str(), head.uri.path()) else {
+        let is_read = read(&mut input, Takes::Nothing, 0, &mut reserved).await.is_ok();
+        let answer = unknown(link, head.uri.path());
+        return if is_read { answer } else { answer::with(answer, CONNECTION, "close") };
+    };
+
+    let is_streamed = route.takes == Takes::Contents;
+    let (body, contents) = if is_streamed {
+        (Bytes::new(), Some(input))
+    } else {
+        match read(&mut input, route.takes, link.host.payload_bytes_max, &mut reserved).await {
+            Ok(body) => (body, None),
+            Err(failure) => return last(link, failure),
+        }
+    };
+    let outcome = async {
+        let target = Target::parse(&names, head.uri.query().unwrap_or_default(), &route.parameters())?;
+        if route.takes == Takes::Nothing && !matches!(body.trim_ascii(), b"" | b"{}") {
+            return Err(Failure::invalid("this route takes no body; its options are parameters of the URL"));
+        }
+        let timeout = Duration::from_millis(target.number(&TIMEOUT));
+        let call = Call { link: Arc::clone(link), target, headers: head.headers, body, contents, timeout, reserved };
+        link.host.admission.begin();
+        (route.handler)(call).await
+    };
+    match outcome.await {
+        Ok(answer) => answer,
+        Err(failure) if is_streamed => last(link, failure),
+        Err(failure) => answer::failed(&link.memory, failure),
+    }
+}
+
+/// Reads a whole body. One whose announced size is above the limit is refused before its first byte.
+async fn read(
+    input: &mut Input,
+    takes: Takes,
+    payload_bytes_max: usize,
+    reserved: &mut Reserved,
+) -> Result<Bytes, Failure> {
+    let bytes_max = takes.bytes_max(payload_bytes_max);
+    let mut make_room = |body: &mut Vec<u8>, bytes: usize| {
+        if bytes > bytes_max {
+            return Err(Failure::too_large(bytes_max as u64));
+        }
+        if bytes > body.capacity() {
+            let capacity = bytes.max(2 * body.capacity()).min(bytes_max);
+            match reserve(reserved, capacity * BODY_COPIES) {
+                // Acknowledgements free memory, so a shortage must not stop them.
+                Err(_) if takes == Takes::Acknowledgements => reserved.force(capacity * BODY_COPIES),
+                result => result?,
+            }
+            body.reserve_exact(capacity - body.len());
+        }
+        Ok(())
+    };
+    let mut body = Vec::new();
+    make_room(&mut body, usize::try_from(input.announced_bytes().unwrap_or(0)).unwrap_or(usize::MAX))?;
+    while let Some(part) = input.next().await? {
+        let bytes = body.len() + part.len();
+        make_room(&mut body, bytes)?;
+        body.extend_from_slice(&part);
+    }
+    Ok(body.into())
+}
+
+/// Answers a request without a route.
+fn unknown(link: &Link, path: &str) -> Answer {
+    let methods = methods(path).join(", ");
+    if methods.is_empty() {
+        let text = "there is no such route; GET /v1/openapi.json lists all, such as GET /v1/streams";
+        return answer::failed(&link.memory, Failure::new(404, text));
+    }
+    let failure = Failure::new(405, format!("this route has other methods: {methods}; curl sets one with -X"));
+    answer::with(answer::failed(&link.memory, failure), ALLOW, &methods)
+}
+
+/// Answers a request whose body may be unread, so that no other request can follow on its connection.
+fn last(link: &Link, failure: Failure) -> Answer {
+    answer::with(answer::failed(&link.memory, failure), CONNECTION, "close")
+}

@@ -1,0 +1,238 @@
+//! Errors as HTTP clients get them. A text never repeats a subject, so it is the same for foreign and missing names.
+
+use std::time::Duration;
+
+use glocal_client::{BucketError, ConnectError, Denied, PublishError, RequestError, StreamError, SubscribeError};
+use glocal_core::deny::Deny;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Pause that a client is asked to make after status 503, in milliseconds.
+const RETRY_MS: u64 = 1_000;
+
+// Numbers of the JetStream API.
+const BAD_REQUEST: u64 = 10003;
+const UNAVAILABLE: u64 = 10008;
+pub(crate) const NO_MESSAGE: u64 = 10037;
+const TOO_LARGE: u64 = 10054;
+const NO_STREAM: u64 = 10059;
+const WRONG_REVISION: u64 = 10071;
+
+/// Error in the form of the JetStream API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema, thiserror::Error)]
+#[error("{description}")]
+pub(crate) struct Failure {
+    /// HTTP status.
+    pub(crate) code: u16,
+    /// Number of the error in the JetStream API, or 0.
+    pub(crate) err_code: u64,
+    /// Text for people.
+    pub(crate) description: String,
+    /// Time to wait before the next attempt. `Retry-After` has it in whole seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retry_after_ms: Option<u64>,
+}
+
+impl Failure {
+    pub(crate) fn new(code: u16, description: impl Into<String>) -> Self {
+        let err_code = match code {
+            400 => BAD_REQUEST,
+            412 => WRONG_REVISION,
+            413 => TOO_LARGE,
+            503 => UNAVAILABLE,
+            _ => 0,
+        };
+        let retry_after_ms = matches!(code, 429 | 503).then_some(RETRY_MS);
+        Self { code, err_code, description: description.into(), retry_after_ms }
+    }
+
+    pub(crate) fn invalid(description: impl Into<String>) -> Self {
+        Self::new(400, description)
+    }
+
+    pub(crate) fn too_large(bytes_max: u64) -> Self {
+        Self::new(413, format!("the body is larger than {bytes_max} bytes"))
+    }
+
+    pub(crate) fn leaving() -> Self {
+        Self::new(503, "the broker is shutting down; repeat the request on a new connection")
+    }
+
+    pub(crate) fn no_stream() -> Self {
+        let text = "no stream stores this subject; create one with PUT /v1/streams/{stream}";
+        Self { err_code: NO_STREAM, ..Self::new(404, text) }
+    }
+
+    /// Translates a refusal of the home. The JetStream API has code 500 for many mistakes of the client.
+    fn refused(err_code: u64, mut description: String) -> Self {
+        let code = match err_code {
+            BAD_REQUEST if description.starts_with("permission denied") => 403,
+            10014 | NO_MESSAGE | 10043 | NO_STREAM | 10149 => 404,
+            10058 | 10148 => {
+                description.push_str("; PATCH changes its settings");
+                409
+            }
+            10060 | 10070 | WRONG_REVISION | 10185 => 412,
+            TOO_LARGE => 413,
+            UNAVAILABLE if description.contains("damaged") => 500,
+            UNAVAILABLE => 503,
+            10002 | 10026 | 10027 | 10028 | 10047 | 10077 => 507,
+            _ => 400,
+        };
+        Self { err_code, ..Self::new(code, description) }
+    }
+
+    /// Translates a refusal of the session's own broker. `reason` is a code of the catalogue.
+    fn denied(reason: &str, text: &str, retry_after: Option<Duration>) -> Self {
+        let code = match Deny::ALL.iter().find(|deny| deny.code() == reason) {
+            Some(Deny::NoDestination | Deny::MalformedName | Deny::CompositeDestination | Deny::UnknownClass) => 400,
+            Some(Deny::PayloadTooLarge | Deny::HeadersTooLarge) => 413,
+            Some(Deny::Rate) => 429,
+            Some(Deny::Limit | Deny::Congested | Deny::Memory | Deny::ShuttingDown) => 503,
+            _ => 403,
+        };
+        let failure = Self::new(code, format!("{text} ({reason})"));
+        let retry_after_ms = retry_after.and_then(|pause| u64::try_from(pause.as_millis()).ok());
+        Self { retry_after_ms: retry_after_ms.or(failure.retry_after_ms), ..failure }
+    }
+
+    fn unknown_outcome() -> Self {
+        Self::new(504, "no answer has come, so the outcome is unknown; repeat a publish with the same Nats-Msg-Id")
+    }
+
+    fn not_sent() -> Self {
+        Self::new(503, "the session has ended or is congested, and nothing was sent; repeat the request")
+    }
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        Self::denied(&denied.code, &denied.text, denied.retry_after)
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Refused { code, text, .. } => Self::denied(&code, &text, None),
+            _ => Self::not_sent(),
+        }
+    }
+}
+
+impl From<SubscribeError> for Failure {
+    fn from(error: SubscribeError) -> Self {
+        match error {
+            SubscribeError::Denied(denied) => denied.into(),
+            SubscribeError::Malformed(_) => Self::invalid(error.to_string()),
+            SubscribeError::Timeout | SubscribeError::Closed => Self::not_sent(),
+        }
+    }
+}
+
+impl From<PublishError> for Failure {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::TooLarge { .. } => Self::new(413, error.to_string()),
+            PublishError::Malformed(_) => Self::invalid(error.to_string()),
+            PublishError::Denied(denied) => denied.into(),
+            PublishError::Disconnected | PublishError::Timeout => Self::unknown_outcome(),
+            PublishError::Closed => Self::not_sent(),
+        }
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::NoResponders(_) => Self::new(503, "no service answers on this subject"),
+            RequestError::Timeout | RequestError::Disconnected => Self::unknown_outcome(),
+            RequestError::Denied(denied) => denied.into(),
+            RequestError::Publish(PublishError::Timeout) | RequestError::TooMany => Self::not_sent(),
+            RequestError::Publish(error) => error.into(),
+            RequestError::Subscribe(error) => error.into(),
+        }
+    }
+}
+
+impl From<StreamError> for Failure {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::Request(RequestError::NoResponders(_)) | StreamError::Status { code: 503, .. } => {
+                Self::new(503, "the home of the tenant's streams is out of reach, or the plan names no 'home'")
+            }
+            StreamError::Request(error) => error.into(),
+            StreamError::Refused { err_code, description } => Self::refused(err_code, description),
+            StreamError::Status { text, .. } if text == "Exceeded MaxWaiting" => {
+                Self::new(429, "too many pulls wait at this consumer; raise its 'max_waiting'")
+            }
+            StreamError::Status { code: code @ (400 | 403 | 409 | 412 | 413), text } => Self::new(code, text),
+            StreamError::Stale => Self::new(412, error.to_string()),
+            StreamError::Status { .. } | StreamError::Malformed => Self::new(502, error.to_string()),
+        }
+    }
+}
+
+impl From<BucketError> for Failure {
+    fn from(error: BucketError) -> Self {
+        let text = error.to_string();
+        match error {
+            BucketError::Stream(StreamError::Refused { err_code: err_code @ 10058, .. }) => {
+                Self { err_code, ..Self::new(409, "the bucket exists with other settings") }
+            }
+            BucketError::Stream(error) => error.into(),
+            BucketError::NotStored(cause) => (*cause).into(),
+            BucketError::Invalid(_) => Self::invalid(text),
+            BucketError::NoBucket(_) => Self { err_code: NO_STREAM, ..Self::new(404, text) },
+            BucketError::NoObject(_) | BucketError::Link { .. } => {
+                Self { err_code: NO_MESSAGE, ..Self::new(404, text) }
+            }
+            BucketError::Changed(_) | BucketError::Replaced(_) => Self::new(409, text),
+            BucketError::Conflict(_) => Self::new(412, text),
+            _ => Self::new(500, text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::deny::Access;
+
+    use super::*;
+
+    fn denied(reason: Deny, subject: &str) -> Failure {
+        let retry_after = (reason == Deny::Rate).then_some(Duration::from_millis(30));
+        let (code, text) = (reason.code().to_owned(), reason.text("own"));
+        Denied { access: Access::Write, subject: subject.to_owned(), code, text, retry_after }.into()
+    }
+
+    #[test]
+    fn a_status_says_whether_to_repeat() {
+        for (err_code, description, status) in [
+            (10052, "bad configuration", 400),
+            (10003, "permission denied for the subjects behind this request", 403),
+            (10014, "", 404),
+            (10058, "", 409),
+            (10071, "", 412),
+            (10054, "", 413),
+            (10008, "a stored value is damaged", 500),
+            (10008, "JetStream system temporarily unavailable", 503),
+            (10077, "", 507),
+        ] {
+            let failure = Failure::from(StreamError::Refused { err_code, description: description.to_owned() });
+            assert_eq!((failure.code, failure.err_code), (status, err_code));
+            assert_eq!(failure.retry_after_ms.is_some(), status == 503);
+        }
+        for unknown in [RequestError::Timeout, RequestError::Disconnected] {
+            assert_eq!(Failure::from(StreamError::Request(unknown)).code, 504);
+        }
+        let rate = denied(Deny::Rate, "a");
+        assert_eq!((rate.code, rate.retry_after_ms), (429, Some(30)));
+    }
+
+    #[test]
+    fn a_refusal_does_not_depend_on_the_name() {
+        assert_eq!(denied(Deny::CrossTenant, "T.b.live.x"), denied(Deny::CrossTenant, "T.missing.live.x"));
+        assert_eq!(denied(Deny::CrossTenant, "").code, 403);
+    }
+}

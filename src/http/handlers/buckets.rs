@@ -1,0 +1,71 @@
+//! Whole buckets of both kinds.
+
+use bytes::Bytes;
+use futures_util::stream::try_unfold;
+use glocal_client::{BucketKind, Names};
+use glocal_core::limits::HTTP_FREE_BYTES;
+use serde_json::json;
+
+use crate::answer::{self, JSON, Outcome};
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::memory::reserve;
+use crate::shapes::{Bucket, BucketSettings, Name};
+use crate::target::{Kind, Parameter};
+
+pub(crate) const FILTER: Parameter =
+    Parameter { name: "filter", kind: Kind::Text, doc: "Filter for the keys, such as `log.*`. The default is all." };
+
+pub(crate) async fn create_key_bucket(call: Call) -> Outcome {
+    create(call, BucketKind::KeyValue).await
+}
+
+pub(crate) async fn create_object_bucket(call: Call) -> Outcome {
+    create(call, BucketKind::Objects).await
+}
+
+async fn create(call: Call, kind: BucketKind) -> Outcome {
+    let config = call.read::<BucketSettings>()?.into();
+    call.json(&Bucket::from(call.streams().create_bucket(kind, call.name("bucket"), &config).await?))
+}
+
+pub(crate) async fn delete_key_bucket(call: Call) -> Outcome {
+    delete(call, BucketKind::KeyValue).await
+}
+
+pub(crate) async fn delete_object_bucket(call: Call) -> Outcome {
+    delete(call, BucketKind::Objects).await
+}
+
+async fn delete(call: Call, kind: BucketKind) -> Outcome {
+    call.streams().delete_bucket(kind, call.name("bucket")).await?;
+    call.json(&json!({ "success": true }))
+}
+
+pub(crate) async fn list_keys(call: Call) -> Outcome {
+    let bucket = call.streams().key_value(call.name("bucket")).await?;
+    let names = bucket.names(call.target.text(FILTER.name).unwrap_or(">"))?;
+    list(call, names).await
+}
+
+pub(crate) async fn list_objects(call: Call) -> Outcome {
+    let names = call.streams().object_store(call.name("bucket")).await?.names();
+    list(call, names).await
+}
+
+/// Answers with a list of any length.
+async fn list(mut call: Call, mut names: Names) -> Outcome {
+    reserve(&mut call.reserved, call.link.client.options().buffering.bytes_max / 2)?;
+    // An error before the first name can still become a status.
+    let Some(first) = names.next().await? else { return call.json(&json!([])) };
+    let start = format!("[{}", answer::text(&Name(first)));
+    let parts = try_unfold(Some((names, start, call.reserved)), |state| async move {
+        let Some((mut names, mut part, reserved)) = state else { return Ok::<_, Failure>(None) };
+        while part.len() < HTTP_FREE_BYTES / 2 {
+            let Some(name) = names.next().await? else { return Ok(Some((Bytes::from(part + "]\n"), None))) };
+            part.extend([",", &answer::text(&Name(name))]);
+        }
+        Ok(Some((part.into(), Some((names, String::new(), reserved)))))
+    });
+    Ok(answer::streamed(&call.link.memory, JSON, parts))
+}

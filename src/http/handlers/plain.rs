@@ -1,0 +1,115 @@
+//! Messages that need no stream: publishes, requests, and subscriptions as server-sent events.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{StreamExt as _, once, unfold};
+use glocal_client::{Buffering, Class, Message, Overflow, Publish, Subscribe, Subscription};
+use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
+use glocal_core::quota::memory::Reserved;
+use hyper::StatusCode;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::answer::{self, BYTES, EVENTS, Outcome};
+use crate::call::{Call, Link};
+use crate::failure::Failure;
+use crate::memory::reserve;
+use crate::shapes::{Event, Refusal, base64};
+use crate::target::{Kind, Parameter};
+use crate::{headers, names};
+
+pub(crate) const CLASS: Parameter = Parameter {
+    name: "class",
+    kind: Kind::Word(&["live", "tele", "ctrl", "bulk"]),
+    doc: "Class of the message. The default is `live`.",
+};
+pub(crate) const QUEUE: Parameter =
+    Parameter { name: "queue", kind: Kind::Text, doc: "Queue group: only one of its members gets each message." };
+
+fn message(call: &Call) -> Result<Publish, Failure> {
+    let subject = names::subject(call.name("subject"))?;
+    let headers = headers::of_request(&call.headers)?;
+    let class = call.target.text(CLASS.name).and_then(Class::from_name);
+    Ok(Publish { headers, class, ack: true, ..Publish::new(subject, call.body.clone()) })
+}
+
+pub(crate) async fn send(call: Call) -> Outcome {
+    call.link.client.publish_with(message(&call)?).await?;
+    Ok(answer::empty(StatusCode::NO_CONTENT))
+}
+
+pub(crate) async fn request(call: Call) -> Outcome {
+    let reply = call.link.client.request_with(message(&call)?, call.timeout).await?;
+    let mut answer = answer::whole(&call.link.memory, BYTES, reply.payload_shared());
+    for value in headers::carried(&reply.headers()) {
+        answer.headers_mut().append(headers::CARRIER, value);
+    }
+    Ok(answer)
+}
+
+pub(crate) async fn subscribe(mut call: Call) -> Outcome {
+    reserve(&mut call.reserved, HTTP_SUBSCRIPTION_BYTES)?;
+    // A slow reader stops the pipe, so that the session's lanes apply the rules of each class.
+    let buffering =
+        Buffering { messages_max: HTTP_BATCH_MAX, bytes_max: HTTP_SUBSCRIPTION_BYTES, overflow: Overflow::Wait };
+    let subscribe = Subscribe {
+        filter: call.name("filter").to_owned(),
+        queue: call.target.text(QUEUE.name).map(str::to_owned),
+        buffering: Some(buffering),
+    };
+    let subscription = call.link.client.subscribe_with(subscribe).await?;
+    let link = Arc::clone(&call.link);
+    let events = Events { subscription, link, reported_drops: 0, has_ended: false, _reserved: call.reserved };
+    let events = unfold(events, |mut events| async move { Some((events.next().await?, events)) });
+    let parts = once(ready(": subscribed\n\n".to_owned())).chain(events).map(|text| Ok(Bytes::from(text)));
+    Ok(answer::streamed(&call.link.memory, EVENTS, parts))
+}
+
+/// Events of one subscription.
+struct Events {
+    subscription: Subscription,
+    link: Arc<Link>,
+    reported_drops: u64,
+    has_ended: bool,
+    _reserved: Reserved,
+}
+
+impl Events {
+    /// Returns the text of the next event. JSON has no line breaks, so a message cannot forge an event.
+    async fn next(&mut self) -> Option<String> {
+        if self.has_ended {
+            return None;
+        }
+        let count = self.subscription.dropped() - self.reported_drops;
+        if count > 0 {
+            self.reported_drops += count;
+            return Some(format!("event: dropped\ndata: {}\n\n", json!({ "count": count })));
+        }
+        let error = tokio::select! {
+            biased;
+            () = self.link.host.leaving.cancelled() => Failure::leaving(),
+            message = self.subscription.next() => match (message, self.subscription.denied()) {
+                (Some(message), _) => return Some(event(&message)),
+                (None, Some(denied)) => denied.into(),
+                (None, None) => Failure::new(503, "the session has ended; subscribe again"),
+            },
+            () = sleep(Duration::from_millis(HTTP_HEARTBEAT_MS)) => return Some(":\n\n".to_owned()),
+        };
+        self.has_ended = true;
+        Some(format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error })))
+    }
+}
+
+fn event(message: &Message) -> String {
+    let event = Event {
+        subject: message.subject(),
+        reply: message.reply(),
+        sender: message.sender(),
+        headers: headers::to_json(&message.headers()),
+        data: base64(message.payload()),
+    };
+    format!("data: {}\n\n", answer::text(&event))
+}

@@ -1,0 +1,105 @@
+//! Publishes that a stream stores.
+
+use std::time::Duration;
+
+use glocal_client::{Publish, RequestError, Storing, StreamError};
+use glocal_core::limits::HTTP_BATCH_MAX;
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::answer::Outcome;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::memory::{BODY_COPIES, HEADER_BYTES, OPEN_REQUEST_BYTES, reserve};
+use crate::shapes::{NewMessage, PublishResult, Refusal, Stored};
+use crate::{headers, names};
+
+/// Deadline of a message in a list. It may wait behind the others, so only the silence between answers is limited.
+const DAY: Duration = Duration::from_secs(86_400);
+
+pub(crate) async fn publish(call: Call) -> Outcome {
+    let subject = names::subject(call.name("subject"))?;
+    let publish = Publish { headers: headers::of_request(&call.headers)?, ..Publish::new(subject, call.body.clone()) };
+    match call.streams().publish(publish).await {
+        Ok(stored) => call.json(&Stored::from(stored)),
+        Err(error) => Err(explain(&call, error).await),
+    }
+}
+
+pub(crate) async fn publish_list(mut call: Call) -> Outcome {
+    let publishes = read_list(&call)?;
+    let overhead = |publish: &Publish| OPEN_REQUEST_BYTES + HEADER_BYTES * publish.headers.iter().len();
+    reserve(&mut call.reserved, BODY_COPIES * call.body.len() + publishes.iter().map(overhead).sum::<usize>())?;
+
+    let sent = send_all(&call, publishes).await;
+    let mut patience = call.timeout;
+    let mut answers = Vec::with_capacity(sent.len());
+    for storing in sent {
+        let answer = async { timeout(patience, storing?.stored()).await.map_err(|_| RequestError::Timeout)? }.await;
+        if answer == Err(RequestError::Timeout.into()) {
+            // The later messages have waited as long.
+            patience = Duration::ZERO;
+        }
+        answers.push(answer);
+    }
+
+    let mut results = Vec::with_capacity(answers.len());
+    let mut explained: Option<(StreamError, Failure)> = None;
+    for answer in answers {
+        let error = match answer {
+            Ok(stored) => {
+                results.push(PublishResult::Stored(stored.into()));
+                continue;
+            }
+            Err(error) => error,
+        };
+        let failure = match explained.take().filter(|(last, _)| *last == error) {
+            Some((_, failure)) => failure,
+            None => explain(&call, error.clone()).await,
+        };
+        results.push(PublishResult::Refused(Refusal { error: failure.clone() }));
+        explained = Some((error, failure));
+    }
+    let is_above_rate = |result: &PublishResult| matches!(result, PublishResult::Refused(one) if one.error.code == 429);
+    match explained {
+        Some((_, failure)) if results.iter().all(is_above_rate) => Err(failure),
+        _ => call.json(&results),
+    }
+}
+
+/// Checks all messages before the first one is sent.
+fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
+    let messages: Vec<NewMessage> = call.read()?;
+    if messages.len() > HTTP_BATCH_MAX {
+        return Err(Failure::new(413, format!("a list has at most {HTTP_BATCH_MAX} messages")));
+    }
+    let check = |(index, message): (usize, NewMessage)| {
+        let at_index = |failure| Failure { description: format!("message {index}: {failure}"), ..failure };
+        message.into_publish().map_err(at_index)
+    };
+    messages.into_iter().enumerate().map(check).collect()
+}
+
+/// Sends the messages in order, so that they can share a commit.
+async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, StreamError>> {
+    let streams = call.link.client.streams(DAY);
+    let mut sent: Vec<Result<Storing, StreamError>> = Vec::with_capacity(publishes.len());
+    for publish in publishes {
+        let storing = match sent.last() {
+            // Each further message would wait as long.
+            Some(Err(error)) if error.is_outage() => Err(error.clone()),
+            _ => streams.send(publish).await,
+        };
+        sent.push(storing);
+    }
+    sent
+}
+
+/// Returns the failure of a publish. Without responders, the home tells a missing stream from its own absence.
+async fn explain(call: &Call, error: StreamError) -> Failure {
+    let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
+    match call.streams().api("STREAM.NAMES", json!({ "subject": subject })).await {
+        Ok(names) if names.get("total").is_some_and(|total| total == 0) => Failure::no_stream(),
+        _ => error.into(),
+    }
+}

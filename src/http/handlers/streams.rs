@@ -1,0 +1,132 @@
+//! Streams, consumers and usage. Settings and answers are those of the JetStream API.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Map, Value, json};
+
+use crate::answer::Outcome;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::names;
+use crate::shapes::{Pause, Purge, Seek, time_text};
+use crate::target::{Kind, Parameter};
+
+pub(crate) const OFFSET: Parameter = Parameter {
+    name: "offset",
+    kind: Kind::Number { min: 0, max: u32::MAX as u64, default: 0 },
+    doc: "Number of items to skip.",
+};
+
+/// Length of a pause without an end.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+async fn ask(call: &Call, request: &str, body: Value) -> Outcome {
+    call.json(&call.streams().api(request, body).await?)
+}
+
+async fn ask_stream(call: &Call, action: &str, body: Value) -> Outcome {
+    ask(call, &format!("{action}.{}", call.stream()?), body).await
+}
+
+async fn ask_consumer(call: &Call, action: &str, body: Value) -> Outcome {
+    ask(call, &format!("CONSUMER.{action}.{}.{}", call.stream()?, call.consumer()?), body).await
+}
+
+fn page(call: &Call) -> Value {
+    json!({ "offset": call.target.number(&OFFSET) })
+}
+
+pub(crate) async fn list_streams(call: Call) -> Outcome {
+    ask(&call, "STREAM.LIST", page(&call)).await
+}
+
+pub(crate) async fn create_stream(call: Call) -> Outcome {
+    let name = call.stream()?;
+    let mut config: Map<String, Value> = call.read()?;
+    config.entry("name").or_insert(json!(name));
+    config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
+    ask_stream(&call, "STREAM.CREATE", config.into()).await
+}
+
+pub(crate) async fn change_stream(call: Call) -> Outcome {
+    let patch: Map<String, Value> = call.read()?;
+    call.json(&call.streams().merge(&format!("STREAM.UPDATE.{}", call.stream()?), patch.into()).await?)
+}
+
+pub(crate) async fn describe_stream(call: Call) -> Outcome {
+    ask_stream(&call, "STREAM.INFO", Value::Null).await
+}
+
+pub(crate) async fn delete_stream(call: Call) -> Outcome {
+    ask_stream(&call, "STREAM.DELETE", Value::Null).await
+}
+
+pub(crate) async fn purge_stream(call: Call) -> Outcome {
+    // The home takes an empty filter and sequence 0 for none, and would delete everything.
+    let purge: Purge = call.read()?;
+    purge.filter.as_deref().map(names::filter).transpose()?;
+    if purge.seq == Some(0) {
+        return Err(Failure::invalid("'seq' is at least 1"));
+    }
+    ask_stream(&call, "STREAM.PURGE", json!(purge)).await
+}
+
+pub(crate) async fn redrive_stream(call: Call) -> Outcome {
+    ask_stream(&call, "STREAM.REDRIVE", Value::Null).await
+}
+
+pub(crate) async fn list_consumers(call: Call) -> Outcome {
+    ask_stream(&call, "CONSUMER.LIST", page(&call)).await
+}
+
+pub(crate) async fn create_consumer(call: Call) -> Outcome {
+    let mut config: Map<String, Value> = call.read()?;
+    config.entry("durable_name").or_insert(json!(call.consumer()?));
+    config.entry("ack_policy").or_insert(json!("explicit"));
+    let body = json!({ "stream_name": call.stream()?, "action": "create", "config": Value::Object(config) });
+    ask_consumer(&call, "CREATE", body).await
+}
+
+pub(crate) async fn change_consumer(call: Call) -> Outcome {
+    let request = format!("CONSUMER.CREATE.{}.{}", call.stream()?, call.consumer()?);
+    let body = json!({ "config": call.read::<Map<String, Value>>()? });
+    call.json(&call.streams().merge(&request, body).await?)
+}
+
+pub(crate) async fn describe_consumer(call: Call) -> Outcome {
+    ask_consumer(&call, "INFO", Value::Null).await
+}
+
+pub(crate) async fn delete_consumer(call: Call) -> Outcome {
+    ask_consumer(&call, "DELETE", Value::Null).await
+}
+
+pub(crate) async fn seek_consumer(call: Call) -> Outcome {
+    let Seek { seq } = call.read()?;
+    ask_consumer(&call, "RESET", json!({ "seq": seq })).await
+}
+
+pub(crate) async fn pause_consumer(call: Call) -> Outcome {
+    let until = match call.read()? {
+        Pause { until: None, resume: true } => None,
+        Pause { until, resume: false } => Some(until.unwrap_or_else(|| time_text(SystemTime::now() + CENTURY))),
+        Pause { .. } => return Err(Failure::invalid("a pause has 'until' or 'resume', not both")),
+    };
+    ask_consumer(&call, "PAUSE", json!({ "pause_until": until })).await
+}
+
+pub(crate) async fn list_dead(call: Call) -> Outcome {
+    ask_consumer(&call, "DEAD", page(&call)).await
+}
+
+pub(crate) async fn redrive_consumer(call: Call) -> Outcome {
+    ask_consumer(&call, "REDRIVE", Value::Null).await
+}
+
+pub(crate) async fn usage(call: Call) -> Outcome {
+    ask(&call, "USAGE", Value::Null).await
+}
+
+pub(crate) async fn metrics(call: Call) -> Outcome {
+    ask(&call, "METRICS", page(&call)).await
+}

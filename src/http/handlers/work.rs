@@ -1,0 +1,101 @@
+//! Routes of workers: pulls and acknowledgements.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use glocal_client::{Pulled, RequestError, StreamError};
+use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_WAIT_MS_MAX};
+use hyper::StatusCode;
+use serde_json::Value;
+
+use crate::answer::{self, Outcome};
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::headers;
+use crate::memory::{BODY_COPIES, OPEN_REQUEST_BYTES};
+use crate::shapes::{Ack, AckResult, Delivery, base64};
+use crate::target::{Kind, Parameter};
+
+pub(crate) const BATCH: Parameter = Parameter {
+    name: "batch",
+    kind: Kind::Number { min: 1, max: HTTP_BATCH_MAX as u64, default: 1 },
+    doc: "Maximum number of messages. The answer does not wait for a full batch.",
+};
+pub(crate) const WAIT: Parameter = Parameter {
+    name: "wait_ms",
+    kind: Kind::Number { min: 0, max: HTTP_WAIT_MS_MAX, default: 0 },
+    doc: "Time to wait for the first message.",
+};
+
+pub(crate) async fn next(call: Call) -> Outcome {
+    let stream = call.stream()?;
+    let consumer = call.consumer()?;
+    if call.link.host.leaving.is_cancelled() {
+        return Err(Failure::leaving());
+    }
+    let mut deliveries = Vec::new();
+    let ended = tokio::select! {
+        biased;
+        ended = pull(&call, stream, consumer, &mut deliveries) => ended,
+        // The connection closes after this answer, which ends the pull.
+        () = call.link.host.leaving.cancelled() => Ok(()),
+    };
+    match ended {
+        // These messages are leased, however the pull has ended.
+        _ if !deliveries.is_empty() => call.json(&deliveries),
+        Ok(()) => Ok(answer::empty(StatusCode::NO_CONTENT)),
+        Err(StreamError::Status { code: 409, text }) if text == "Leadership Change" => {
+            Ok(answer::empty(StatusCode::NO_CONTENT))
+        }
+        Err(error) => {
+            if may_be_missing(&error) {
+                call.streams().api(&format!("CONSUMER.INFO.{stream}.{consumer}"), Value::Null).await?;
+            }
+            Err(error.into())
+        }
+    }
+}
+
+async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<Delivery>) -> Result<(), StreamError> {
+    let batch = usize::try_from(call.target.number(&BATCH)).unwrap_or(1);
+    let wait = Duration::from_millis(call.target.number(&WAIT));
+    let mut pull = call.streams().pull(stream, consumer, batch, wait).await?;
+    while let Some(Pulled { message, seq, deliveries: count }) = pull.next().await? {
+        deliveries.push(Delivery {
+            subject: message.subject().to_owned(),
+            seq,
+            deliveries: count,
+            headers: headers::to_json(&message.headers()),
+            data: base64(message.payload()),
+            ack: message.reply().unwrap_or_default().to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// Returns true for the errors of a pull from a missing consumer. An absent home causes some of them, too.
+fn may_be_missing(error: &StreamError) -> bool {
+    match error {
+        StreamError::Status { code, text } => *code == 503 || text == "Consumer Deleted",
+        error => matches!(error, StreamError::Request(RequestError::NoResponders(_))),
+    }
+}
+
+pub(crate) async fn acknowledge(mut call: Call) -> Outcome {
+    let acks: Vec<Ack> = call.read()?;
+    if acks.len() > HTTP_BATCH_MAX {
+        return Err(Failure::new(413, format!("a list has at most {HTTP_BATCH_MAX} acknowledgements")));
+    }
+    // Acknowledgements free memory, so a shortage must not stop them.
+    call.reserved.force(BODY_COPIES * call.body.len() + OPEN_REQUEST_BYTES * acks.len());
+    let checked = acks.iter().map(Ack::checked).collect::<Result<Vec<_>, _>>()?;
+    let streams = call.streams();
+    // All are sent at once, so that they share a commit.
+    let answers = join_all(checked.into_iter().map(|(subject, how)| streams.acknowledge_subject(subject, how))).await;
+    let result = |answer| match answer {
+        Ok(()) => Ok(AckResult::Ok),
+        Err(StreamError::Stale) => Ok(AckResult::Stale),
+        Err(error) => Err(error),
+    };
+    call.json(&answers.into_iter().map(result).collect::<Result<Vec<_>, _>>()?)
+}

@@ -1,0 +1,33 @@
+//! HTTP/JSON for one session of a broker. `docs/HTTP.md` describes the routes.
+//!
+//! Each connection is a [`glocal_client::Client`] whose stream is a pipe to an ordinary session in the same task. This
+//! crate sees neither certificates nor policy, so a request can do only what its session can, and no header can name a
+//! tenant. It is internal to Glocal.
+//!
+//! | files | contents |
+//! | --- | --- |
+//! | `failure`, `names`, `headers`, `origin`, `target`, `shapes` | translation between HTTP and the mesh, without I/O |
+//! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
+//! | `memory`, `pace` | bounds on the memory and the time that a client can take |
+//! | `call`, `answer`, `handlers` | one request |
+//! | `dispatch`, `connection` | one connection |
+
+mod answer;
+mod call;
+mod connection;
+mod dispatch;
+mod failure;
+mod handlers;
+mod headers;
+mod memory;
+mod names;
+mod openapi;
+mod origin;
+mod pace;
+mod route;
+mod routes;
+mod shapes;
+mod target;
+
+pub use call::Host;
+pub use connection::serve;

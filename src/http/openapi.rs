@@ -1,0 +1,162 @@
+//! The OpenAPI document. Its paths come from the table of routes, and its schemas from the types of the JSON.
+
+use glocal_core::limits::HTTP_BATCH_MAX;
+use serde_json::{Map, Value, json};
+use utoipa::OpenApi;
+
+use crate::answer::{BYTES, EVENTS, JSON};
+use crate::route::{Gives, Route, Takes};
+use crate::shapes::{self, jetstream};
+use crate::target::{Kind, Parameter};
+
+/// Beginning of all paths.
+pub(crate) const BASE: &str = "/v1";
+
+/// Statuses of errors, which every route can have.
+const ERRORS: [(u16, &str); 14] = [
+    (400, "The request is wrong."),
+    (403, "The agent or the origin may not do this."),
+    (404, "The tenant has nothing of this name."),
+    (405, "The path has other methods."),
+    (408, "The body comes too slowly."),
+    (409, "The name exists with other settings, or its state does not allow this."),
+    (412, "A condition does not hold, or a delivery is stale. Nothing is stored."),
+    (413, "The body is too large."),
+    (429, "The tenant or the session is above its rate. Repeat the request after `Retry-After`."),
+    (500, "Stored data is damaged."),
+    (502, "The answer does not come from a stream."),
+    (503, "The home or the service is out of reach. Repeat the request after `Retry-After`."),
+    (504, "No answer has come, so the outcome is unknown."),
+    (507, "A quota, the stream or the disk is full."),
+];
+
+/// Names in paths, each with its description and an example.
+const NAMES: [(&str, &str, &str); 8] = [
+    ("stream", "Name of a stream.", "jobs"),
+    ("consumer", "Name of a consumer.", "workers"),
+    ("seq", "Sequence of a message.", "1"),
+    ("bucket", "Name of a bucket.", "files"),
+    ("key", "Words of ASCII letters, digits, `-`, `_`, `/` and `=`, with dots between them.", "log.level"),
+    ("name", "Name of an object: any text.", "report.pdf"),
+    ("subject", "Subject without wildcards.", "jobs.new"),
+    ("filter", "Subject in which `*` is any token, and a last `>` the rest.", "jobs.*"),
+];
+
+#[derive(OpenApi)]
+#[openapi(components(schemas(
+    shapes::Refusal,
+    shapes::NewMessage,
+    shapes::Stored,
+    shapes::PublishResult,
+    shapes::Delivery,
+    shapes::StoredMessage,
+    shapes::Event,
+    shapes::Ack,
+    shapes::AckResult,
+    shapes::Purge,
+    shapes::Seek,
+    shapes::Pause,
+    shapes::BucketSettings,
+    shapes::Bucket,
+    shapes::Revision,
+    shapes::StoredObject,
+    shapes::Name,
+    jetstream::StreamInfo,
+    jetstream::ConsumerInfo,
+    jetstream::Page,
+    jetstream::Usage,
+    jetstream::Done,
+    jetstream::Document,
+)))]
+struct Schemas;
+
+/// Returns the document for these routes.
+pub(crate) fn document(routes: &[Route]) -> Value {
+    let mut paths = Map::new();
+    for route in routes {
+        if let Value::Object(methods) = paths.entry(format!("{BASE}{}", route.path)).or_insert(json!({})) {
+            methods.insert(route.method.to_lowercase(), operation(route));
+        }
+    }
+    let error = |(status, text): (u16, &str)| {
+        (status.to_string(), json!({ "description": text, "content": { JSON: { "schema": named("Refusal") } } }))
+    };
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Glocal",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "Streams, buckets and messages of the tenant in the client's certificate.",
+        },
+        "security": [{ "certificate": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": Schemas::openapi().components.map(|components| components.schemas),
+            "responses": ERRORS.into_iter().map(error).collect::<Map<_, _>>(),
+            "securitySchemes": { "certificate": { "type": "mutualTLS" } },
+        },
+    })
+}
+
+fn operation(route: &Route) -> Value {
+    let names = NAMES.iter().filter(|(name, ..)| route.path.contains(&format!("{{{name}}}"))).map(|(name, doc, example)| {
+        let schema = json!({ "type": "string", "minLength": 1 });
+        json!({ "name": name, "in": "path", "required": true, "description": doc, "schema": schema, "example": example })
+    });
+    let header = |(name, doc): &(&str, &str)| json!({ "name": name, "in": "header", "description": doc, "schema": { "type": "string" } });
+    let parameters: Vec<_> =
+        names.chain(route.parameters().map(query)).chain(route.headers.iter().map(header)).collect();
+    let successes = route.gives.iter().map(|(status, gives)| (status.to_string(), success(*gives)));
+    let error = |(status, _)| (format!("{status}"), json!({ "$ref": format!("#/components/responses/{status}") }));
+    let responses: Map<_, _> = successes.chain(ERRORS.into_iter().map(error)).collect();
+    let members = [
+        ("operationId", json!(route.id)),
+        ("summary", json!(route.summary)),
+        ("parameters", json!(parameters)),
+        ("requestBody", request_body(route.takes)),
+        ("responses", json!(responses)),
+    ];
+    members.into_iter().filter(|(_, value)| !value.is_null()).collect()
+}
+
+fn query(parameter: &Parameter) -> Value {
+    let schema = match parameter.kind {
+        Kind::Number { min, max, default } => {
+            json!({ "type": "integer", "minimum": min, "maximum": max, "default": default })
+        }
+        Kind::Text => json!({ "type": "string" }),
+        Kind::Word(words) => json!({ "type": "string", "enum": words }),
+    };
+    json!({ "name": parameter.name, "in": "query", "description": parameter.doc, "schema": schema })
+}
+
+fn request_body(takes: Takes) -> Value {
+    let list = |name| json!({ "type": "array", "items": named(name), "maxItems": HTTP_BATCH_MAX });
+    let (kind, schema, is_required) = match takes {
+        Takes::Nothing => return Value::Null,
+        Takes::Settings(name) => (JSON, named(name), false),
+        Takes::Payload | Takes::Contents => (BYTES, binary(), false),
+        Takes::Messages => (JSON, list("NewMessage"), true),
+        Takes::Acknowledgements => (JSON, list("Ack"), true),
+    };
+    json!({ "required": is_required, "content": { kind: { "schema": schema } } })
+}
+
+fn success(gives: Gives) -> Value {
+    let (kind, schema) = match gives {
+        Gives::Nothing => return json!({ "description": "Success, with nothing to return." }),
+        Gives::Bytes => (BYTES, binary()),
+        Gives::Events => (EVENTS, json!({})),
+        Gives::One(name) => (JSON, named(name)),
+        Gives::Many(name) => (JSON, json!({ "type": "array", "items": named(name) })),
+    };
+    json!({ "description": "Success.", "content": { kind: { "schema": schema } } })
+}
+
+fn named(name: &str) -> Value {
+    json!({ "$ref": format!("#/components/schemas/{name}") })
+}
+
+fn binary() -> Value {
+    json!({ "type": "string", "format": "binary" })
+}

@@ -1,0 +1,94 @@
+//! Description of a route. The same value dispatches requests, checks them, and makes the OpenAPI document.
+
+use futures_util::future::BoxFuture;
+use glocal_core::limits::{HTTP_ANSWER_MS_DEFAULT, HTTP_FREE_BYTES, HTTP_JSON_BYTES_MAX, HTTP_WAIT_MS_MAX};
+
+use crate::answer::Outcome;
+use crate::call::Call;
+use crate::target::{Kind, Parameter};
+
+/// Parameter of every route.
+pub(crate) const TIMEOUT: Parameter = Parameter {
+    name: "timeout_ms",
+    kind: Kind::Number { min: 1, max: HTTP_WAIT_MS_MAX, default: HTTP_ANSWER_MS_DEFAULT },
+    doc: "Time to wait for each answer of the home or of a service.",
+};
+
+/// One method on one path.
+#[derive(Clone, Copy)]
+pub(crate) struct Route {
+    /// Name of the operation in the OpenAPI document.
+    pub(crate) id: &'static str,
+    pub(crate) method: &'static str,
+    /// Path after `/v1`, with names in braces.
+    pub(crate) path: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) query: &'static [Parameter],
+    /// Names of request headers with their meanings.
+    pub(crate) headers: &'static [(&'static str, &'static str)],
+    pub(crate) takes: Takes,
+    /// Statuses without an error, with their bodies.
+    pub(crate) gives: &'static [(u16, Gives)],
+    pub(crate) handler: fn(Call) -> BoxFuture<'static, Outcome>,
+}
+
+/// Body of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Takes {
+    Nothing,
+    /// An object with the schema of this name. An empty body is an empty object.
+    Settings(&'static str),
+    Payload,
+    Messages,
+    Acknowledgements,
+    /// An object of any size, which the handler reads itself.
+    Contents,
+}
+
+/// Body of an answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Gives {
+    Nothing,
+    Bytes,
+    Events,
+    /// JSON with the schema of this name.
+    One(&'static str),
+    /// A list of such values.
+    Many(&'static str),
+}
+
+impl Takes {
+    /// Returns the size limit of a body that is read whole.
+    pub(crate) const fn bytes_max(self, payload_bytes_max: usize) -> usize {
+        match self {
+            Self::Nothing | Self::Contents => HTTP_FREE_BYTES,
+            Self::Settings(_) | Self::Acknowledgements => HTTP_JSON_BYTES_MAX,
+            Self::Payload => payload_bytes_max,
+            // The largest message fits in base64, with its headers.
+            Self::Messages => payload_bytes_max / 3 * 4 + HTTP_JSON_BYTES_MAX,
+        }
+    }
+}
+
+impl Route {
+    /// Returns the parameters of the query.
+    pub(crate) fn parameters(&self) -> impl Iterator<Item = &'static Parameter> + Clone + use<> {
+        self.query.iter().chain([&TIMEOUT])
+    }
+
+    pub(crate) const fn query(self, query: &'static [Parameter]) -> Self {
+        Self { query, ..self }
+    }
+
+    pub(crate) const fn headers(self, headers: &'static [(&'static str, &'static str)]) -> Self {
+        Self { headers, ..self }
+    }
+
+    pub(crate) const fn takes(self, takes: Takes) -> Self {
+        Self { takes, ..self }
+    }
+
+    pub(crate) const fn gives(self, gives: &'static [(u16, Gives)]) -> Self {
+        Self { gives, ..self }
+    }
+}

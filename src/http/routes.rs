@@ -1,0 +1,175 @@
+//! The table of all routes.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use crate::answer::{self, JSON, Outcome};
+use crate::call::Call;
+use crate::handlers::{buckets, keys, messages, objects, plain, publish, streams, work};
+use crate::openapi;
+use crate::route::Gives::{self, Many, One};
+use crate::route::Route;
+use crate::route::Takes::{self, Settings};
+use crate::target::matches;
+
+const CARRIER: (&str, &str) = ("Glocal-Header", "One header of the message, as `Name: value`. It may be repeated.");
+const OF_PUBLISH: &[(&str, &str)] = &[
+    ("Nats-Msg-Id", "A message with the same id is stored only once. All other `Nats-*` headers pass, too."),
+    (
+        "Glocal-Acks",
+        "Up to 64 `ack` texts of deliveries. They are acknowledged in the same commit, or nothing is stored.",
+    ),
+    CARRIER,
+];
+const IF_MATCH: (&str, &str) = ("If-Match", "`ETag` that the key must have.");
+
+/// Makes a route that takes nothing and gives the result of a change. Its id is the name of its handler.
+macro_rules! route {
+    ($method:ident $path:literal, $module:ident::$handler:ident, $summary:literal) => {
+        Route {
+            id: stringify!($handler),
+            method: stringify!($method),
+            path: $path,
+            summary: $summary,
+            query: &[],
+            headers: &[],
+            takes: Takes::Nothing,
+            gives: &[(200, One("Done"))],
+            handler: |call| Box::pin($module::$handler(call)),
+        }
+    };
+}
+
+/// The routes of workers come first, because the search is linear.
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = &[
+    route!(POST "/publish/{subject}", publish::publish, "Stores one message")
+        .headers(OF_PUBLISH).takes(Takes::Payload).gives(&[(200, One("Stored"))]),
+    route!(POST "/acks", work::acknowledge, "Answers deliveries")
+        .takes(Takes::Acknowledgements).gives(&[(200, Many("AckResult"))]),
+    route!(POST "/streams/{stream}/consumers/{consumer}/next", work::next, "Pulls messages")
+        .query(&[work::BATCH, work::WAIT]).gives(&[(200, Many("Delivery")), (204, Gives::Nothing)]),
+    route!(POST "/publish", publish::publish_list, "Stores a list of messages, with a result for each")
+        .takes(Takes::Messages).gives(&[(200, Many("PublishResult"))]),
+
+    route!(GET "/streams", streams::list_streams, "Lists the streams")
+        .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),
+    route!(PUT "/streams/{stream}", streams::create_stream, "Creates a stream, unless it exists with these settings")
+        .takes(Settings("StreamConfig")).gives(&[(200, One("StreamInfo"))]),
+    route!(PATCH "/streams/{stream}", streams::change_stream, "Changes the given settings of a stream")
+        .takes(Settings("StreamConfig")).gives(&[(200, One("StreamInfo"))]),
+    route!(GET "/streams/{stream}", streams::describe_stream, "Describes a stream")
+        .gives(&[(200, One("StreamInfo"))]),
+    route!(DELETE "/streams/{stream}", streams::delete_stream, "Deletes a stream"),
+    route!(POST "/streams/{stream}/purge", streams::purge_stream, "Deletes messages")
+        .takes(Settings("Purge")),
+    route!(POST "/streams/{stream}/redrive", streams::redrive_stream, "Moves dead letters back to their subjects"),
+    route!(GET "/streams/{stream}/messages", messages::list_messages, "Reads messages without a consumer")
+        .query(&[messages::FROM, messages::SUBJECT, messages::BATCH]).gives(&[(200, Many("StoredMessage"))]),
+    route!(GET "/streams/{stream}/messages/{seq}", messages::get_message, "Reads one message")
+        .gives(&[(200, One("StoredMessage"))]),
+    route!(DELETE "/streams/{stream}/messages/{seq}", messages::delete_message, "Deletes one message"),
+
+    route!(GET "/streams/{stream}/consumers", streams::list_consumers, "Lists the consumers")
+        .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),
+    route!(PUT "/streams/{stream}/consumers/{consumer}", streams::create_consumer,
+        "Creates a consumer, unless it exists with these settings")
+        .takes(Settings("ConsumerConfig")).gives(&[(200, One("ConsumerInfo"))]),
+    route!(PATCH "/streams/{stream}/consumers/{consumer}", streams::change_consumer,
+        "Changes the given settings of a consumer")
+        .takes(Settings("ConsumerConfig")).gives(&[(200, One("ConsumerInfo"))]),
+    route!(GET "/streams/{stream}/consumers/{consumer}", streams::describe_consumer, "Describes a consumer")
+        .gives(&[(200, One("ConsumerInfo"))]),
+    route!(DELETE "/streams/{stream}/consumers/{consumer}", streams::delete_consumer, "Deletes a consumer"),
+    route!(POST "/streams/{stream}/consumers/{consumer}/seek", streams::seek_consumer, "Moves a consumer")
+        .takes(Settings("Seek")).gives(&[(200, One("ConsumerInfo"))]),
+    route!(POST "/streams/{stream}/consumers/{consumer}/pause", streams::pause_consumer, "Pauses or resumes a consumer")
+        .takes(Settings("Pause")),
+    route!(GET "/streams/{stream}/consumers/{consumer}/dead", streams::list_dead,
+        "Lists the dead messages that have stayed in the stream")
+        .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),
+    route!(POST "/streams/{stream}/consumers/{consumer}/redrive", streams::redrive_consumer,
+        "Delivers the dead messages again that have stayed in the stream"),
+
+    route!(PUT "/kv/{bucket}", buckets::create_key_bucket, "Creates a key-value bucket")
+        .takes(Settings("BucketSettings")).gives(&[(200, One("Bucket"))]),
+    route!(GET "/kv/{bucket}", buckets::list_keys, "Lists the keys")
+        .query(&[buckets::FILTER]).gives(&[(200, Many("Name"))]),
+    route!(DELETE "/kv/{bucket}", buckets::delete_key_bucket, "Deletes a key-value bucket"),
+    route!(PUT "/kv/{bucket}/{key}", keys::put_key, "Sets a value")
+        .headers(&[IF_MATCH, ("If-None-Match", "With `*`, the key must have no value.")])
+        .query(&[keys::TTL]).takes(Takes::Payload).gives(&[(200, One("Revision"))]),
+    route!(GET "/kv/{bucket}/{key}", keys::get_key, "Reads a value, whose `ETag` is its revision")
+        .headers(&[("If-None-Match", "`ETag` that the client has.")]).gives(&[(200, Gives::Bytes), (304, Gives::Nothing)]),
+    route!(DELETE "/kv/{bucket}/{key}", keys::delete_key, "Deletes a key")
+        .headers(&[IF_MATCH]).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),
+
+    route!(PUT "/objects/{bucket}", buckets::create_object_bucket, "Creates a bucket of objects")
+        .takes(Settings("BucketSettings")).gives(&[(200, One("Bucket"))]),
+    route!(GET "/objects/{bucket}", buckets::list_objects, "Lists the names of the objects")
+        .gives(&[(200, Many("Name"))]),
+    route!(DELETE "/objects/{bucket}", buckets::delete_object_bucket, "Deletes a bucket of objects"),
+    route!(PUT "/objects/{bucket}/{name}", objects::put_object, "Stores an object")
+        .takes(Takes::Contents).gives(&[(200, One("StoredObject"))]),
+    route!(GET "/objects/{bucket}/{name}", objects::get_object, "Reads an object")
+        .gives(&[(200, Gives::Bytes)]),
+    route!(DELETE "/objects/{bucket}/{name}", objects::delete_object, "Deletes an object"),
+
+    route!(POST "/send/{subject}", plain::send, "Publishes a message without waiting for a stream")
+        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(Takes::Payload).gives(&[(204, Gives::Nothing)]),
+    route!(POST "/request/{subject}", plain::request, "Sends a request, and returns the first reply")
+        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(Takes::Payload).gives(&[(200, Gives::Bytes)]),
+    route!(GET "/subscribe/{filter}", plain::subscribe, "Sends each matching message as an event with the schema Event")
+        .query(&[plain::QUEUE]).gives(&[(200, Gives::Events)]),
+
+    route!(GET "/usage", streams::usage, "Compares the tenant with its quotas")
+        .gives(&[(200, One("Usage"))]),
+    route!(GET "/metrics", streams::metrics, "Lists the backlog of each stream and consumer")
+        .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),
+    route!(GET "/openapi.json", self::openapi_document, "Describes all routes")
+        .gives(&[(200, One("Document"))]),
+];
+
+/// Returns the route of a request, and the encoded names in its path.
+pub(crate) fn find<'p>(method: &str, path: &'p str) -> Option<(&'static Route, Vec<(&'static str, &'p str)>)> {
+    let path = path.strip_prefix(openapi::BASE)?;
+    ROUTES.iter().filter(|route| route.method == method).find_map(|route| Some((route, matches(route.path, path)?)))
+}
+
+/// Returns the methods that a path has.
+pub(crate) fn methods(path: &str) -> Vec<&'static str> {
+    let Some(path) = path.strip_prefix(openapi::BASE) else { return Vec::new() };
+    ROUTES.iter().filter(|route| matches(route.path, path).is_some()).map(|route| route.method).collect()
+}
+
+async fn openapi_document(call: Call) -> Outcome {
+    static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| openapi::document(ROUTES).to_string().into());
+    Ok(answer::whole(&call.link.memory, JSON, DOCUMENT.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_route_is_found_under_its_own_path() {
+        for route in ROUTES {
+            let path = format!("/v1{}", route.path);
+            assert_eq!(find(route.method, &path).unwrap().0.id, route.id);
+        }
+        assert_eq!(methods("/v1/streams/a"), ["PUT", "PATCH", "GET", "DELETE"]);
+        assert!(methods("/v1streams").is_empty() && methods("/streams").is_empty());
+    }
+
+    #[test]
+    fn the_document_has_each_schema_that_it_names() {
+        let document = openapi::document(ROUTES);
+        let text = document.to_string();
+        let references: Vec<_> = text.split("\"$ref\":\"#").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+        assert!(references.len() > ROUTES.len());
+        for pointer in references {
+            assert!(document.pointer(pointer).is_some(), "{pointer}");
+        }
+    }
+}

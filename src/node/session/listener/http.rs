@@ -1,0 +1,109 @@
+//! Listener for HTTP clients.
+//!
+//! A connection is a native session on a pipe, and `glocal-http` is the client at its other end. Both run in one task,
+//! so the tenant's turns pay for all the work. The session decides how long the connection lives.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll, ready};
+use std::time::Duration;
+
+use glocal_core::limits::{HANDSHAKE_MS_MAX, HTTP_PIPE_BYTES, HTTP_RESERVED_BYTES};
+use glocal_core::quota::rate::Admission;
+use glocal_http::Host;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio_rustls::TlsAcceptor;
+
+use super::{accept, native, tls_handshake};
+use crate::context::Context;
+use crate::net::handshakes::{Handshakes, Place};
+use crate::net::read_ahead::Transport;
+use crate::session;
+use crate::trust::tls::{ALPN_HTTP, TlsError, http_server_config};
+
+/// Accepts HTTP clients until the shutdown begins, if there is a port for them.
+pub(crate) fn start(context: &Context, listener: Option<TcpListener>, handshakes: &Handshakes) -> Result<(), TlsError> {
+    let Some(listener) = listener else { return Ok(()) };
+    let acceptor = TlsAcceptor::from(http_server_config(&context.trust)?);
+    context.tasks.spawn(accept(context.clone(), listener, handshakes.clone(), move |context, stream, place| {
+        handshake(context, acceptor.clone(), stream, place)
+    }));
+    Ok(())
+}
+
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<Place>) {
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_HTTP)).await;
+    let Some((mut stream, chain, principal)) = client else { return };
+    let Some(tenant) = context.shared.tenant(principal.tenant().as_str()) else { return };
+    stream.enlarge(false);
+
+    let admission = Arc::new(Admission::default());
+    let machine = native(&context, principal, &place).admitting(Arc::clone(&admission));
+    let config = context.config.clone();
+    let host = Host {
+        memory: Arc::clone(tenant.memory()),
+        admission,
+        payload_bytes_max: context.shared.max_payload_bytes as usize,
+        is_listed: Box::new(move |origin| {
+            config.now().http_allowed_origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin))
+        }),
+        leaving: context.lame_duck.clone(),
+    };
+    let (near, far) = tokio::io::duplex(HTTP_PIPE_BYTES);
+    let (serving, served) = oneshot::channel();
+    let requests = async {
+        Box::pin(glocal_http::serve(stream, near, host)).await;
+        drop(serving);
+        std::future::pending::<()>().await;
+    };
+    let now = context.clock.now();
+    let session = session::run(context, Pipe { stream: far, served }, machine, chain, place, now, HTTP_RESERVED_BYTES);
+    tokio::select! {
+        biased;
+        () = requests => {}
+        () = session => {}
+    }
+}
+
+/// The session's end of the pipe.
+struct Pipe {
+    stream: DuplexStream,
+    /// Closed when the last answer is written.
+    served: oneshot::Receiver<()>,
+}
+
+impl Transport for Pipe {}
+
+impl AsyncRead for Pipe {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Waits for the last answer, too. It thus gets the time that a session has for its last frames, and no more.
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+        Pin::new(&mut self.served).poll(cx).map(|_| Ok(()))
+    }
+}
