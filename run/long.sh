@@ -45,7 +45,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cellsoak   the same on a cell and over HTTP, with a takeover every five minutes (run/tests/streams_soak.sh --cell)
   differential
              random sequences of stream operations show no undocumented difference from nats-server
-             (run/tests/streams_differential_test.sh; as many seeds as fit 20 min)
+             (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, and 10 min on a cell)
 
 'release', 'clients', 'join', 'cost', 'cell', 'http' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
 binaries to use instead.
@@ -219,7 +219,8 @@ part_cellsoak() { run/tests/streams_soak.sh --minutes 60 --cell; }
 
 # shellcheck disable=SC2329
 part_differential() {
-    prepare python openssl && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds 0..1000000 --minutes 20
+    prepare python openssl postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds 0..1000000 --minutes 20 &&
+        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds 0..1000000 --minutes 10
 }
 
 WANTED=()

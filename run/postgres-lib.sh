@@ -9,9 +9,10 @@
 #   postgres_add_standby "$MESH_DIR/db" "$MESH_DIR/db2" # a synchronous standby
 #   postgres_stop "$MESH_DIR/db" immediate; postgres_promote "$MESH_DIR/db2"
 
-# Prints the directory with the programs of the newest installed server.
+# Prints the directory with the programs of the newest installed server. POSTGRES_BIN names another one.
 postgres_bin() {
     local initdb
+    if [ -n "${POSTGRES_BIN:-}" ]; then say "$POSTGRES_BIN" && return 0; fi
     initdb=$(printf '%s\n' /usr/lib/postgresql/*/bin/initdb | sort --version-sort | tail -n 1)
     [ -x "$initdb" ] || initdb=$(type -P initdb) || return 1
     dirname "$initdb"

@@ -154,6 +154,7 @@ declare -A NEEDS=(
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
+    [cell_commands_test]='openssl jq postgres'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq'
@@ -168,6 +169,7 @@ scripts() {
         read -ra options <<<"${OPTIONS[$name]:-}"
         start_if_possible "${NEEDS[$name]:-}" "$script" "${options[@]}"
     done
+    start_if_possible 'python openssl postgres' run/tests/streams_differential_test.sh --cell --seeds 3
     finish_jobs
 }
 

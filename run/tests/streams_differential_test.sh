@@ -3,16 +3,19 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/postgres-lib.sh
+source "$REPO/run/postgres-lib.sh"
 
 usage() {
     cat <<'END_OF_USAGE'
-usage: run/tests/streams_differential_test.sh [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N] [--steps N,N…]
-                                              [--patience SECONDS]
+usage: run/tests/streams_differential_test.sh [--cell] [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N]
+                                              [--steps N,N…] [--patience SECONDS]
 
 Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
 servers, except for the differences in docs/STREAMS.md. Any other difference is shrunk to a few steps, and printed with the command
 that repeats it.
 
+  --cell      the home is a cell on PostgreSQL, so each restart is a takeover
   --seeds     the seeds to run, without END (default: 0..3)
   --family    pull: limits, schedules, pulls and acknowledgements, with the client at the home
               push: push consumers, buckets, time to live and batched gets, with the client in another region (default: both)
@@ -33,7 +36,15 @@ IFS=$'\t' read -r _ version NATS_SERVER < <("$REPO/run/bench/peers/install.sh" n
 [ "$version" != - ] || die "nats-server 2.15 is missing: $NATS_SERVER"
 
 temporary_mesh differential
-cat >"$MESH_DIR/plan.toml" <<'END_OF_PLAN'
+HOME_IN_PLAN='"global/broker"'
+STORE_KEYS=
+if [[ " $* " == *' --cell '* ]]; then
+    trap 'end_test postgres_stop "$MESH_DIR/db" immediate' EXIT
+    postgres_create "$MESH_DIR/db" 'fsync = off'
+    HOME_IN_PLAN="[$HOME_IN_PLAN]"
+    STORE_KEYS=$(postgres_keys "$MESH_DIR/db")
+fi
+cat >"$MESH_DIR/plan.toml" <<END_OF_PLAN
 fabric = "differential"
 operator = "operator"
 [[region]]
@@ -45,6 +56,7 @@ name = "global/broker"
 role = "global"
 hosts = ["127.0.0.1"]
 nats_port = 0
+$STORE_KEYS
 [[node]]
 name = "far/broker"
 role = "region"
@@ -58,7 +70,7 @@ tenants = ["*"]
 [[tenant]]
 id = "tenantA"
 regions = ["global", "far"]
-home = "global/broker"
+home = $HOME_IN_PLAN
 [[agent]]
 name = "alice"
 region = "global"
@@ -66,6 +78,7 @@ tenant = "tenantA"
 END_OF_PLAN
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
+if [ -n "$STORE_KEYS" ]; then check 'the cell is set up' "$MESH_BIN" stream init -c "$MESH_DIR/nodes/global-broker/node.toml"; fi
 start_node far-broker
 await_node far-broker
 

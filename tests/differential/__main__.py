@@ -31,6 +31,7 @@ FAMILIES = {"pull": (generate.sequence, Run), "push": (generate_push.sequence, P
 
 def read_options():
     parser = argparse.ArgumentParser(prog=SCRIPT, description=__doc__.splitlines()[0])
+    parser.add_argument("--cell", action="store_true", help="the home is a cell on PostgreSQL")
     parser.add_argument("--seeds", default="0..3", help="a seed, or FIRST..END without END (default: %(default)s)")
     parser.add_argument("--family", choices=FAMILIES, help="run only this family of sequences")
     parser.add_argument("--minutes", type=float, help="begin no seed after this time, for example 20")
@@ -96,11 +97,11 @@ def shortened(text):
     return re.sub(r"(\w)\1{20,}", r"\1\1\1…", text)
 
 
-def report(family, seed, steps, difference, chosen):
+def report(script, family, seed, steps, difference, chosen):
     print(shortened(f"FAIL  {family}, seed {seed}: {difference}"))
     for index in chosen:
         print(shortened(f"      {index:2} {json.dumps(steps[index], ensure_ascii=False)}"))
-    print(f"      repeat: {SCRIPT} --family {family} --seeds {seed} --steps {','.join(map(str, chosen))}", flush=True)
+    print(f"      repeat: {script} --family {family} --seeds {seed} --steps {','.join(map(str, chosen))}", flush=True)
 
 
 def passes(family, seed, pair, options):
@@ -112,7 +113,8 @@ def passes(family, seed, pair, options):
     chosen = [int(index) for index in options.steps.split(",")] if options.steps else range(len(steps))
     found = first_difference(begin_run, steps, chosen, options.patience)
     if found:
-        report(family, seed, steps, *(found if options.steps else shrink(begin_run, steps, *found)))
+        script = f"{SCRIPT} --cell" if options.cell else SCRIPT
+        report(script, family, seed, steps, *(found if options.steps else shrink(begin_run, steps, *found)))
     return not found
 
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use glocal_core::limits::COMMIT_DELAY_MS_MAX;
+
 use super::{EncryptedStore, Writer};
 use crate::StoreError;
 use crate::limits::{HANDOVER_PAUSE_MS, RELEASE_MS_MAX};
@@ -28,10 +30,15 @@ impl EncryptedStore {
 
     /// Runs `leave` when the last commit is answered, so that few clients must ask whether their message was stored.
     fn between_commits(&self, leave: impl FnOnce()) {
+        let pause = |ms| {
+            if !self.stands_by() {
+                std::thread::sleep(Duration::from_millis(ms));
+            }
+        };
+        // Acknowledgements without an answer, which the home has taken already, wait this long for their commit.
+        pause(2 * COMMIT_DELAY_MS_MAX);
         let _writer = self.writer.try_lock_for(Duration::from_millis(RELEASE_MS_MAX));
-        if !self.stands_by() {
-            std::thread::sleep(Duration::from_millis(HANDOVER_PAUSE_MS));
-        }
+        pause(HANDOVER_PAUSE_MS);
         leave();
     }
 
