@@ -9,12 +9,13 @@ source "$HERE/../postgres-lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/cell_test.sh [--short | --rounds N [--cells N] | --only NAME[,NAME…]]
+usage: run/tests/cell_test.sh [--short | --rounds N [--cells N] [--idle N] | --only NAME[,NAME…]]
 
 Without options, it runs one round of each fault, and then each scenario (about 2 min).
   --short      one round, in which the active broker is frozen
   --rounds N   N rounds of about 5 s, with the faults in turn, and no scenarios
   --cells N    divides the rounds among N cells that run side by side
+  --idle N     gives the cell N more tenants, which store nothing
   --only       runs these faults and scenarios
 
 Faults:    kill freeze cut-middle cut-sync cut-answer late-commit handover stop restart crash promote
@@ -24,13 +25,14 @@ Publishes must succeed again within 5 s of a broker's failure, unless CHECK_BOUN
 END
 }
 
-ROUNDS=0 CELLS=1 FIRST=0 OPTIONS=()
+ROUNDS=0 CELLS=1 IDLE=0 FIRST=0 OPTIONS=()
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS=(--only freeze) && export CHECK_BOUNDS=0 ;;
         --only) OPTIONS=(--only "${2:?}") && shift ;;
         --rounds) ROUNDS=${2:?} && shift ;;
         --cells) CELLS=${2:?} && shift ;;
+        --idle) IDLE=${2:?} && shift ;;
         # The number of the first round, so that cells side by side begin with different faults.
         --first) FIRST=${2:?} && shift ;;
         -h | --help) usage && exit 0 ;;
@@ -38,7 +40,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[[ $ROUNDS$FIRST =~ ^[0-9]+$ && $CELLS =~ ^[1-9][0-9]*$ && ($CELLS -eq 1 || $CELLS -le $ROUNDS) ]] || { usage >&2 && exit 2; }
+[[ $ROUNDS$FIRST$IDLE =~ ^[0-9]+$ && $CELLS =~ ^[1-9][0-9]*$ && ($CELLS -eq 1 || $CELLS -le $ROUNDS) ]] || { usage >&2 && exit 2; }
 need_binary
 "$REPO/tests/clients/install.sh" python
 
@@ -46,7 +48,7 @@ if [ "$CELLS" -gt 1 ]; then
     pids=()
     for ((cell = 0; cell < CELLS; cell++)); do
         first=$((ROUNDS * cell / CELLS))
-        "${BASH_SOURCE[0]}" --first "$first" --rounds "$((ROUNDS * (cell + 1) / CELLS - first))" > >(sed -u "s/^/cell $cell: /") 2>&1 &
+        "${BASH_SOURCE[0]}" --idle "$IDLE" --first "$first" --rounds "$((ROUNDS * (cell + 1) / CELLS - first))" > >(sed -u "s/^/cell $cell: /") 2>&1 &
         pids+=("$!")
     done
     for cell in "${!pids[@]}"; do
@@ -72,6 +74,9 @@ plan_with_free_ports "$REPO/mesh-configs/cell/fabric.toml" | sed \
     -e "s|/etc/glocal/database-ca.pem|$MESH_DIR/db0/ca.pem|" \
     -e "s|/etc/glocal/database-password|$MESH_DIR/db0/password|" \
     -e "s|/etc/glocal|$MESH_DIR|" >"$MESH_DIR/fabric.toml"
+for ((tenant = 0; tenant < IDLE; tenant++)); do
+    printf '\n[[tenant]]\nid = "idle%d"\nregions = ["site"]\nhome = ["site/a", "site/b"]\n' "$tenant"
+done >>"$MESH_DIR/fabric.toml"
 make_fabric
 
 export MESH_BIN MESH_DIR

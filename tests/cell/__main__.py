@@ -51,8 +51,14 @@ async def run_rounds(mesh, names):
     await load.end()
 
     for name, seconds in times.items():
-        print(f"{name:12} {len(seconds):3} rounds, median {statistics.median(seconds):.2f} s, longest {max(seconds):.2f} s")
-    slow = [name for name, seconds in times.items() if name not in faults.OF_DATABASES and max(seconds) > RECOVERY_SECONDS_MAX]
+        print(
+            f"{name:12} {len(seconds):3} rounds, median {statistics.median(seconds):.2f} s, longest {max(seconds):.2f} s"
+        )
+    slow = [
+        name
+        for name, seconds in times.items()
+        if name not in faults.OF_DATABASES and max(seconds) > RECOVERY_SECONDS_MAX
+    ]
     require(not (CHECKS_BOUNDS and slow), f"publishes took more than {RECOVERY_SECONDS_MAX} s after {', '.join(slow)}")
 
 

@@ -98,8 +98,11 @@ class Broker:
     async def metrics(self, name):
         """Returns the series of a metric, by their labels."""
         _, body = await self.get("/metrics")
-        return {labels: float(value) for labels, value in re.findall(rf"^glocal_{name}(\S*?) (\S+)$", body, re.MULTILINE)
-                if labels[:1] in ("", "{")}
+        return {
+            labels: float(value)
+            for labels, value in re.findall(rf"^glocal_{name}(\S*?) (\S+)$", body, re.MULTILINE)
+            if labels[:1] in ("", "{")
+        }
 
     async def is_on(self, name):
         return all((await self.metrics(name) or {"": 0}).values())

@@ -124,7 +124,10 @@ async def move(mesh, active, standby):
 
     await take(b"first")
     cell = [broker.name for broker in mesh.cell]
-    for step, source, target, home in [("there", mesh.gateway, active, cell), ("back", active, mesh.gateway, mesh.gateway.name)]:
+    for step, source, target, home in [
+        ("there", mesh.gateway, active, cell),
+        ("back", active, mesh.gateway, mesh.gateway.name),
+    ]:
         file = ["lab", DIRECTORY / f"{step}.streams", "--key-file", DIRECTORY / "move.key"]
         await source.command("stream", "export", *file, "--close")
         require("its home moves" in await mesh.set_home("lab", home), "the apply does not ask for the move")

@@ -12,6 +12,7 @@ import time
 
 import nats
 from mesh import Violation, require, until
+from nats.js.api import ConsumerConfig
 from nats.js.errors import APIError, NoStreamResponseError, ServiceUnavailableError
 
 STREAM = "JOBS"
@@ -148,7 +149,9 @@ class Workload:
 
     async def recovery(self, since):
         """Returns the time from `since` until the first publish that began after it was confirmed."""
-        first = await until("a publish succeeds", lambda: [end for began, end in self.successes[-200:] if began > since])
+        first = await until(
+            "a publish succeeds", lambda: [end for began, end in self.successes[-200:] if began > since]
+        )
         return min(first) - since
 
     async def resumption(self):
@@ -167,13 +170,15 @@ class Workload:
             loop.cancel()
 
         async def is_done():
-            consumers = [await patiently(lambda name=name: self.streams.consumer_info(STREAM, name))
-                         for name in ("workers", "listener")]
+            consumers = [
+                await patiently(lambda name=name: self.streams.consumer_info(STREAM, name))
+                for name in ("workers", "listener")
+            ]
             return not any(info.num_pending or info.num_ack_pending for info in consumers)
 
         await until("all jobs are done", is_done)
         stored = await read_all(self.connection, STREAM)
-        await until("all jobs are done", is_done)
+        await until("the jobs that came late are done", is_done)
         for task in self.tasks:
             task.cancel()
         for connection in self.connections.values():
@@ -191,10 +196,14 @@ class Workload:
             numbers, finished = self.deliveries[seq], self.finished[seq]
             require(numbers and seq in self.pushed, f"message {seq} is done, but was not delivered")
             require(len(set(numbers)) == len(numbers), f"message {seq} has the deliveries {numbers}")
-            require(finished <= {max(numbers)}, f"message {seq} has the deliveries {numbers}, and {finished} were valid")
-        print(f"{len(self.confirmed)} confirmed publishes are stored once, and none of {len(self.refused)} refused ones;",
-              f"none of {self.reads} reads was stale; no message has two valid deliveries",
-              f"({self.stale_acknowledgements} late acknowledgements were stale)")
+            require(
+                finished <= {max(numbers)}, f"message {seq} has the deliveries {numbers}, and {finished} were valid"
+            )
+        print(
+            f"{len(self.confirmed)} confirmed publishes are stored once, and none of {len(self.refused)} refused ones;",
+            f"none of {self.reads} reads was stale; no message has two valid deliveries",
+            f"({self.stale_acknowledgements} late acknowledgements were stale)",
+        )
 
 
 async def patiently(request):
@@ -212,8 +221,13 @@ async def read_all(connection, stream):
     streams = connection.jetstream()
     last = (await patiently(lambda: streams.stream_info(stream))).state.last_seq
     payloads = {}
-    for first in range(1, last + 1, 100):
-        numbers = range(first, min(first + 100, last + 1))
-        messages = await asyncio.gather(*(patiently(lambda seq=seq: streams.get_msg(stream, seq)) for seq in numbers))
-        payloads |= {message.seq: message.data for message in messages}
+
+    async def read_rest():
+        start = {"deliver_policy": "by_start_sequence", "opt_start_seq": max(payloads, default=0) + 1}
+        config = ConsumerConfig(ack_policy="none", inactive_threshold=10, **start)
+        reader = await streams.pull_subscribe(">", stream=stream, config=config)
+        while max(payloads, default=0) < last:
+            payloads.update((message.metadata.sequence.stream, message.data) for message in await reader.fetch(256))
+
+    await patiently(read_rest)
     return payloads
