@@ -74,9 +74,10 @@ plan_with_free_ports "$REPO/mesh-configs/cell/fabric.toml" | sed \
     -e "s|/etc/glocal/database-ca.pem|$MESH_DIR/db0/ca.pem|" \
     -e "s|/etc/glocal/database-password|$MESH_DIR/db0/password|" \
     -e "s|/etc/glocal|$MESH_DIR|" >"$MESH_DIR/fabric.toml"
-for ((tenant = 0; tenant < IDLE; tenant++)); do
-    printf '\n[[tenant]]\nid = "idle%d"\nregions = ["site"]\nhome = ["site/a", "site/b"]\n' "$tenant"
+for tenant in quiet $(seq --format 'idle%.0f' "$IDLE"); do
+    printf '\n[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = ["site/a", "site/b"]\n' "$tenant"
 done >>"$MESH_DIR/fabric.toml"
+printf '\n[[agent]]\nname = "app"\nregion = "site"\ntenant = "quiet"\n' >>"$MESH_DIR/fabric.toml"
 make_fabric
 
 export MESH_BIN MESH_DIR

@@ -28,13 +28,13 @@ async def strike(mesh, load, name):
 
     seconds = await (FAULTS | faults.LONG)[name](mesh, load, active)
     await load.resumption()
+    load.check()
 
     # "No responders" is true while the gateway reaches no broker of the cell. A busy machine can break its other bridge, too.
     await mesh.settle()
     reconnected = [edge for edge, count in (await standby.metrics("edge_ups_total")).items() if count != bridges[edge]]
     has_lost_both = any("gateway" in edge for edge in reconnected)
     require(has_lost_both or not load.without_responders, f"{load.without_responders} callers got 'no responders'")
-    load.check()
     return seconds
 
 

@@ -1,12 +1,15 @@
 """Faults under load. Each one strikes, waits until publishes succeed again, repairs what it has broken, and returns the seconds between."""
 
 import asyncio
+import contextlib
 import functools
 import signal
 import time
 
-from mesh import PATIENCE_SECONDS, helper, require, until
+from mesh import PATIENCE_SECONDS, helper, require
+from nats.js.errors import ServiceUnavailableError
 from proxy import SYNC
+from workload import patiently
 
 
 async def kill(mesh, load, active):
@@ -17,20 +20,33 @@ async def kill(mesh, load, active):
 
 
 async def freeze(mesh, load, active, frozen_seconds=0):
-    await until("the reader is connected", lambda: load.read(active))
+    """Freezes the active broker, and asks it about a stream that its successor has changed meanwhile.
+
+    The stream belongs to a tenant without load. Answers for the busy tenant would wait for a commit, which the database refuses.
+    """
+    connections = [await broker.connect("quiet") for broker in (active, mesh.gateway)]
+    near, far = (connection.jetstream() for connection in connections)
+    await patiently(lambda: far.add_stream(name="QUIET", subjects=["quiet"]))
+    await patiently(lambda: near.stream_info("QUIET"))
+
     active.signal(signal.SIGSTOP)
     try:
         began = time.monotonic()
         # The broker thaws without news from the database, so only its lease keeps it from answering.
         active.proxy.block()
         seconds = await load.recovery(began)
+        confirmed = (await patiently(lambda: far.publish("quiet"))).seq
         await asyncio.sleep(began + frozen_seconds - time.monotonic())
-        reads = [load.spawn(load.read(active)) for _ in range(3)]
+        question = asyncio.create_task(near.stream_info("QUIET"))
         await asyncio.sleep(0.05)
     finally:
         active.signal(signal.SIGCONT)
-    await asyncio.wait(reads)
+    with contextlib.suppress(TimeoutError, ServiceUnavailableError):
+        last = (await question).state.last_seq
+        require(last >= confirmed, f"stale read at the thawed broker: {last} after {confirmed} was confirmed")
     active.proxy.heal()
+    for connection in connections:
+        await connection.close()
     return seconds
 
 

@@ -144,10 +144,10 @@ class Mesh:
 
         return await until("one broker is active and the other stands by", roles)
 
-    async def set_home(self, tenant, home):
-        """Changes the plan, and gives all brokers the bundle. Returns what the apply has printed."""
+    async def set_home(self, tenants, home):
+        """Changes the home of the tenants that a pattern matches, and gives all brokers the bundle. Returns what the apply has printed."""
         plan = DIRECTORY / "fabric.toml"
-        key = rf'(id = "{tenant}"\n.*\nhome = ).*'
+        key = rf'(id = "(?:{tenants})"\n.*\nhome = ).*'
         plan.write_text(re.sub(key, lambda found: found[1] + json.dumps(home), plan.read_text()))
         printed = await run(GLOCAL, "fabric", "apply", plan, "--out", DIRECTORY)
         for broker in self.brokers:

@@ -101,10 +101,10 @@ async def restore(mesh, active, standby):
 async def shrink(mesh, active, standby):
     """The plan removes the active broker from the cell, and adds it again. The streams need no move."""
     log = await Log.create(mesh, "shrunk")
-    printed = await mesh.set_home("shop", [standby.name])
+    printed = await mesh.set_home("shop|quiet", [standby.name])
     await log.append("second")
     require(await standby.is_on("cell_active"), "the broker that is left is not active")
-    printed += await mesh.set_home("shop", [broker.name for broker in mesh.cell])
+    printed += await mesh.set_home("shop|quiet", [broker.name for broker in mesh.cell])
     require("moves" not in printed, printed)
     await standby.command("stream", "handover")
     await log.append("third")

@@ -99,21 +99,20 @@ class Workload:
             self.successes.append((began, time.monotonic()))
 
     async def read(self, broker):
-        """Reads the last job at a broker. Returns false if there was neither an answer nor a refusal."""
+        """Reads the last job at a broker."""
         connection = self.connections[broker]
         if not connection.is_connected:
-            return False
+            return
         known = self.newest
         try:
             last = await connection.jetstream().get_last_msg(STREAM, "jobs")
         except ServiceUnavailableError as error:
             self.without_responders += error.err_code != UNAVAILABLE
         except TimeoutError:
-            return False
+            pass
         else:
             self.reads += 1
             require(last.seq >= known, f"stale read at {broker.name}: {last.seq} after {known} was confirmed")
-        return True
 
     async def work(self, name, batch):
         subscription = await self.streams.pull_subscribe_bind("workers", STREAM)
