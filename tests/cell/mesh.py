@@ -129,7 +129,8 @@ class Mesh:
             ports = re.findall(r":(\d+)", broker.config["stream_store"])
             for port, cluster in zip(ports, self.clusters, strict=True):
                 await broker.proxy.listen(int(port), int((cluster / "port").read_text()))
-        await run(GLOCAL, "stream", "init", "--config", self.cell[0].config_file)
+        # On a busy machine, the database may take longer to answer than the command waits. It can be repeated.
+        await helper("wait_for", 60, GLOCAL, "stream", "init", "--config", self.cell[0].config_file)
         await asyncio.gather(*(broker.start() for broker in self.brokers))
 
     async def settle(self):
