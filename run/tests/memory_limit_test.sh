@@ -1,32 +1,47 @@
 #!/usr/bin/env bash
-# The memory of a broker has a limit. Clients of one tenant take all that they can get, in several ways, one after the other and at
-# the same time. The process stays within memory_bytes and what docs/LIMITS.md allows beside it, new sessions and subscriptions
-# of that tenant are refused with the reason, and another tenant goes on. Ends with totals; the exit code is the number of failures.
-#
-#   run/tests/memory_limit_test.sh --short    the refusals and one flood, without the bound on the process's memory
+# The memory of a broker has a limit. Clients of two tenants take all that they can get, in several ways, one after the other and at
+# the same time. The warm process grows by at most 1.15 times memory_bytes, new sessions of these tenants are refused with the reason,
+# and another tenant goes on. Ends with totals; the exit code is the number of failures.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
-IS_SHORT=false
-case $* in
-    '') ;;
-    --short) IS_SHORT=true CHECK_BOUNDS=0 ;;
-    *) say 'usage: run/tests/memory_limit_test.sh [--short]' >&2 && exit 2 ;;
-esac
+usage() {
+    cat <<'END'
+usage: run/tests/memory_limit_test.sh [--short] [--threads N] [FLOOD[+FLOOD…]…]
+
+  --short      the refusals and one flood with little memory, without the bound on the process's memory
+  --threads N  only this number of threads, instead of 2 and then 16
+  FLOOD        only these floods of tests/insider/memory.py; those joined by + run at the same time
+
+MEMORY_MIB sets memory_bytes (default 128), and FLOOD_S the seconds for which a flood sends (default 4).
+END
+}
+
+MEMORY_MIB=${MEMORY_MIB:-128}
+# Growth of the process, in percent of memory_bytes (docs/LIMITS.md).
+PERCENT_MAX=115
+THREADS=(2 16)
+FLOOD_S=${FLOOD_S:-4}
+FLOODS=()
+while [ $# -gt 0 ]; do
+    case $1 in
+        --short) MEMORY_MIB=16 THREADS=(2) FLOOD_S=1 FLOODS=(subscriptions large) CHECK_BOUNDS=0 ;;
+        --threads) THREADS=("${2:?$(usage)}") && shift ;;
+        -*) usage >&2 && exit 2 ;;
+        *) FLOODS+=("$1") ;;
+    esac
+    shift
+done
+# One broker gets all floods, so each one also finds the memory that the allocator has kept from those before it.
+[ ${#FLOODS[@]} -gt 0 ] || FLOODS=(
+    idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs singles handshakes
+    pages workers streams backlogs+handshakes workers+handshakes pages+publishers+handshakes
+    beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
+)
 need_binary
-
-# Floods have the lowest priority, so that they take no time from the broker. On a busy machine, they would get no time at all.
-LOW=(nice -n 19)
-checks_bounds || LOW=()
-
-MEMORY_MIB=16
-# Memory of the store of streams (docs/LIMITS.md).
-STORE_MIB=64
-# Each flood alone, and all together, in seconds.
-ALONE_S=2
-TOGETHER_S=5
-FLOODS=(idle beginnings large websockets answers refusals readers tiny publishers)
+# One subscriber stays through all floods.
+CLIENT_SECONDS_MAX=3600
 
 temporary_mesh memory
 export MESH_DIR
@@ -36,82 +51,129 @@ trap 'end_children "${HOSTILE[@]}"; end_test' EXIT
 NODE=region-a-broker
 ALICE=tenantA/alice@region-a
 BOB=tenantB/bob@region-a
-sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
+CAROL=tenantC/carol@region-a
+# The floods run while this file exists.
+RUNNING=$MESH_DIR/run/running
+# One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
+SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
+{
+    sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080/' "$REPO/mesh-configs/single.fabric.toml"
+    printf '[[tenant]]\nid = "tenantC"\nregions = ["region-a"]\n'
+    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "tenantC"\n'
+} >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
-# Clients that are late with TLS are not sent INFO in clear. The allocator keeps more memory with more threads, so their number is fixed.
-start_node $NODE "GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20))" GLOCAL_RUNTIME_THREADS=2 GLOCAL_NATS_TLS_FIRST_MS=1500
-await_node $NODE || die "$NODE does not start"
 
-# The most memory that the broker has taken since the last look, in KiB. Pages of the program's file do not count: the kernel can
-# drop them, and their number depends on its page cache.
-peak_kib() {
-    local process
-    process=/proc/$(cat "$(pid_file $NODE)")
-    awk '$1 == "VmHWM:" { peak = $2 } $1 == "RssFile:" { print peak - $2 }' "$process/status"
-    echo 5 >"$process/clear_refs"
+# memory_kib VmRSS|VmHWM: the broker's resident memory, or its peak. Pages of the program's file do not count: the kernel can drop
+# them, and their number depends on its page cache.
+memory_kib() {
+    awk -v field="$1:" '$1 == field { all = $2 } $1 == "RssFile:" { print all - $2 }' "/proc/$(cat "$(pid_file $NODE)")/status"
 }
-TENANTS=$(grep -c '^\[\[tenant\]\]' "$MESH_DIR/fabric.toml")
-# docs/LIMITS.md has these terms. One tenant can reserve a quarter of the memory, at 40 KiB for each session.
-SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
-MOST_KIB=$(((8 + MEMORY_MIB << 10) + TENANTS * 256 + SESSIONS * 128))
 
-subscriber steady $BOB $NODE steady || true
-SENT=0
+charged_mib() {
+    local part sum=0
+    for part in used reserved aside; do sum=$((sum + $(metric $NODE "glocal_memory_${part}_bytes"))); done
+    say $((sum >> 20))
+}
+
+forget_peak() { echo 5 >"/proc/$(cat "$(pid_file $NODE)")/clear_refs"; }
 
 # works NAME: a new session of the other tenant subscribes, another one publishes, and everybody gets the message.
 works() {
+    local status=0
     subscriber "$1" $BOB $NODE steady && client $BOB $NODE pub steady "$1" && SENT=$((SENT + 1)) &&
-        wait_for 5 received_lines "$1" 1 && wait_for 5 received_lines steady "$SENT"
+        wait_for 5 received_lines "$1" 1 && wait_for 5 received_lines steady "$SENT" || status=1
+    stop_subscriber "$1"
+    return $status
 }
 
-# beside NAME SECONDS FLOOD…: the floods at the same time, and the other tenant beside them.
-beside() {
-    local name=$1 seconds=$2 flood status=0 peak began
-    shift 2
-    HOSTILE=()
-    for flood in "$@"; do
-        "${LOW[@]}" python3 "$REPO/tests/insider/memory.py" "$flood" "$seconds" --node $NODE >"$MESH_DIR/run/$name.$flood" 2>&1 &
-        HOSTILE+=("$!")
+# start_warm THREADS: starts a broker that has served a message, but has no store yet.
+start_warm() {
+    # Clients that are late with TLS are not sent INFO in clear.
+    start_node $NODE "GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20))" "GLOCAL_RUNTIME_THREADS=$1" GLOCAL_NATS_TLS_FIRST_MS=1500
+    await_node $NODE || die "$NODE does not start"
+    SENT=0
+    { subscriber steady $BOB $NODE steady && works warm; } || die "$NODE delivers no message"
+    WARM_KIB=$(memory_kib VmRSS)
+}
+
+# has_printed LINE FILE PID: the flood has printed this line, or has ended.
+has_printed() { grep -qx "$1" "$2" || ! kill -0 "$3"; }
+
+# start_floods FLOOD…: each flood connects for both hostile tenants. They divide the sessions, and the last one takes the rest.
+start_floods() {
+    local flood agent most output
+    HOSTILE=() OUTPUTS=()
+    for agent in $ALICE $CAROL; do
+        for flood in "$@"; do
+            most=$((2 * SESSIONS))
+            [ $# -le 3 ] || most=$((SESSIONS / ($# + 1)))
+            [ $# -le 3 ] || [ "$agent" = $ALICE ] || most=$((most / 2))
+            output=$MESH_DIR/run/flood.$flood.${agent%%/*}
+            : >"$output"
+            python3 "$REPO/tests/insider/memory.py" "$flood" "$FLOOD_S" --node $NODE --agent "$agent" --after "$RUNNING" \
+                --sessions $most >"$output" 2>&1 &
+            HOSTILE+=("$!") OUTPUTS+=("$output")
+            poll_for 300 has_printed connected "$output" "$!" || return 1
+        done
     done
-    sleep "$((seconds - 1))"
-    began=$(now_ms)
-    works "beside-$name" >"$MESH_DIR/run/$name.honest" 2>&1 || status=1
-    began=$(($(now_ms) - began))
-    wait "${HOSTILE[@]}" || status=1
-    HOSTILE=()
-    peak=$(peak_kib)
-    name="$name: at most $((peak >> 10)) of $((MOST_KIB >> 10)) MiB; another tenant subscribes, publishes and receives within $began ms"
-    if checks_bounds && [ "$peak" -gt "$MOST_KIB" ]; then status=1; fi
-    if [ "$status" -eq 0 ]; then pass "$name"; else fail "$name" "$(cat "$MESH_DIR/run/${name%%:*}".*)"; fi
 }
 
-# What a client of the hostile tenant is told at the limit.
+await_floods() {
+    local at
+    for at in "${!HOSTILE[@]}"; do poll_for 300 has_printed full "${OUTPUTS[at]}" "${HOSTILE[at]}" || return 1; done
+}
+
+# What a client of a hostile tenant is told at the limit.
 refused_with_reason() {
     local told
     told=$(client $ALICE $NODE pub any thing 2>&1) && return 1
     say "$told"
-    grep -q 'no memory left for this tenant' <<<"$told"
+    grep -q 'no memory left for this tenant' <<<"$told" && metric_at_least $NODE 1 glocal_denied_total tenant=tenantA reason=memory
 }
 
-# With all subscriptions that it can have, the tenant gets no more of them, and no new session.
-"${LOW[@]}" python3 "$REPO/tests/insider/memory.py" subscriptions "$(patience 10)" --node $NODE >"$MESH_DIR/run/refused" 2>&1 &
-HOSTILE=("$!")
-if wait_for 9 refused_with_reason; then pass 'new sessions are refused with the reason'; else fail 'new sessions are refused with the reason' "$(refused_with_reason)"; fi
-end_children "${HOSTILE[@]}"
+# has_connected FLOODS SESSIONS: floods of sessions have got nearly all that their tenants may have.
+has_connected() {
+    case $1 in
+        subscriptions* | pages | handshakes) [ "$2" -ge 1 ] ;;
+        backlogs*) [ "$2" -gt 32 ] ;;
+        *) [ "$2" -ge "$SESSIONS" ] ;;
+    esac
+}
 
-if $IS_SHORT; then
-    beside large "$ALONE_S" large
-    summary || exit "$FAILED"
-    exit 0
-fi
+# beside THREADS FLOOD[+FLOOD…]: the floods at the same time, and the other tenant beside them.
+beside() {
+    local name="$1 threads, $2" floods problems=() sessions charged_mib grown_kib pid
+    IFS=+ read -ra floods <<<"$2"
+    forget_peak
+    start_floods "${floods[@]}" || problems+=('a flood did not finish connecting')
+    sessions=$(metric $NODE glocal_sessions)
+    has_connected "$2" "$sessions" || problems+=("only $sessions sessions have connected")
+    [ "$2" != subscriptions ] || check "$1 threads: new sessions are refused with the reason, and counted" refused_with_reason
 
-for flood in "${FLOODS[@]}"; do beside "$flood" "$ALONE_S" "$flood"; done
-beside together "$TOGETHER_S" "${FLOODS[@]}"
+    touch "$RUNNING"
+    sleep 1
+    works during || problems+=('the other tenant fails during the flood')
+    await_floods || problems+=('a flood did not finish sending')
+    works after || problems+=('the other tenant fails when the memory is full')
+    charged_mib=$(charged_mib)
+    rm "$RUNNING"
+    for pid in "${HOSTILE[@]}"; do wait "$pid" || problems+=('a flood has failed'); done
+    HOSTILE=()
+    wait_for 30 metric_is $NODE 1 glocal_sessions || problems+=('sessions of the floods are left')
 
-# These floods are the last ones, because a broker with a store takes more memory from then on.
-MOST_KIB=$((MOST_KIB + (STORE_MIB << 10)))
-beside pages "$ALONE_S" pages
-beside streams "$((ALONE_S + 1))" streams
+    grown_kib=$(($(memory_kib VmHWM) - WARM_KIB))
+    if checks_bounds && [ $((grown_kib * 100)) -gt $(((MEMORY_MIB << 10) * PERCENT_MAX)) ]; then problems+=('too much memory'); fi
+    name+=": $sessions sessions, $charged_mib MiB charged; grows by $((grown_kib >> 10)) of $((MEMORY_MIB * PERCENT_MAX / 100)) MiB"
+    name+=", and keeps $((($(memory_kib VmRSS) - WARM_KIB) >> 10))"
+    if [ ${#problems[@]} -eq 0 ]; then pass "$name"; else fail "$name" "$(printf '%s\n' "${problems[@]}" && tail -qn 1 "${OUTPUTS[@]}")"; fi
+}
+
+for threads in "${THREADS[@]}"; do
+    start_warm "$threads"
+    for flood in "${FLOODS[@]}"; do beside "$threads" "$flood"; done
+    stop_subscribers
+    stop_mesh >/dev/null
+done
 
 summary || exit "$FAILED"

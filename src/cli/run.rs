@@ -47,7 +47,9 @@ pub(crate) struct Args {
 
 /// Runs the command. A blocked standard error never prevents the broker from ending.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    glibc::restart_with_tunables();
+    // Errors of the configuration are reported after the restart.
+    let loaded = || Config::load(&args.config, &args.define, config::environment());
+    glibc::restart_with_tunables(|| loaded().is_ok_and(|loaded| loaded.config.needs_one_heap()));
     let ended = serve(args);
     telemetry::finish();
     let Err(error) = ended else { return ended };

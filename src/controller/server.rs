@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use glocal_core::limits::{
     CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, ENROLL_HEAD_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX,
+    TCP_HANDSHAKE_BYTES,
 };
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::api;
@@ -170,7 +171,7 @@ pub(crate) fn start(controller: Arc<Controller>, address: SocketAddr) -> io::Res
 
 async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAcceptor) {
     let context = &controller.context;
-    let handshakes = Handshakes::new(context.clock);
+    let handshakes = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
     while let Some((stream, remote)) = accepted(context, &listener, &context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
             Some(place) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), place))),

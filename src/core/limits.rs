@@ -9,6 +9,7 @@ mod home;
 mod http;
 mod inquiry;
 mod lanes;
+mod memory;
 mod processor;
 mod reliable;
 mod store;
@@ -22,6 +23,7 @@ pub use home::*;
 pub use http::*;
 pub use inquiry::*;
 pub use lanes::*;
+pub use memory::*;
 pub use processor::*;
 pub use reliable::*;
 pub use store::*;
@@ -123,7 +125,7 @@ pub const MEMORY_BYTES_MAX: usize = 1 << 44;
 /// Memory that every tenant may always reserve for sessions, subscriptions and interest, in bytes: a few sessions. A broker may
 /// take this much for each tenant beside `memory_bytes`.
 pub const TENANT_RESERVED_BYTES_MIN: usize = 256 * 1024;
-/// Memory reserved for one session, in bytes: its TLS state, its task, and the bytes that it may queue and read without a charge.
+/// Memory reserved for one session, in bytes: its TLS state, its task, its routing cache and light traffic.
 pub const SESSION_RESERVED_BYTES: usize = 40 * 1024;
 /// Divisor of a tenant's reservable memory. Optional reservations, which only make sessions faster, are refused above that part.
 pub const SPARE_RESERVED_PARTS: usize = 4;
@@ -178,7 +180,7 @@ pub const SESSION_SUBSCRIPTIONS_MAX: usize = 100_000;
 /// Maximum number of sessions on one node.
 pub const SESSIONS_MAX: usize = 100_000;
 /// Maximum number of unfinished handshakes of clients on one node. 2,000 agents that reconnect together succeed at their first
-/// attempt. TLS keeps up to 64 KiB of an unfinished message, so 128 MiB for all.
+/// attempt. A node with little free memory allows fewer.
 pub const HANDSHAKES_MAX: usize = 2_048;
 /// Number of unfinished handshakes among which a new one looks for a place to take.
 pub const HANDSHAKE_CANDIDATES_MAX: usize = 64;

@@ -14,6 +14,7 @@ use crate::access::bundle::{Sealing, Section, TenantKeyId};
 use crate::deny::Deny;
 use crate::limits::SEAL_OLD_KEY_MS;
 use crate::name::NodeId;
+use crate::quota::memory::Account;
 use crate::time::Time;
 
 mod key;
@@ -95,12 +96,14 @@ impl Seal {
         }
     }
 
-    /// Takes this broker's key from the section. `unwrap` decrypts it, and is called only for a new key.
+    /// Takes this broker's key from the section. `unwrap` decrypts it, and is called only for a new key. The replay
+    /// windows of the key are reserved in `memory`.
     pub(crate) fn unlock(
         &self,
         section: &Section,
         own: &NodeId,
         now: Time,
+        memory: &Arc<Account>,
         unwrap: impl FnOnce(&Sealing) -> Option<Box<dyn TenantSecret>>,
     ) {
         let Some(sealing) = section.sealing().filter(|sealing| sealing.member(own).is_some()) else {
@@ -116,7 +119,8 @@ impl Seal {
             Some(key) => Some((key, now.plus_millis(SEAL_OLD_KEY_MS))),
             None => known.and_then(|keys| keys.previous.clone()),
         };
-        let current = unwrap(&sealing).map(|secret| Arc::new(Key::new(&section.tenant, &sealing, own, secret)));
+        let key = |secret| Arc::new(Key::new(&section.tenant, &sealing, own, secret, Arc::clone(memory)));
+        let current = unwrap(&sealing).map(key);
         self.keys.store(Some(Arc::new(Keys { current, previous })));
     }
 

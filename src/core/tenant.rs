@@ -389,7 +389,7 @@ impl Tenants {
         unwrap: impl Fn(&TenantId, &Sealing) -> Option<Box<dyn TenantSecret>>,
     ) {
         for tenant in self.iter().filter(|tenant| tenant.seal.is_on()) {
-            tenant.seal.unlock(&tenant.section(), own, now, |sealing| unwrap(tenant.id(), sealing));
+            tenant.seal.unlock(&tenant.section(), own, now, &tenant.memory, |sealing| unwrap(tenant.id(), sealing));
         }
     }
 

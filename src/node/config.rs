@@ -119,7 +119,7 @@ pub struct Config {
     /// `tenant_messages_per_s`, `tenant_bytes_per_s`, `session_messages_per_s` and `session_bytes_per_s`: maximum rates
     /// at which one tenant and one session may publish here.
     pub rates: RateBounds,
-    /// `memory_bytes`: memory for all queued messages; by default, a part of the machine's.
+    /// `memory_bytes`: memory for messages, connections and the store; by default, a part of the machine's.
     pub memory_bytes: Option<usize>,
     /// `tenant_memory_bytes`: memory for one tenant's queued messages; by default, a part of `memory_bytes`.
     pub tenant_memory_bytes: Option<usize>,

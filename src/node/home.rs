@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS};
+use glocal_core::quota::memory::Aside;
 use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
 use glocal_engine::session::home_port::Port;
@@ -79,6 +80,8 @@ struct Task {
     batch: Batch,
     /// Time by which the commit of the last operation has begun.
     settles_at: Time,
+    /// Memory of the store, from the first tenant on.
+    store_memory: Option<Aside>,
 }
 
 /// Runs until the node ends and the operations that the home has taken are stored.
@@ -161,6 +164,7 @@ impl Task {
             jobs: JoinSet::new(),
             batch: Batch::default(),
             settles_at: Time::default(),
+            store_memory: None,
         }
     }
 

@@ -21,7 +21,7 @@ use glocal_core::limits::{
 };
 use glocal_core::queue::sched::{DropReason, Drops};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Charge, Reading, Room};
+use glocal_core::quota::memory::{Reading, Room};
 use glocal_core::quota::rate::Rest;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
@@ -88,7 +88,6 @@ where
         effects: Effects::default(),
         buffer: ReadBuffer::default(),
         reading: None,
-        writing: None,
         last_input: context.clock.now(),
         pings: 0,
         looks_at: began,
@@ -132,7 +131,6 @@ where
             session.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
             let account = Account::new(Arc::clone(&session.context.shared), Arc::clone(&presence.tenant));
             session.pump.count_in(account, Arc::clone(presence.tenant.memory()));
-            session.writing = Some(Charge::new(Arc::clone(presence.tenant.memory())));
             let end = session.serve(began).await;
             session.close(&end).await;
             while session.machine.forget(&mut Work::default()) {
@@ -172,8 +170,6 @@ struct Session<S, M> {
     effects: Effects,
     buffer: ReadBuffer,
     reading: Option<Reading>,
-    /// Memory of unwritten data while the client does not read, charged to the tenant.
-    writing: Option<Charge>,
     last_input: Time,
     pings: u32,
     /// Time of the next check without an event.
@@ -302,9 +298,6 @@ where
             lanes.has_overflowed() || lanes.is_stuck(now)
         });
         count_drops(&self.context, handle, self.pump.drops());
-        if let Some(writing) = &mut self.writing {
-            writing.set_held(if is_blocked { self.pump.unwritten_held() } else { 0 });
-        }
         if is_blocked {
             // No other event may wake this task while the client does not read.
             self.looks_at = self.looks_at.min(now.plus_millis(BLOCKED_LOOK_MS));
@@ -410,6 +403,9 @@ where
         let source = Source { principal: machine.principal(), session: machine.id(), remote: *remote };
         let handle = machine.handle();
         effects::carry_out(context, &source, effects, now, |replies| reply(handle, pump, replies)).await;
+        if !pump.is_large() && !effects.more {
+            effects.batch.rest();
+        }
     }
 
     /// Sends advisories to the tenant: that the session is open, and the number of messages lost by slow reading.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::STORE_RESERVE_BYTES;
+use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
 use glocal_core::name::TenantId;
 use glocal_stream::key::Kind;
 use glocal_stream::store::Row;
@@ -96,6 +96,8 @@ pub(crate) struct Embedded {
     path: PathBuf,
     pub(crate) disk: Disk,
     pub(crate) limits: Limits,
+    /// Memory for pages of the database, in bytes.
+    cache_bytes: usize,
     /// `None` until the first commit creates the files. Readers never take this lock.
     files: Mutex<Option<Files>>,
     /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges the file.
@@ -116,6 +118,7 @@ impl Embedded {
             path: disk.database(),
             disk,
             limits: Limits::DEFAULT,
+            cache_bytes: STORE_CACHE_BYTES,
             files: Mutex::default(),
             view: Mutex::default(),
             failure: Mutex::new(Some(StoreError::NotOpen)),
@@ -125,6 +128,10 @@ impl Embedded {
             is_full: AtomicBool::new(false),
             signals: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_cache(self, cache_bytes: usize) -> Self {
+        Self { cache_bytes, ..self }
     }
 
     /// Returns an error if the store must be opened.

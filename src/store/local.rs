@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{STORE_READS_MAX, STORE_RETRY_MS};
+use glocal_core::limits::{STORE_CACHE_BYTES, STORE_READS_MAX, STORE_RETRY_MS};
 use glocal_core::name::TenantId;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -51,8 +51,14 @@ impl Local {
     /// Returns the store in `state_dir`, without I/O. The first commit creates the database and the master key.
     #[must_use]
     pub fn new(state_dir: impl AsRef<Path>, key_file: impl AsRef<Path>) -> Self {
-        let tables = Backend::Embedded(Box::new(Embedded::new(state_dir.as_ref())));
-        Self::with(tables, key_file.as_ref(), watch::Sender::new(Role::Embedded))
+        Self::with_cache(state_dir.as_ref(), key_file.as_ref(), STORE_CACHE_BYTES)
+    }
+
+    /// Same as [`Self::new`], with a cache of this size for the database.
+    #[must_use]
+    pub fn with_cache(state_dir: &Path, key_file: &Path, cache_bytes: usize) -> Self {
+        let tables = Backend::Embedded(Box::new(Embedded::new(state_dir).with_cache(cache_bytes)));
+        Self::with(tables, key_file, watch::Sender::new(Role::Embedded))
     }
 
     /// Returns the store of a cell for the broker with this name, without I/O. It stands by until after [`Self::start`].

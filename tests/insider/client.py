@@ -16,6 +16,7 @@ MESH = pathlib.Path(os.environ.get("MESH_DIR", "."))
 CONNECT = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True}
 
 
+@functools.cache
 def settings(node):
     """The configuration of a broker."""
     return tomllib.loads((MESH / "nodes" / node / "node.toml").read_text())
@@ -35,9 +36,22 @@ def credentials(agent):
     return context
 
 
-def connect(agent, port, patience_s=None):
+def dial(port: int, patience_s: float | None = None, buffer_bytes: int | None = None, source: str = "") -> socket.socket:
+    """A TCP connection to a port of this machine. With `buffer_bytes`, the kernel holds little of its data."""
+    plain = socket.socket()
+    plain.settimeout(patience_s)
+    if buffer_bytes:
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)
+    if source:
+        plain.bind((source, 0))
+    plain.connect(("127.0.0.1", port))
+    return plain
+
+
+def connect(agent, port, patience_s=None, buffer_bytes=None):
     """A TLS connection to a port of this machine."""
-    plain = socket.create_connection(("127.0.0.1", port), patience_s)
+    plain = dial(port, patience_s, buffer_bytes)
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return credentials(agent).wrap_socket(plain, server_hostname="127.0.0.1")
 
@@ -45,8 +59,8 @@ def connect(agent, port, patience_s=None):
 class Client:
     """A session. Every method raises OSError when the broker has closed it, or answers nothing for `patience_s`."""
 
-    def __init__(self, agent, node, patience_s=None):
-        self.socket = connect(agent, settings(node)["nats_port"], patience_s)
+    def __init__(self, agent, node, patience_s=None, buffer_bytes=None):
+        self.socket = connect(agent, settings(node)["nats_port"], patience_s, buffer_bytes)
         self.unread = b""
         # The last error that the broker has sent.
         self.error = None

@@ -1,8 +1,10 @@
 //! Settings of the GNU C library, which are read from the environment at the start of a process.
 //!
-//! The broker restarts itself in the same process with the tunables in its environment. mimalloc and jemalloc are no
-//! alternative: they take as much CPU time per message, or more.
+//! The broker restarts itself in the same process with the tunables in its environment. `docs/PERFORMANCE.md` compares
+//! this allocator with mimalloc and jemalloc.
 //!
+//! - **One heap for all threads,** if the memory limit needs it. Each thread then uses the memory that others have freed. Transparent
+//!   huge pages are off, because one used byte would keep 2 MiB resident.
 //! - **Freed memory is merged at once.** By default, small pieces are collected and merged later, all of them in one
 //!   call of `malloc` or `free`. After a peer has made the broker free a million pieces, this call takes 100 ms.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
@@ -16,12 +18,15 @@ use std::process::Command;
 /// Environment variable for glibc's settings. If the user has set it, it is not changed.
 const TUNABLES: &str = "GLIBC_TUNABLES";
 const MERGE_AT_ONCE: &str = "glibc.malloc.mxfast=0";
+const ONE_HEAP: &str = "glibc.malloc.arena_max=1";
+/// Environment variable with which the user chooses the number of heaps.
+const HEAPS: &str = "MALLOC_ARENA_MAX";
 /// Minimum size of copies with `rep movsb`, so large that it is never reached.
 const NEVER_BY_STRING: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
 
 /// Restarts this program with the necessary environment. Returns if this is not needed or fails. The broker then works, but
-/// some answers are late.
-pub(crate) fn restart_with_tunables() {
+/// some answers are late, and it can exceed its memory limit.
+pub(crate) fn restart_with_tunables(needs_one_heap: impl FnOnce() -> bool) {
     if !cfg!(all(target_os = "linux", target_env = "gnu")) || std::env::var_os(TUNABLES).is_some() {
         return;
     }
@@ -32,7 +37,14 @@ pub(crate) fn restart_with_tunables() {
         again.arg0(name);
     }
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    drop(again.args(arguments).env(TUNABLES, tunables(&cpuinfo)).exec());
+    let mut tunables = tunables(&cpuinfo);
+    if std::env::var_os(HEAPS).is_none() && needs_one_heap() {
+        tunables = format!("{tunables}:{ONE_HEAP}");
+        // The setting outlasts the restart. A kernel that refuses it may have no huge pages.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    drop(again.args(arguments).env(TUNABLES, tunables).exec());
 }
 
 /// Returns the tunables for the processors that `/proc/cpuinfo` lists.

@@ -1,7 +1,6 @@
 //! Limits for the embedded store of durable streams.
 
-/// Memory for pages of the database, in bytes. About eight threads fill the cache, and the allocator keeps freed pages for each of
-/// them, so the process needs several times as much. The kernel's page cache makes up for the small size.
+/// Maximum memory for pages of the database, in bytes. The kernel's page cache makes up for the small size.
 pub const STORE_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum number of reads that run at once. Each takes a thread.
 pub const STORE_READS_MAX: usize = 4;

@@ -9,17 +9,17 @@
 //! When a tenant holds more than its limit, the lanes of its largest holders, those above an equal part, count as full.
 //! Each class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the
 //! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. When the pool is used
-//! up, every holder is limited to one step.
+//! up, every holder is limited to one step, unless its tenant is *light*: it uses little of the pool.
 //!
 //! Guarantees:
 //! - Charged memory is returned with the lanes.
 //! - A tenant below its part is not limited before the pool is used up. For messages that it reads the limit is half of
 //!   that part.
 //! - Use beyond the pool is bounded: one step for every holder, room that was granted before, one message for each
-//!   otherwise empty lane and flow, and one message for each tenant that is being read.
+//!   otherwise empty lane and flow, one message for each tenant that is being read, and a part for all light tenants.
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
-//! ([`Reserved`]).
+//! by tenants ([`Reserved`]), or set aside by the node ([`Aside`]).
 //!
 //! A batch checks the remaining space once, and charges once for everything that it has queued. Once a second, the task
 //! of a blocked session drops the messages above the session's part.
@@ -31,11 +31,13 @@ use hashbrown::HashMap;
 use parking_lot::RwLock;
 
 use crate::keys::TenantKey;
-use crate::limits::{MEMORY_BYTES_DEFAULT, MEMORY_STEP_BYTES};
+use crate::limits::{LIGHT_NODE_PARTS, MEMORY_BYTES_DEFAULT, MEMORY_STEP_BYTES, TIGHT_PARTS};
 
+mod aside;
 mod reading;
 mod reserved;
 
+pub use aside::Aside;
 pub use reading::{Reading, Room};
 pub use reserved::Reserved;
 
@@ -78,6 +80,7 @@ struct Usage {
 #[derive(Debug)]
 pub struct Pool {
     usage: Usage,
+    aside: AtomicUsize,
     node_max: AtomicUsize,
     tenant_max: AtomicUsize,
     /// Accounts by tenant key, for callers that know only the key.
@@ -96,6 +99,7 @@ impl Pool {
     pub fn new(bounds: MemoryBounds) -> Self {
         Self {
             usage: Usage::default(),
+            aside: AtomicUsize::new(0),
             node_max: AtomicUsize::new(bounds.node_bytes),
             tenant_max: AtomicUsize::new(bounds.tenant_bytes),
             accounts: RwLock::default(),
@@ -133,6 +137,11 @@ impl Pool {
     /// Returns the number of charged bytes.
     pub fn used(&self) -> usize {
         self.usage.used.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of bytes below which a tenant is light. All light tenants together hold a small part of the pool.
+    fn light_bytes(&self) -> usize {
+        self.bounds().node_bytes / LIGHT_NODE_PARTS / self.usage.holders.load(Ordering::Relaxed).max(1)
     }
 
     /// Returns the limit of one tenant: its configured limit, or an equal part of the pool if that is smaller and the
@@ -184,7 +193,18 @@ impl Account {
     /// shortage.
     pub fn room(&self) -> usize {
         let in_all = self.pool.used();
-        if in_all >= self.pool.unreserved() { MEMORY_STEP_BYTES } else { self.part(in_all) }
+        let is_used_up = in_all >= self.pool.unreserved() && self.used() >= self.pool.light_bytes();
+        if is_used_up { MEMORY_STEP_BYTES } else { self.part(in_all) }
+    }
+
+    /// Returns true if the tenant's queued frames must take no more memory than is charged for them.
+    pub fn is_tight(&self) -> bool {
+        self.used() > 0 && self.pool.used() > self.pool.unreserved() / TIGHT_PARTS
+    }
+
+    /// Returns the number of bytes that all holders of the tenant may have now.
+    pub fn messages_max(&self) -> usize {
+        self.budget(self.pool.used())
     }
 
     /// Returns the number of bytes that a holder may keep if it sends nothing; `usize::MAX` unless its tenant exceeds

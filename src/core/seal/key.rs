@@ -8,8 +8,9 @@ use super::window::Window;
 use super::{Digest, FrameCipher, Salt, TenantSecret};
 use crate::access::bundle::{Sealing, TenantKeyId};
 use crate::count::Drop as DropReason;
-use crate::limits::SEAL_KEY_BYTES_MAX;
+use crate::limits::{SEAL_KEY_BYTES_MAX, SEALED_LANE_RESERVED_BYTES};
 use crate::name::{Class, NodeId, TenantId};
+use crate::quota::memory::{Account, Reserved};
 
 /// Number of lanes of a tenant: each class, for its own and for granted messages.
 const LANES: usize = 2 * Class::ALL.len();
@@ -62,6 +63,8 @@ struct Receiving {
     /// Key of the last frame that was accepted.
     derived: Option<Derived>,
     window: Window,
+    /// Reservation for both, from the first frame on.
+    memory: Option<Reserved>,
 }
 
 type ReceivingLanes = [Mutex<Receiving>; LANES];
@@ -77,10 +80,17 @@ pub struct Key {
     sending: [Mutex<Sending>; LANES],
     /// By member. An entry is made for the member's first frame.
     receiving: Box<[OnceLock<Box<ReceivingLanes>>]>,
+    memory: Arc<Account>,
 }
 
 impl Key {
-    pub(super) fn new(tenant: &TenantId, sealing: &Sealing, own: &NodeId, secret: Box<dyn TenantSecret>) -> Self {
+    pub(super) fn new(
+        tenant: &TenantId,
+        sealing: &Sealing,
+        own: &NodeId,
+        secret: Box<dyn TenantSecret>,
+        memory: Arc<Account>,
+    ) -> Self {
         Self {
             id: sealing.key_id,
             tenant: tenant.clone(),
@@ -89,6 +99,7 @@ impl Key {
             members: sealing.members.iter().map(|member| member.node.clone()).collect(),
             sending: Default::default(),
             receiving: sealing.members.iter().map(|_| OnceLock::new()).collect(),
+            memory,
         }
     }
 
@@ -150,6 +161,10 @@ impl Key {
             return Err(DropReason::Replayed);
         }
         state.derived = Some(derived);
+        if state.memory.is_none() {
+            // The members of a tenant limit this memory, so an authentic frame is never refused for it.
+            state.memory.insert(Reserved::new(Arc::clone(&self.memory))).force(SEALED_LANE_RESERVED_BYTES);
+        }
         Ok(())
     }
 
@@ -208,7 +223,13 @@ mod tests {
     fn key() -> Key {
         let members = ["r/a", "r/b"].map(|name| Member { node: node(name), copy: None }).to_vec();
         let sealing = Sealing { key_id: TenantKeyId::default(), members };
-        Key::new(&tenant("acme"), &sealing, &node("r/a"), Box::<Counting>::default())
+        Key::new(
+            &tenant("acme"),
+            &sealing,
+            &node("r/a"),
+            Box::<Counting>::default(),
+            Arc::new(Account::new(Arc::default())),
+        )
     }
 
     #[test]
@@ -227,5 +248,9 @@ mod tests {
         assert_eq!(open("r/c", 0, 1, true), Err(DropReason::BadSeal));
         assert_eq!([open("r/b", 0, 1, true), open("r/b", 1, 2, true)], [Ok(()), Ok(())]);
         assert_eq!(open("r/b", 0, 1, true), Err(DropReason::Replayed), "under an earlier salt");
+        let memory = Arc::clone(&key.memory);
+        assert_eq!(memory.reserved(), SEALED_LANE_RESERVED_BYTES, "one window");
+        drop(key);
+        assert_eq!(memory.reserved(), 0);
     }
 }

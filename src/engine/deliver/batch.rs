@@ -97,6 +97,12 @@ impl Batch {
         self.sessions.is_empty() && self.links.is_empty() && self.open.is_none()
     }
 
+    /// Frees the memory that a message with many subscribers has left. Without this, each publisher would keep its own.
+    pub fn rest(&mut self) {
+        self.sessions.rest();
+        self.links.rest();
+    }
+
     /// Collects the message for the subscriptions of one session. Returns false if all of them have ended.
     pub(crate) fn deliver<'s>(
         &mut self,

@@ -192,7 +192,7 @@ impl Port {
         if is_first && let Ok(lost) = self.try_send(shared, &answer, now, batch) {
             return self.finish(answer, lost);
         }
-        if !is_first && self.bytes + answer.bytes() > HOME_OUTBOX_BYTES_MAX.min(self.tenant.memory().max() / 4) {
+        if !is_first && self.bytes + answer.bytes() > self.outbox_bytes_max() {
             return self.finish(answer, Some(DropReason::Congested));
         }
         if is_first && answer.is_delivery {
@@ -201,6 +201,11 @@ impl Port {
         self.bytes += answer.bytes();
         self.charge.set_held(self.bytes);
         self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
+    }
+
+    fn outbox_bytes_max(&self) -> usize {
+        let memory = self.tenant.memory();
+        HOME_OUTBOX_BYTES_MAX.min(memory.max() / 4).min(memory.messages_max())
     }
 
     /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.

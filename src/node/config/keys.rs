@@ -378,9 +378,9 @@ pub const KEYS: &[Key] = &[
         "memory_bytes",
         MEMORY_BYTES,
         Presence::Absent("a quarter of the machine's memory"),
-        "Memory limit for all queues of this node, in bytes. It includes messages that wait for sessions, for edges, \
-         and for acknowledgements of other brokers. When this memory is nearly full, the queues of the tenants that \
-         use most of it count as full.",
+        "Memory limit of this node, in bytes, for queued messages, sessions, subscriptions, handshakes and the store. \
+         When this memory is nearly full, the queues of the tenants that use most of it count as full. Give the \
+         process 1.15 times as much, and 64 MiB more.",
     ),
     Key::new(
         "tenant_memory_bytes",

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use glocal_core::limits::QUIC_HANDSHAKE_BYTES;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +36,7 @@ pub async fn accepted(
     }
 }
 
-/// Returns the next QUIC connection, with one of `max` places. Returns `None` when `until` is cancelled.
+/// Returns the next QUIC connection, with one of at most `max` places. Returns `None` when `until` is cancelled.
 pub(crate) async fn accepted_quic(
     context: &Context,
     endpoint: &quinn::Endpoint,
@@ -43,12 +44,13 @@ pub(crate) async fn accepted_quic(
     max: usize,
     until: &CancellationToken,
 ) -> Option<(quinn::Incoming, Box<Place>)> {
+    let handshakes = handshakes.charged_to(context.shared.tenants().memory(), QUIC_HANDSHAKE_BYTES);
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming?,
             () = until.cancelled() => return None,
         };
-        if handshakes.held() >= max / 2 && !incoming.remote_address_validated() {
+        if handshakes.held() >= handshakes.places(max) / 2 && !incoming.remote_address_validated() {
             // Packets with forged source addresses must not use up the places.
             drop(incoming.retry());
             continue;

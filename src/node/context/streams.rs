@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX};
+use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
+use glocal_core::quota::memory::Aside;
+use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
 use glocal_stream::home::Faults;
 use glocal_stream::keeper::Totals;
@@ -14,7 +16,7 @@ use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::{Config, StreamStore};
+use crate::config::{Config, StreamStore, memory};
 use crate::trust::database::DatabaseVerifier;
 use crate::trust::tls::database_client_config;
 
@@ -22,6 +24,7 @@ use crate::trust::tls::database_client_config;
 #[derive(Debug)]
 pub struct Streams {
     store: Arc<Local>,
+    cache_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
     pub(crate) commits: Counter,
@@ -55,6 +58,7 @@ impl Streams {
         let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
         let streams = Self {
             store,
+            cache_bytes: memory::store_cache_bytes(config),
             requests,
             commits: Counter::default(),
             failed_commits: Counter::default(),
@@ -71,6 +75,11 @@ impl Streams {
     /// Returns true if the store is the database of a cell.
     pub(crate) fn has_database(&self) -> bool {
         *self.store.role().borrow() != glocal_store::Role::Embedded
+    }
+
+    /// Sets the memory of the open store aside.
+    pub(crate) fn set_aside(&self, shared: &Shared) -> Aside {
+        shared.tenants().memory().set_aside(STORE_CACHES * self.cache_bytes)
     }
 
     /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
@@ -109,7 +118,7 @@ impl Streams {
 pub(crate) fn store(config: &Config) -> Local {
     match database(config) {
         Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config)),
-        None => Local::new(&config.state_dir, key_file(config)),
+        None => Local::with_cache(&config.state_dir, &key_file(config), memory::store_cache_bytes(config)),
     }
 }
 

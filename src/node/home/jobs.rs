@@ -59,6 +59,7 @@ impl Task {
         match action {
             Action::Own(tenant) => {
                 let Some(id) = self.id(tenant) else { return };
+                self.store_memory.get_or_insert_with(|| self.context.streams.set_aside(&self.context.shared));
                 self.jobs.spawn(async move { Done::Owned(tenant, store.own(&id).await) });
             }
             Action::Read(tenant, ranges) => {

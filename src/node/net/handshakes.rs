@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use glocal_core::limits::HANDSHAKE_ANSWER_MS;
 use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
+use glocal_core::quota::memory::{Aside, Pool};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -38,12 +39,25 @@ pub struct Handshakes {
     pool: Arc<Mutex<HandshakePool<Arc<Peer>>>>,
     ended: Arc<Notify>,
     clock: Clock,
+    /// Memory of the node, and the bytes that each handshake sets aside in it.
+    memory: Option<(Arc<Pool>, usize)>,
 }
 
 impl Handshakes {
     /// Creates an empty pool.
     pub fn new(clock: Clock) -> Self {
-        Self { pool: Arc::default(), ended: Arc::default(), clock }
+        Self { pool: Arc::default(), ended: Arc::default(), clock, memory: None }
+    }
+
+    /// Returns a handle of the same pool. Its handshakes set `bytes` aside, and have fewer places while little memory is free.
+    #[must_use]
+    pub fn charged_to(&self, memory: &Arc<Pool>, bytes: usize) -> Self {
+        Self { memory: Some((Arc::clone(memory), bytes)), ..self.clone() }
+    }
+
+    /// Returns the number of places that the memory allows, but at most `max`.
+    pub fn places(&self, max: usize) -> usize {
+        self.memory.as_ref().map_or(max, |(memory, bytes)| memory.handshakes_max(self.held(), *bytes).min(max))
     }
 
     /// Returns the number of unfinished handshakes.
@@ -51,13 +65,14 @@ impl Handshakes {
         self.pool.lock().held()
     }
 
-    /// Takes one of `max` places for a connection from `remote`. If all are taken, closes another handshake or returns
+    /// Takes one of at most `max` places for a connection from `remote`. If all are taken, closes another handshake or returns
     /// `None`. Waits while too many closed handshakes have not ended yet.
     ///
     /// The place is boxed because several futures pass it on.
     pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<Place>> {
         let peer = Arc::new(Peer::new(self.clock.now()));
         loop {
+            let max = self.places(max);
             let now = self.clock.now();
             let entered =
                 self.pool.lock().enter(remote.ip().into(), Arc::clone(&peer), max, now, |peer| peer.idle_from());
@@ -67,7 +82,15 @@ impl Handshakes {
                         displaced.displace();
                     }
                     let span = tracing::error_span!("connection", %remote);
-                    return Some(Box::new(Place { handshakes: self.clone(), ticket, peer, remote, span }));
+                    let memory = self.memory.as_ref().map(|(memory, bytes)| memory.set_aside(*bytes));
+                    return Some(Box::new(Place {
+                        handshakes: self.clone(),
+                        ticket,
+                        peer,
+                        remote,
+                        span,
+                        _memory: memory,
+                    }));
                 }
                 Err(NoPlace::Refused) => return None,
                 Err(NoPlace::Wait) => self.ended.notified().await,
@@ -85,6 +108,7 @@ pub struct Place {
     remote: SocketAddr,
     /// Span that adds the address to the log lines of the certificate verifier.
     span: tracing::Span,
+    _memory: Option<Aside>,
 }
 
 impl Drop for Place {

@@ -14,6 +14,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     HANDSHAKE_MS_MAX, HANDSHAKES_MAX, NATIVE_SEND_WINDOW_BYTES, NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES,
+    TCP_HANDSHAKE_BYTES,
 };
 use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
@@ -42,6 +43,7 @@ where
     H: Fn(Context, TcpStream, Box<Place>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
+    let handshakes = handshakes.charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.lame_duck).await {
         let Some(place) = handshakes.enter(remote, context.descriptors.places().handshakes).await else {
             context.counters.connections_refused.add(1);

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::limits::SESSION_BUFFER_BYTES;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::Reserved;
+use glocal_core::quota::memory::{Aside, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
@@ -17,6 +18,7 @@ pub(super) struct Presence {
     session: u64,
     pub(super) tenant: Arc<Tenant>,
     _memory: Reserved,
+    _buffers: Aside,
 }
 
 impl Presence {
@@ -37,7 +39,8 @@ impl Presence {
             return Err(refused(Deny::Limit));
         }
         context.counters.sessions.add();
-        Ok(Self { context: context.clone(), session, tenant, _memory: memory })
+        let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
+        Ok(Self { context: context.clone(), session, tenant, _memory: memory, _buffers: buffers })
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Account as Memory, Reserved};
+use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
 use glocal_engine::session::written::Account;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -25,6 +25,8 @@ use crate::os::clock::Clock;
 const LARGE_WRITE_BYTES: usize = 64 * 1024;
 /// Maximum number of bytes in one write to other clients: one TLS record.
 const WRITE_BYTES: usize = 16 * 1024;
+/// Divisor of a session's room: one write takes at most that part. TLS holds as much again.
+const WRITE_ROOM_PARTS: usize = 4;
 /// Additional memory for large buffers. Written data exists twice: as plain text, and encrypted.
 const LARGE_BYTES: usize = LARGE_READ_BYTES + 2 * LARGE_WRITE_BYTES;
 /// Maximum number of parts in one write.
@@ -78,6 +80,11 @@ pub(super) struct Pump<S> {
     stream: S,
     out: VecDeque<Bytes>,
     parts: Vec<Bytes>,
+    /// Maximum number of bytes in one write, as the stream was last told.
+    write_bytes: usize,
+    taken: Taken,
+    /// Memory of the output while the client does not read, if the tenant is known.
+    writing: Option<Charge>,
     drops: Drops,
     /// Account that counts written messages.
     account: Option<Account>,
@@ -94,13 +101,34 @@ pub(super) struct Pump<S> {
     is_large: bool,
 }
 
+/// Bytes that have left the lanes and are still in memory. A frame stays in memory as a whole until its last byte is written.
+#[derive(Debug, Default)]
+struct Taken {
+    /// The last write, and the earlier parts of its first frame.
+    held: usize,
+    /// Upper bound for the taken bytes of a frame whose rest is in the lanes.
+    begun: usize,
+}
+
+impl Taken {
+    /// Notes a write of `bytes`. Before it, the lanes had `unfinished` bytes of a frame that was begun.
+    const fn add(&mut self, unfinished: usize, bytes: usize) {
+        self.held = bytes + if unfinished > 0 { self.begun } else { 0 };
+        self.begun = if unfinished > bytes { self.held } else { bytes - unfinished };
+    }
+}
+
 impl<S: Transport> Pump<S> {
     pub(super) fn new(mut stream: S, busy_polls: Arc<BusyPolls>) -> Self {
         stream.enlarge(false);
+        stream.limit_output(WRITE_BYTES);
         Self {
             stream,
             out: VecDeque::new(),
             parts: Vec::new(),
+            write_bytes: WRITE_BYTES,
+            taken: Taken::default(),
+            writing: None,
             drops: Drops::new(),
             account: None,
             unflushed: 0,
@@ -112,9 +140,10 @@ impl<S: Transport> Pump<S> {
         }
     }
 
-    /// Sets the account that counts written and lost messages, and the tenant's memory for large buffers.
+    /// Sets the account that counts written and lost messages, and the tenant's memory for buffers.
     pub(super) fn count_in(&mut self, account: Account, memory: Arc<Memory>) {
         self.account = Some(account);
+        self.writing = Some(Charge::new(Arc::clone(&memory)));
         self.spare = Some(Reserved::new(memory));
     }
 
@@ -132,8 +161,9 @@ impl<S: Transport> Pump<S> {
         }
     }
 
-    const fn write_bytes(&self) -> usize {
-        if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES }
+    /// Returns true if the session has large buffers.
+    pub(super) const fn is_large(&self) -> bool {
+        self.is_large
     }
 
     /// Returns the messages that the lanes have dropped since the last call.
@@ -151,10 +181,13 @@ impl<S: Transport> Pump<S> {
         self.out.iter().map(Bytes::len).sum()
     }
 
-    /// Returns the memory of these bytes, and of earlier bytes that TLS has encrypted and may still hold.
-    pub(super) fn unwritten_held(&self) -> usize {
-        let parts = self.out.iter().map(|part| part.len() + QUEUED_FRAME_OVERHEAD_BYTES);
-        parts.sum::<usize>() + self.unflushed.min(self.write_bytes())
+    /// Charges the memory of these bytes while the stream is blocked, with earlier bytes that TLS may still hold.
+    fn charge_output(&mut self) {
+        let encrypted = self.unflushed.min(self.write_bytes);
+        let held = self.taken.held + self.out.len() * QUEUED_FRAME_OVERHEAD_BYTES + encrypted;
+        if let Some(writing) = &mut self.writing {
+            writing.set_held(if self.blocked { held } else { 0 });
+        }
     }
 
     /// Sets the maximum time of busy polling in microseconds; 0 disables it.
@@ -184,6 +217,9 @@ impl<S: Transport> Pump<S> {
             }
             let was_blocked = self.blocked;
             self.blocked = !self.out.is_empty();
+            if self.blocked || was_blocked {
+                self.charge_output();
+            }
             if self.blocked && !was_blocked {
                 return Poll::Ready(Ok(Event::Blocked));
             }
@@ -194,9 +230,11 @@ impl<S: Transport> Pump<S> {
             let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
             let read = match doing {
                 // The task wakes when the client has read some of these answers.
-                Doing::Reading | Doing::Working if self.blocked && handle.is_some_and(owes_answers) => Poll::Pending,
+                Doing::Reading | Doing::Working if self.blocked && handle.is_some_and(owes_answers) => {
+                    self.wait(buffer)
+                }
                 Doing::Reading => self.poll_read(cx, buffer),
-                Doing::Waiting => Poll::Pending,
+                Doing::Waiting => self.wait(buffer),
                 Doing::Working => return Poll::Ready(Ok(Event::More)),
             };
             match read {
@@ -206,6 +244,14 @@ impl<S: Transport> Pump<S> {
             read
         })
         .await
+    }
+
+    /// Reads nothing. Meanwhile a small buffer takes no more memory than its bytes.
+    fn wait<T>(&self, buffer: &mut ReadBuffer) -> Poll<T> {
+        if !self.is_large {
+            buffer.rest();
+        }
+        Poll::Pending
     }
 
     fn poll_read(&mut self, cx: &mut TaskContext<'_>, buffer: &mut ReadBuffer) -> Poll<io::Result<Event>> {
@@ -223,6 +269,7 @@ impl<S: Transport> Pump<S> {
         self.failed = error;
         if full {
             self.enlarge(true, buffer);
+            self.stream.rest();
         }
         Poll::Ready(Ok(Event::Read { full }))
     }
@@ -246,18 +293,25 @@ impl<S: Transport> Pump<S> {
                 }
                 writes += 1;
                 let Some(handle) = handle else { return self.poll_flush(cx) };
-                let most = self.write_bytes();
+                let full_bytes = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
                 let parts = &mut self.parts;
                 let drops = &mut self.drops;
                 let filled = handle.inbox().poll_drain(cx, |lanes| {
-                    // Data that cannot be written yet occupies memory, so take only as much as there is room.
-                    let bytes = lanes.fill_parts(most.min(lanes.room()), WRITE_PARTS, clock.now(), parts, drops);
-                    (bytes > 0).then_some(bytes)
+                    // Data that cannot be written yet occupies memory, so take less if there is little room.
+                    let most = full_bytes.min(lanes.room() / WRITE_ROOM_PARTS);
+                    let unfinished = lanes.unfinished_bytes();
+                    let bytes = lanes.fill_parts(most, WRITE_PARTS, clock.now(), parts, drops);
+                    (bytes > 0).then_some((most, unfinished, bytes))
                 });
                 match filled {
-                    Poll::Ready(Some(bytes)) => {
+                    Poll::Ready(Some((most, unfinished, bytes))) => {
                         self.out.extend(self.parts.drain(..));
-                        if bytes == most {
+                        self.taken.add(unfinished, bytes);
+                        if most != self.write_bytes {
+                            self.write_bytes = most;
+                            self.stream.limit_output(most);
+                        }
+                        if bytes == full_bytes {
                             self.enlarge(true, buffer);
                         }
                     }
@@ -341,5 +395,22 @@ impl<S: Transport> Pump<S> {
         if let Some(account) = &self.account {
             account.ended(&mut self.drops, unwritten);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_frame_is_held_until_the_write_after_its_last_byte() {
+        let mut taken = Taken::default();
+        let mut write = |unfinished, bytes| {
+            taken.add(unfinished, bytes);
+            taken.held
+        };
+        // A frame of 250 bytes, then one of 120, then small ones.
+        let held = [write(0, 100), write(150, 100), write(50, 100), write(70, 100), write(0, 100)];
+        assert_eq!(held, [100, 200, 300, 150, 100]);
     }
 }

@@ -14,6 +14,8 @@ use crate::net::read_ahead::AHEAD_BYTES;
 const LARGE_BATCH_BYTES: usize = 64 * 1024;
 /// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
 const RECORD_BYTES: usize = 16 * 1024;
+/// Number of unused bytes that a small buffer at rest may keep. Fewer are not worth a copy.
+const UNUSED_BYTES_MAX: usize = 2 * 1024;
 /// Additional memory for large batches, including the data that the stream reads ahead.
 pub(super) const LARGE_READ_BYTES: usize = 2 * LARGE_BATCH_BYTES + AHEAD_BYTES;
 
@@ -111,7 +113,9 @@ impl ReadBuffer {
         loop {
             let read = self.bytes.len() - before;
             let complete = self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
-            if read >= self.batch || (read > 0 && (complete || self.lacks().is_some())) {
+            // Small buffers must not grow beyond the memory that is set aside for them.
+            let is_full = self.batch == RECORD_BYTES && self.allocated <= self.free() && self.bytes.len() >= self.batch;
+            if read >= self.batch || (read > 0 && (is_full || complete || self.lacks().is_some())) {
                 return Poll::Ready(Filled { read, full: true, error: None });
             }
             self.make_room();
@@ -152,12 +156,14 @@ impl ReadBuffer {
         self.allocated = allocated;
     }
 
-    /// Reduces the memory while no data arrives, because a client may never complete its operation.
-    fn rest(&mut self) {
-        if self.is_empty() {
+    /// Reduces the memory while no data is read, because a client may never complete its operation.
+    pub(super) fn rest(&mut self) {
+        let rest = self.bytes.len();
+        let is_small = rest <= RECORD_BYTES || self.allocated <= 3 * RECORD_BYTES;
+        if rest == 0 {
             self.release();
-        } else if self.bytes.len() <= RECORD_BYTES && self.allocated > RECORD_BYTES {
-            self.move_to(self.bytes.len());
+        } else if is_small && self.allocated > rest + UNUSED_BYTES_MAX {
+            self.move_to(rest);
         }
     }
 

@@ -7,7 +7,6 @@ use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use glocal_core::limits::STORE_CACHE_BYTES;
 use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
 
@@ -207,7 +206,7 @@ impl Embedded {
         let file = Backend::new(self.disk.wrap(file, &self.path))?;
         self.signals.has_failed.store(false, Ordering::Relaxed);
         let backend = Ordered { file, signals: Arc::clone(&self.signals), header: Mutex::default() };
-        Ok(Database::builder().set_cache_size(STORE_CACHE_BYTES).create_with_backend(backend)?)
+        Ok(Database::builder().set_cache_size(self.cache_bytes).create_with_backend(backend)?)
     }
 }
 

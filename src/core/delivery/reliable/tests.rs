@@ -441,7 +441,9 @@ fn the_tenant_that_stores_most_gives_way_first() {
     assert!((63 * STEP..=65 * STEP).contains(&noisy.used()), "alone, it may have all: {}", noisy.used());
     assert!(calm.fits(STEP));
     calm.take(STEP);
-    assert!(!calm.fits(STEP), "all is used up");
+    assert!(calm.fits(STEP), "it is light");
+    calm.take(STEP);
+    assert!(!calm.fits(2 * STEP), "all is used up");
     // While the first tenant's messages are acknowledged, the other one gets its half, and the first one no more than
     // that.
     while noisy.used() > 34 * STEP {

@@ -48,6 +48,8 @@ pub struct SessionLanes {
     charge: Option<Charge>,
     /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own limit, too.
     room: usize,
+    /// True if frames are copied when they are queued, as of the last check.
+    is_tight: bool,
     /// True if the last push dropped or refused a frame for lack of memory.
     is_short: bool,
     /// Messages that were dropped for answers and not reported yet.
@@ -81,6 +83,7 @@ impl SessionLanes {
             patience: Patience::default(),
             charge: None,
             room: usize::MAX,
+            is_tight: false,
             is_short: false,
             displaced: Drops::new(),
             sent_messages: 0,
@@ -103,7 +106,9 @@ impl SessionLanes {
     /// Begins a batch of pushes: reads the memory limits of the session's tenant and of the node. The caller must then
     /// call [`Self::charge_memory`].
     pub fn begin(&mut self) {
-        self.room = self.charge.as_ref().map_or(usize::MAX, |charge| charge.account().room());
+        let Some(account) = self.charge.as_ref().map(Charge::account) else { return };
+        self.room = account.room();
+        self.is_tight = account.is_tight();
     }
 
     /// Returns the bytes that the session may hold, as of the last [`Self::begin`].
@@ -252,7 +257,8 @@ impl SessionLanes {
         if self.is_short {
             self.classes.push_in_place(&self.config, class, frame, now)
         } else {
-            self.classes.push(&self.config, class, frame, Pressure { excess: 0, is_short: may_be_short }, now)
+            let pressure = Pressure { excess: 0, is_short: may_be_short || self.is_tight };
+            self.classes.push(&self.config, class, frame, pressure, now)
         }
     }
 

@@ -1,16 +1,18 @@
 //! Memory that its owner keeps until it ends: for sessions, subscriptions, and interest of other brokers.
 //!
 //! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
-//! Reservations take at most half of a node's memory; the other half is for messages. A tenant may reserve as much as
+//! Reservations take at most half of a node's memory; messages need the other half. A tenant may reserve as much as
 //! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the memory, the next
 //! one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free for every
-//! tenant.
+//! tenant. Queues need some seconds to make room, so while they exceed their memory, only light tenants can reserve more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Account, Pool};
-use crate::limits::{MEMORY_STEP_BYTES, SPARE_RESERVED_PARTS, TENANT_RESERVED_BYTES_MIN};
+use crate::limits::{
+    LIGHT_NODE_PARTS, MEMORY_STEP_BYTES, MESSAGES_NODE_PARTS, SPARE_RESERVED_PARTS, TENANT_RESERVED_BYTES_MIN,
+};
 
 impl Pool {
     /// Returns the number of reserved bytes.
@@ -18,10 +20,16 @@ impl Pool {
         self.usage.reserved.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory that reservations leave for messages, in bytes: at least half of the pool.
-    pub(super) fn unreserved(&self) -> usize {
+    /// Returns the memory for messages, in bytes: the part that is neither reserved nor set aside, but at least an eighth.
+    pub fn unreserved(&self) -> usize {
         let node_bytes = self.bounds().node_bytes;
-        node_bytes - self.reserved().min(node_bytes / 2)
+        let rest = node_bytes - self.reserved().min(node_bytes / 2);
+        rest.saturating_sub(self.aside()).max(node_bytes / MESSAGES_NODE_PARTS)
+    }
+
+    /// Returns true if messages exceed their memory by more than light tenants may add.
+    fn is_overdrawn(&self) -> bool {
+        self.used() > self.unreserved() + self.bounds().node_bytes / LIGHT_NODE_PARTS
     }
 }
 
@@ -34,7 +42,9 @@ impl Account {
     /// Reserves `bytes`. Returns false and changes nothing if there is no room.
     #[must_use]
     pub fn reserve(&self, bytes: usize) -> bool {
-        self.reserve_within(self.reservable(bytes).max(TENANT_RESERVED_BYTES_MIN), bytes)
+        let most = self.reservable(bytes);
+        let most = if self.pool.is_overdrawn() { most.min(self.pool.light_bytes()) } else { most };
+        self.reserve_within(most.max(TENANT_RESERVED_BYTES_MIN), bytes)
     }
 
     /// Returns the largest total that the tenant may have after it reserves `bytes` more.
@@ -101,7 +111,8 @@ impl Reserved {
     /// tenant's sessions and subscriptions.
     #[must_use]
     pub fn add_spare(&mut self, bytes: usize) -> bool {
-        let fits = self.account.reserve_within(self.account.reservable(bytes) / SPARE_RESERVED_PARTS, bytes);
+        let most = self.account.reservable(bytes) / SPARE_RESERVED_PARTS;
+        let fits = !self.account.pool.is_overdrawn() && self.account.reserve_within(most, bytes);
         self.bytes += if fits { bytes } else { 0 };
         fits
     }
@@ -165,6 +176,18 @@ mod tests {
         assert_eq!((own.room(), other.room()), (usize::MAX, usize::MAX));
         messages.set_held(17 * MIB);
         assert_eq!((own.room(), other.room()), (16 * MIB, usize::MAX));
+    }
+
+    #[test]
+    fn while_queues_exceed_their_memory_only_light_tenants_reserve_more() {
+        let (pool, accounts) = accounts(128 * MIB, 2);
+        let [greedy, other] = accounts.as_slice() else { panic!() };
+        let mut messages = Charge::new(Arc::clone(greedy));
+        messages.set_held(120 * MIB);
+        assert_eq!(take_all(greedy), 17, "the free memory, and a sixteenth of all");
+        assert_eq!(take_all(other), 8);
+        messages.set_held(pool.unreserved());
+        assert!(other.reserve(MIB), "the queues have made room");
     }
 
     #[test]

@@ -69,6 +69,20 @@ fn the_largest_account_of_a_scarce_pool_gives_way_first() {
 }
 
 #[test]
+fn a_light_tenant_has_room_when_others_have_used_up_the_pool() {
+    let pool = pool(320, 320);
+    let noisy = account(&pool);
+    let light = account(&pool);
+    let _hog = charge(&noisy, 330 * STEP);
+    assert_eq!((noisy.room(), light.room()), (STEP, ALL));
+    assert_eq!((noisy.is_tight(), light.is_tight()), (true, false));
+    let mut held = charge(&light, 9 * STEP);
+    assert_eq!(light.room(), ALL);
+    held.set_held(10 * STEP);
+    assert_eq!(light.room(), STEP, "half of a sixteenth, because there are two tenants");
+}
+
+#[test]
 fn the_lesser_bound_of_node_and_section_counts() {
     let pool = pool(100, 10);
     let own = account(&pool);

@@ -8,6 +8,9 @@ use hashbrown::HashMap;
 
 use super::item::Item;
 
+/// Number of targets for which a batch at rest keeps memory.
+const KEEP_TARGETS: usize = 16;
+
 /// Target with its collected frames.
 #[derive(Debug)]
 pub(super) struct Target<T, H> {
@@ -91,6 +94,13 @@ impl<T, H> Targets<T, H> {
             self.list.push(Target::new(to, std::mem::take(expected)));
             self.list.len() - 1
         })
+    }
+
+    /// Frees the memory that a batch with many targets has left.
+    pub(super) fn rest(&mut self) {
+        if self.is_empty() && self.list.capacity() > KEEP_TARGETS {
+            *self = Self::default();
+        }
     }
 
     /// Removes and returns all targets.

@@ -40,6 +40,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let Some((mut stream, chain, principal)) = client else { return };
     let Some(tenant) = context.shared.tenant(principal.tenant().as_str()) else { return };
     stream.enlarge(false);
+    stream.limit_output(HTTP_PIPE_BYTES / 2);
 
     let admission = Arc::new(Admission::default());
     let machine = native(&context, principal, &place).admitting(Arc::clone(&admission));

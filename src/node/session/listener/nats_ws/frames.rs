@@ -191,6 +191,14 @@ impl<S: Transport> Transport for Frames<S> {
     fn enlarge(&mut self, is_large: bool) {
         self.stream.enlarge(is_large);
     }
+
+    fn limit_output(&mut self, bytes: usize) {
+        self.stream.limit_output(bytes);
+    }
+
+    fn rest(&mut self) {
+        self.stream.rest();
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {

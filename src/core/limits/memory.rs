@@ -1,0 +1,28 @@
+//! Limits that keep the whole process within a node's `memory_bytes`.
+
+/// Memory that is set aside for one session beside its reservation, in bytes. Its client can make it hold this much even without
+/// room: a TLS record and the beginning of an operation as input, and one step of output.
+pub const SESSION_BUFFER_BYTES: usize = 40 * 1024;
+/// Divisor of a node's memory: messages always have that part, however much is reserved and set aside.
+pub const MESSAGES_NODE_PARTS: usize = 8;
+/// Divisor of a node's memory: tenants that use little of it may together take that part more when it is used up.
+pub const LIGHT_NODE_PARTS: usize = 16;
+/// Divisor of the memory for messages. When they take more than that part, queued frames are copied, so that none keeps a larger
+/// buffer in memory.
+pub const TIGHT_PARTS: usize = 8;
+/// Memory of one unfinished handshake over TCP, in bytes: TLS keeps up to 64 KiB of an unfinished message.
+pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
+/// The same over QUIC, which adds the state of a connection and its buffers.
+pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
+/// Divisor of a node's memory: the handshakes of a listener may take that part even if no memory is free.
+pub const HANDSHAKES_NODE_PARTS: usize = 32;
+/// Number of unfinished handshakes that a listener allows with any memory.
+pub const HANDSHAKES_MIN: usize = 16;
+/// Memory of one lane of a sealed tenant from one origin, in bytes: its replay window and its derived key.
+pub const SEALED_LANE_RESERVED_BYTES: usize = 9 * 1024;
+/// Divisor of a node's memory: the cache of its store takes at most that part.
+pub const STORE_CACHE_NODE_PARTS: usize = 16;
+/// Memory of an open store, as a multiple of its cache. The rest is for the memtable, a checkpoint, and running commits and reads.
+pub const STORE_CACHES: usize = 2;
+/// Memory limit up to which all threads of a broker always share one heap, in bytes. Such a broker has few busy threads.
+pub const ONE_HEAP_BYTES_MAX: usize = 1024 * 1024 * 1024;

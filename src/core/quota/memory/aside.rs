@@ -1,0 +1,85 @@
+//! Memory that a node needs whatever its tenants have queued: for handshakes, for the buffers of sessions, and for its store.
+//!
+//! Its owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit for
+//! messages is lower by that much.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Pool;
+use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS};
+
+/// Memory that one owner has set aside. It is given back on drop.
+#[derive(Debug)]
+pub struct Aside {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
+impl Pool {
+    /// Takes `bytes` from the memory for messages.
+    #[must_use]
+    pub fn set_aside(self: &Arc<Self>, bytes: usize) -> Aside {
+        self.aside.fetch_add(bytes, Ordering::Relaxed);
+        Aside { pool: Arc::clone(self), bytes }
+    }
+
+    /// Returns the number of bytes that are set aside.
+    pub fn aside(&self) -> usize {
+        self.aside.load(Ordering::Relaxed)
+    }
+
+    /// Returns the maximum number of unfinished handshakes for a listener that has `held` of them, and has set `bytes` aside
+    /// for each. Handshakes must leave twice their memory free, but a few are always possible.
+    pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
+        let node_bytes = self.bounds().node_bytes;
+        let taken = self.used() + self.reserved() + self.aside();
+        let free = node_bytes.saturating_sub(taken.saturating_sub(held * bytes));
+        let most_bytes = (free / 3).max(node_bytes / HANDSHAKES_NODE_PARTS);
+        (most_bytes / bytes).max(HANDSHAKES_MIN)
+    }
+}
+
+impl Drop for Aside {
+    fn drop(&mut self) {
+        self.pool.aside.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::MEMORY_STEP_BYTES as STEP;
+    use crate::quota::memory::tests::{account, charge, pool};
+
+    #[test]
+    fn messages_have_the_rest_of_the_memory_and_at_least_an_eighth() {
+        let pool = pool(800, 800);
+        let account = account(&pool);
+        let _queued = charge(&account, 300 * STEP);
+        let store = pool.set_aside(400 * STEP);
+        assert_eq!(account.keep(), usize::MAX);
+        let sessions = pool.set_aside(200 * STEP);
+        assert_eq!(account.keep(), 200 * STEP);
+        let more = pool.set_aside(900 * STEP);
+        assert_eq!(account.keep(), 100 * STEP);
+        drop((store, sessions, more));
+        assert_eq!((pool.aside(), account.keep()), (0, usize::MAX));
+    }
+
+    #[test]
+    fn handshakes_take_a_third_of_the_free_memory_and_some_are_always_possible() {
+        let pool = pool(3_000, 3_000);
+        let mut handshakes = Vec::new();
+        while handshakes.len() < pool.handshakes_max(handshakes.len(), STEP) {
+            handshakes.push(pool.set_aside(STEP));
+        }
+        assert_eq!(handshakes.len(), 1_000);
+        handshakes.clear();
+        let mut queued = charge(&account(&pool), 2_400 * STEP);
+        assert_eq!(pool.handshakes_max(0, STEP), 200);
+        queued.set_held(4_000 * STEP);
+        assert_eq!(pool.handshakes_max(0, STEP), 3_000 / HANDSHAKES_NODE_PARTS);
+        assert_eq!(pool.handshakes_max(0, 100 * STEP), HANDSHAKES_MIN);
+    }
+}
