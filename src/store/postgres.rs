@@ -54,6 +54,10 @@ pub(crate) struct Postgres {
     broker: String,
     key_file: PathBuf,
     pub(crate) limits: Limits,
+    /// Time in which a failed statement is sent again, in milliseconds. Tests change it, so that their results do not depend on speed.
+    pub(crate) retries_ms: AtomicU64,
+    /// Age of the log that causes a checkpoint.
+    pub(crate) log_age_max: Duration,
     pool: Pool,
     /// This lock is never held during a statement.
     state: Mutex<State>,
@@ -151,6 +155,8 @@ impl Postgres {
             broker,
             key_file,
             limits: Limits::DEFAULT,
+            retries_ms: AtomicU64::new(RETRIES_MS_MAX),
+            log_age_max: Duration::from_millis(MEMTABLE_MS_MAX),
             state: Mutex::new(state),
             changed: Condvar::new(),
             role,
@@ -278,7 +284,7 @@ impl Postgres {
     /// Makes a checkpoint if the log has an old commit.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
-        let is_due = view.logged.since.is_some_and(|since| since.elapsed() >= Duration::from_millis(MEMTABLE_MS_MAX));
+        let is_due = view.logged.since.is_some_and(|since| since.elapsed() >= self.log_age_max);
         if is_due { self.checkpoint(view, Changes::default()) } else { Ok(()) }
     }
 
@@ -355,7 +361,8 @@ impl Postgres {
         let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
         let first: &Parameters<'_> = &[(&term, Type::INT8), (&number, Type::INT8)];
         let waits = |age| self.waits(fence, length, age);
-        let patience = Patience { retries: Duration::from_millis(RETRIES_MS_MAX), waits: &waits };
+        let patience =
+            Patience { retries: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)), waits: &waits };
         self.pool.call(sql, &[first, values].concat(), &patience).inspect_err(|failure| {
             self.count(failure);
             if failure.is_deposed() {

@@ -19,6 +19,9 @@ use crate::limits::Limits;
 use crate::postgres::Postgres;
 use crate::{Database, DatabaseUrl, Local, Role};
 
+/// Time that is enough for anything on a busy machine, in milliseconds.
+pub(super) const PATIENCE_MS: u64 = 90_000;
+
 pub(super) struct Cluster {
     pub(super) dir: TempDir,
     pub(super) port: u16,
@@ -29,6 +32,9 @@ impl Cluster {
     pub(super) fn new() -> Self {
         let mut cluster = Self { dir: tempfile::tempdir().unwrap(), port: 0 };
         cluster.port = cluster.shell("postgres_create \"$DB\" 'fsync = off' && postgres_port \"$DB\"").parse().unwrap();
+        // Without optimisation, SCRAM takes seconds on a busy machine. The scripts use it.
+        cluster.shell("sed -i s/scram-sha-256/password/ \"$DB/data/pg_hba.conf\"");
+        cluster.sql("SELECT pg_reload_conf()");
         let database = cluster.database(cluster.port);
         let key_file = cluster.key_file();
         // The store's calls block, which a task may not.
@@ -93,6 +99,8 @@ impl Cluster {
         let role = watch::Sender::new(Role::Standby);
         let mut cell = Postgres::new(self.database(port), name.to_owned(), key_file.clone(), role.clone());
         cell.limits = limits;
+        cell.retries_ms = PATIENCE_MS.into();
+        cell.log_age_max = Duration::MAX;
         Local::with(Backend::Postgres(Box::new(cell)), &key_file, role)
     }
 
@@ -128,7 +136,7 @@ pub(super) fn await_active(store: &Local) -> u64 {
 
 #[track_caller]
 pub(super) fn await_that(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
+    let deadline = Instant::now() + Duration::from_millis(PATIENCE_MS);
     while !condition() {
         assert!(Instant::now() < deadline, "the condition was never met");
         std::thread::sleep(Duration::from_millis(20));

@@ -2,10 +2,11 @@
 
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges};
 
-use super::cluster::{Cluster, Fault, LARGE_BYTES, Relay, await_active, await_that, started};
+use super::cluster::{Cluster, Fault, LARGE_BYTES, PATIENCE_MS, Relay, await_active, await_that, started};
 use super::conformance::read;
 use super::{REPLACE, Random, SMALL, Site, key, refused, row, tenant, writes};
 use crate::limits::{LOG_ROWS_MAX, Limits, PAGE_ROWS_MAX, RENEW_MS, TAKEOVER_MS};
@@ -15,6 +16,15 @@ use crate::{DatabaseUrl, EncryptedStore, Import, Keys, Local, Role};
 async fn put(store: &Local, name: &str, rows: &[Row]) {
     let term = store.own(&tenant(name)).await.unwrap();
     store.commit(&[writes(name, term, rows)]).await.unwrap();
+}
+
+/// Commits without a second attempt.
+async fn try_once(store: &Local, changes: TenantChanges) -> Result<(), CommitError> {
+    let retries_ms = &store.encrypted.tables.cell().unwrap().retries_ms;
+    retries_ms.store(0, Ordering::SeqCst);
+    let outcome = store.commit(&[changes]).await;
+    retries_ms.store(PATIENCE_MS, Ordering::SeqCst);
+    outcome
 }
 
 async fn rows(store: &Local, name: &str) -> Vec<Row> {
@@ -83,7 +93,7 @@ async fn on_postgres_a_commit_is_stored_once_and_never_after_its_term() {
     refused(b.own(&tenant("t")).await, "'r/a' is active");
     refused(b.commit(&[writes("t", term, &[large(9)])]).await, "stands by");
     relay.set(Fault::Hold);
-    let outcome = a.commit(&[writes("t", term, &[large(3)])]).await;
+    let outcome = try_once(&a, writes("t", term, &[large(3)])).await;
     assert!(matches!(outcome, Err(CommitError::Unknown(_))), "{outcome:?}");
     assert!(await_active(&b) > first && !a.may_answer());
     relay.set(Fault::None);
@@ -121,7 +131,7 @@ async fn on_postgres_memory_never_outlives_what_the_database_has() {
 
     // Whatever became of a commit with an unknown outcome, it stays so.
     relay.set(Fault::Hold);
-    refused(a.commit(&[writes("t", term, &[large(1)])]).await, "it is unknown");
+    refused(try_once(&a, writes("t", term, &[large(1)])).await, "it is unknown");
     await_that(|| !a.may_answer() && problem(&a).contains("no connection"));
     relay.set(Fault::None);
     await_that(|| a.encrypted.tables.health().is_ok());
@@ -336,9 +346,10 @@ async fn on_postgres_nothing_is_stored_without_a_synchronous_commit() {
     cluster.shell("postgres_set \"$DB\" synchronous_standby_names absent");
     let cancel = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     await_that(|| cluster.number(cancel) > 0);
-    let a = Arc::new(a);
-    let held = Arc::clone(&a);
-    let commit = tokio::spawn(async move { held.commit(&[writes("t", term, &[large(2)])]).await });
-    await_that(|| cluster.number(cancel) == 0 && commit.is_finished());
+    let commit = tokio::spawn(async move { try_once(&a, writes("t", term, &[large(2)])).await });
+    await_that(|| {
+        cluster.sql(cancel);
+        commit.is_finished()
+    });
     assert!(commit.await.unwrap().is_err());
 }
