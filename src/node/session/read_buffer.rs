@@ -15,7 +15,7 @@ const LARGE_BATCH_BYTES: usize = 64 * 1024;
 /// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
 const RECORD_BYTES: usize = 16 * 1024;
 /// Number of unused bytes that a small buffer at rest may keep. Fewer are not worth a copy.
-const UNUSED_BYTES_MAX: usize = 2 * 1024;
+const SLACK_BYTES: usize = 2 * 1024;
 /// Additional memory for large batches, including the data that the stream reads ahead.
 pub(super) const LARGE_READ_BYTES: usize = 2 * LARGE_BATCH_BYTES + AHEAD_BYTES;
 
@@ -162,7 +162,7 @@ impl ReadBuffer {
         let is_small = rest <= RECORD_BYTES || self.allocated <= 3 * RECORD_BYTES;
         if rest == 0 {
             self.release();
-        } else if is_small && self.allocated > rest + UNUSED_BYTES_MAX {
+        } else if is_small && self.allocated > rest + SLACK_BYTES {
             self.move_to(rest);
         }
     }

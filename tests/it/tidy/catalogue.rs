@@ -17,6 +17,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits/http.rs",
     "src/core/limits/inquiry.rs",
     "src/core/limits/lanes.rs",
+    "src/core/limits/memory.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
     "src/core/limits/store.rs",

@@ -3,7 +3,7 @@
 /// Size of a record's header in bytes: type, version and length.
 const HEADER_BYTES: usize = 5;
 /// Maximum length of an encrypted record without its header, in bytes.
-const BODY_BYTES_MAX: usize = (1 << 14) + 256;
+const FULL_BODY_BYTES: usize = (1 << 14) + 256;
 
 /// Position within a stream of records.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Records {
     pub(super) fn missing_bytes(&self) -> usize {
         let [kind, version, _, high, low] = self.header;
         let body = usize::from(u16::from_be_bytes([high, low]));
-        let has_body = self.begun >= HEADER_BYTES && matches!((kind, version), (20..=23, 3)) && body <= BODY_BYTES_MAX;
+        let has_body = self.begun >= HEADER_BYTES && matches!((kind, version), (20..=23, 3)) && body <= FULL_BODY_BYTES;
         HEADER_BYTES + if has_body { body } else { 0 } - self.begun
     }
 }
