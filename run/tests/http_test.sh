@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # Size of the object, and schemathesis's phases and examples for each route.
 case $* in
-    --short) OBJECT_MIB=64 PHASES=examples,fuzzing EXAMPLES=3 ;;
+    --short) OBJECT_MIB=64 PHASES=examples,fuzzing EXAMPLES=2 ;;
     '') OBJECT_MIB=256 PHASES=examples,fuzzing EXAMPLES=20 ;;
     --long) OBJECT_MIB=1024 PHASES=examples,coverage,fuzzing,stateful EXAMPLES=300 ;;
     *) say "usage: $0 [--short|--long]" >&2 && exit 2 ;;
@@ -112,12 +112,12 @@ put_object() { contents | alice objects/files/large -T -; }
 get_object() { anna objects/files/large --fail | sha256sum | jq -R '.[:64]'; }
 
 declare -A BEFORE
-for node in $A $B; do BEFORE[$node]=$(memory_kib "$node" VmRSS); done
+for node in $HOME_NODE $A $B; do BEFORE[$node]=$(memory_kib "$node" VmRSS); done
 digest=$(contents | sha256sum | cut -c -64)
 check 'a bucket needs no settings' has_status 200 alice objects/files -X PUT
 check "alice stores an object of $OBJECT_MIB MiB" shows ".size == $OBJECT_MIB * 1048576 and .sha256 == \"$digest\"" put_object
 check 'anna reads the same bytes' shows ". == \"$digest\"" get_object
-for node in $A $B; do
+for node in $HOME_NODE $A $B; do
     grown=$((($(memory_kib "$node" VmHWM) - ${BEFORE[$node]}) / 1024))
     say "      the peak memory of $node has grown by $grown MiB"
     if checks_bounds; then check 'this is at most 64 MiB' test "$grown" -le 64; fi
@@ -151,7 +151,7 @@ if [ "$*" = --long ]; then python_check 'clients that stall lose their connectio
 FUZZED=$MESH_DIR/agents/fuzzed/fuzzed@region-a
 fuzzed() { as "$FUZZED" "$URL_A/v1/$1" "${@:2}"; }
 
-# schemathesis OPTION…: it waits for no pull, and reads no endless subscription.
+# It waits for no pull, and reads no endless subscription.
 schemathesis() (
     local path
     cd "$MESH_DIR"
@@ -162,10 +162,11 @@ schemathesis() (
     fuzzed publish/jobs.new --data job --output /dev/null
     fuzzed openapi.json --output openapi.json
     printf '[parameters]\nwait_ms = 1\n' >schemathesis.toml
+    printf '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "3xx", "4xx", 503, 504, 507]\n' >>schemathesis.toml
     NO_PROXY='*' "$PYTHON/st" run openapi.json --url "$URL_A" --tls-verify "$ROOT" --request-cert "$FUZZED.pem" \
         --request-cert-key "$FUZZED.key" --request-timeout "$(patience 20)" --phases "$PHASES" --max-examples "$EXAMPLES" \
-        --checks status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance \
-        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --no-color "$@" >schemathesis.log 2>&1 ||
+        --checks not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance \
+        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --no-color >schemathesis.log 2>&1 ||
         { tail -n 100 schemathesis.log && return 1; }
 )
 

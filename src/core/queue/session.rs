@@ -51,6 +51,7 @@ pub struct SessionHandle {
     /// Shared with the session's turns, which must not hold the session itself.
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
+    is_http: AtomicBool,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
 }
@@ -74,6 +75,7 @@ impl SessionHandle {
             pulls: OnceLock::new(),
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
+            is_http: AtomicBool::new(false),
             lost: Counter::default(),
         }
     }
@@ -94,6 +96,20 @@ impl SessionHandle {
     #[must_use]
     pub fn connected_from(self, remote: Option<SocketAddr>) -> Self {
         Self { remote, ..self }
+    }
+
+    /// Notes that the session's native frames are translated from and to HTTP.
+    pub fn mark_http(&self) {
+        self.is_http.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the name of the protocol that the client speaks.
+    pub fn protocol(&self) -> &'static str {
+        match self.dialect {
+            Dialect::Native if self.is_http.load(Ordering::Relaxed) => "http",
+            Dialect::Native => "native",
+            Dialect::Nats { .. } => "nats",
+        }
     }
 
     /// Returns the client's address, for log lines.

@@ -11,7 +11,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::USAGE_ROWS_MAX;
 use glocal_core::name::{ClassSet, REPLY_TOKEN};
-use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
 
@@ -163,7 +163,7 @@ pub struct Row {
 pub struct Session {
     /// Number at its broker.
     pub id: u64,
-    /// `native` or `nats`.
+    /// `native`, `nats` or `http`.
     pub protocol: String,
     /// Address of the client.
     pub remote: Option<String>,
@@ -229,7 +229,7 @@ impl Row {
     pub fn of_session(shared: &Shared, handle: &SessionHandle, since: Time, now: Time) -> Self {
         let session = Session {
             id: handle.id(),
-            protocol: if handle.dialect() == Dialect::Native { "native" } else { "nats" }.to_owned(),
+            protocol: handle.protocol().to_owned(),
             remote: handle.remote().map(|remote| remote.to_string()),
             uid: handle.principal().uid(),
             age_s: now.micros_since(since) / 1_000_000,

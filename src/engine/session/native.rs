@@ -84,9 +84,10 @@ impl NativeSession {
         Self { inbox_prefix: identity.inbox_prefix(random), identity, admission: None, client: None }
     }
 
-    /// Makes the rate limits grant or refuse whole requests, whose beginnings the caller marks in `admission`.
+    /// Makes this the session of an HTTP connection. Its rate limits grant or refuse whole requests, whose beginnings the
+    /// caller marks in `admission`.
     #[must_use]
-    pub fn admitting(self, admission: Arc<Admission>) -> Self {
+    pub fn for_http(self, admission: Arc<Admission>) -> Self {
         Self { admission: Some(admission), ..self }
     }
 }
@@ -269,6 +270,7 @@ impl NativeSession {
         self.client = Some(Client::open(&self.identity, tenant, Dialect::Native, class, hello.echo, now));
         if let (Some(client), Some(admission)) = (&mut self.client, self.admission.take()) {
             client.admit_by(admission);
+            client.handle().mark_http();
         }
         let shared = &self.identity.shared;
         let principal = &self.identity.principal;

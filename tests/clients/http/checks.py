@@ -92,6 +92,10 @@ class Agent:
         return self.ok("GET", f"streams/{stream}")["state"]
 
 
+def glocal(*arguments):
+    return subprocess.run([os.environ["MESH_BIN"], *arguments], check=True, stdout=subprocess.PIPE).stdout
+
+
 def until(what, condition):
     deadline = time.monotonic() + PATIENCE
     while not condition():
@@ -440,6 +444,8 @@ def session_limit():
     first, second = Agent("single/single@region-a"), Agent("single/single@region-a")
     first.ok("GET", "usage")
     assert "(limit)" in second.expect(503, "GET", "usage").json()["error"]["description"]
+    listed = glocal("sessions", "--json", "--socket", ready(ALICE)["socket"])
+    assert b'"protocol":"http"' in listed.replace(b" ", b""), listed
     first.connection.close()
     until("the place is free", lambda: second.ask("GET", "usage").status == 200)
 
@@ -466,10 +472,9 @@ def revocation():
     now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     with open(MESH / "fabric.toml", "a") as plan:
         plan.write(f'\n[[revocation]]\ntenant = "tenantB"\nregion = "region-a"\nagent = "bob"\nbefore = "{now}"\n')
-    apply = ["fabric", "apply", MESH / "fabric.toml", "--out", MESH]
     old = tls(BOB)
-    for command in [apply, ["reload", "--socket", ready(BOB)["socket"]]]:
-        subprocess.run([os.environ["MESH_BIN"], *command], check=True)
+    glocal("fabric", "apply", MESH / "fabric.toml", "--out", MESH)
+    glocal("reload", "--socket", ready(BOB)["socket"])
     assert b"event: end" in events.read()
     bob.connection = http.client.HTTPSConnection(ready(BOB)["http"], context=old, timeout=PATIENCE)
     try:

@@ -21,7 +21,7 @@ enum State {
 }
 
 impl Admission {
-    /// Begins a request. The next message that a rate limits decides about it.
+    /// Begins a request. Its first message decides about it.
     pub fn begin(&self) {
         *self.0.lock() = State::Undecided;
     }

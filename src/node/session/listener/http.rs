@@ -43,7 +43,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     stream.limit_output(HTTP_PIPE_BYTES / 2);
 
     let admission = Arc::new(Admission::default());
-    let machine = native(&context, principal, &place).admitting(Arc::clone(&admission));
+    let machine = native(&context, principal, &place).for_http(Arc::clone(&admission));
     let config = context.config.clone();
     let host = Host {
         memory: Arc::clone(tenant.memory()),
