@@ -57,6 +57,8 @@ class Agent:
 
     def send(self, method, path, body=None, headers=None):
         body = json.dumps(body) if isinstance(body, dict | list) else body
+        if "timeout_ms" not in path:
+            path += f"{'&' if '?' in path else '?'}timeout_ms={PATIENCE * 1000}"
         self.connection.request(method, f"/v1/{path}", body, headers or {})
 
     def begin(self, method, path, size):
@@ -141,7 +143,7 @@ def foreign_names():
         alice.ok("PUT", path, "secret")
 
     def states():
-        return [(stream["config"], stream["state"]) for stream in alice.ok("GET", "streams")["streams"]]
+        return [alice.state(stream) for stream in ["private", "KV_private", "OBJ_private"]]
 
     before = states()
     for route, foreign in answers(job["ack"]).items():
@@ -412,14 +414,14 @@ def exchange():
 
 def plain_messages():
     alice, anna, listener = Agent(ALICE), Agent(ANNA), Agent(ANNA)
-    alice.expect(503, "POST", "request/nobody")
+    until("the broker knows all subscribers", lambda: alice.ask("POST", "request/nobody?timeout_ms=200").status == 503)
     events = listener.subscribe("service.>")
     until("the interest arrives", lambda: alice.ask("POST", "request/service.probe?timeout_ms=200").status == 504)
     alice.expect(204, "POST", "send/service.note?class=ctrl", "a\n\nevent: end", {"Glocal-Header": "k: v"})
     while (event := next_event(events))["subject"] == "service.probe":
         pass
     assert (payloads([event]), event["headers"], event["sender"]) == ([b"a\n\nevent: end"], {"k": "v"}, "region-a/alice")
-    alice.send("POST", "request/service.time?timeout_ms=60000", "now?")
+    alice.send("POST", "request/service.time", "now?")
     while (event := next_event(events))["subject"] == "service.probe":
         pass
     anna.expect(204, "POST", f"send/{event['reply']}", "noon", {"Glocal-Header": "Set-Cookie: x"})
@@ -452,10 +454,11 @@ def session_limit():
 
 def stalls():
     alice, reader, sender = Agent(ALICE), Agent(ALICE), Agent(ALICE)
+    alice.ok("PUT", "objects/files/unread", iter([bytes(MIB)] * 16))
+    reader.send("GET", "objects/files/unread")
+    until("the download begins", lambda: alice.state("OBJ_files")["consumer_count"] == 1)
     uploader, has_left_nothing = begin_upload("stalled", ANNA)
     sender.begin("POST", "publish/results", 100)
-    alice.ok("PUT", "objects/files/unread", bytes(64 * MIB))
-    reader.send("GET", "objects/files/unread")
     assert (sender.answer().status, uploader.answer().status) == (408, 408)
     has_left_nothing()
     until("the reader's consumer expires", lambda: alice.state("OBJ_files")["consumer_count"] == 0)
