@@ -31,9 +31,11 @@ use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, 
 
 mod member;
 mod pace;
+mod survey;
 
 use member::{Access, Member};
 use pace::CommitPace;
+pub use survey::Survey;
 
 /// Time for which a tenant without a backlog keeps cycles small after a commit that it has shared, in milliseconds.
 const SHARING_MS: u64 = 1000;

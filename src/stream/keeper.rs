@@ -65,6 +65,7 @@ mod search;
 mod spans;
 mod streams;
 mod subjects;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -85,6 +86,7 @@ use listeners::Listeners;
 pub use operation::{Answer, Operation, Rights, Target};
 use owner::{ConsumerId, Owner, StreamId};
 use progress::{MissingRows, Progress, StepError, done};
+pub use survey::{Backlog, Queue, QueueState, Storage};
 pub use usage::{Lost, Totals};
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].

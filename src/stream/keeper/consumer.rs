@@ -9,6 +9,7 @@ use glocal_core::time::Time;
 
 use super::latest::Chosen;
 use super::pull::Pulls;
+use super::survey::Surveyed;
 use super::{Cache, ConsumerId};
 use crate::config::AckPolicy;
 use crate::key::{Key, Kind};
@@ -39,6 +40,10 @@ pub(super) struct Consumer {
     /// Time of the last acknowledgement that came after the end of its lease.
     pub(super) late_at: Option<Time>,
     pub(super) counted: Counted,
+    /// Number of messages that were closed since the consumer was loaded.
+    pub(super) closed: u64,
+    /// Progress at the last survey, if that found a backlog.
+    pub(super) surveyed: Option<Surveyed>,
     /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
     pub(super) is_transient: bool,
 }
@@ -86,6 +91,8 @@ impl Consumer {
             late_floor: 0,
             late_at: None,
             counted: Counted::default(),
+            closed: 0,
+            surveyed: None,
             is_transient: false,
         }
     }
@@ -212,6 +219,7 @@ impl Consumer {
     pub(super) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
         self.touch(Kind::Open, seq / OPEN_BLOCK, cache);
         self.chosen.sequences.remove(&seq);
+        self.closed += u64::from(open.is_none());
         let Some(Open { lane, .. }) = self.replace(seq, open) else { return };
         if let Some(&(_, next)) = self.phases.held.range((lane, 0)..=(lane, u64::MAX)).next()
             && !self.must_hold(lane)

@@ -33,6 +33,7 @@ mod results;
 mod schedules;
 mod search_model;
 mod settings;
+mod survey;
 
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;

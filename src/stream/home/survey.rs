@@ -1,0 +1,96 @@
+//! Survey of all open tenants of a home, in short steps.
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS};
+
+use super::Home;
+use crate::Now;
+use crate::keeper::{Queue, Storage};
+
+/// Storage and backlog of a home's tenants.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// Tenants with streams, sorted by key.
+    pub tenants: Vec<(TenantKey, Storage)>,
+    /// The [`SURVEY_QUEUES_MAX`] most urgent consumers. They are sorted when the survey is complete.
+    pub queues: Vec<(TenantKey, Queue)>,
+    /// Damaged rows that the home has met since its start.
+    pub damaged: u64,
+    /// Number of the first tenant that was not visited.
+    next: u32,
+    is_complete: bool,
+}
+
+impl Survey {
+    /// Returns true if all tenants were visited.
+    pub const fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns the figures of a tenant, if it has streams.
+    pub fn storage(&self, tenant: TenantKey) -> Option<&Storage> {
+        let index = self.tenants.binary_search_by_key(&tenant, |(key, _)| *key).ok()?;
+        self.tenants.get(index).map(|(_, storage)| storage)
+    }
+
+    fn cut(&mut self) {
+        self.queues.sort_by_key(|(_, queue)| queue.backlog.urgency());
+        self.queues.truncate(SURVEY_QUEUES_MAX);
+    }
+}
+
+impl Home {
+    /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants and consumers.
+    pub fn survey(&mut self, survey: &mut Survey, now: Now) {
+        let mut items = 0;
+        for (tenant, member) in self.members.range_mut(TenantKey(survey.next)..) {
+            if items >= SURVEY_STEP_ITEMS as u64 {
+                survey.next = tenant.0;
+                if survey.queues.len() > SURVEY_QUEUES_MAX {
+                    survey.cut();
+                }
+                return;
+            }
+            items += 1;
+            if !member.keeper.is_open() {
+                continue;
+            }
+            let (storage, queues) = member.keeper.survey(now);
+            items += storage.consumers;
+            if storage.streams > 0 {
+                survey.tenants.push((*tenant, storage));
+                survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));
+            }
+        }
+        survey.cut();
+        survey.damaged = self.faults.damaged;
+        survey.is_complete = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use glocal_core::quota::memory::{Account, MemoryBounds, Pool};
+    use glocal_core::time::Time;
+
+    use super::*;
+    use crate::keeper::Quota;
+
+    #[test]
+    fn many_tenants_take_several_steps() {
+        let memory = Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)))));
+        let quota = Quota { bytes: 1, streams: 1, consumers: 1, payload_bytes: 1, is_replicated: false };
+        let mut home = Home::default();
+        for number in 0..=u32::try_from(2 * SURVEY_STEP_ITEMS).unwrap() {
+            home.set(TenantKey(number), quota, 1, &memory, 7);
+        }
+        let mut survey = Survey::default();
+        let completed = [(); 3].map(|()| {
+            home.survey(&mut survey, Now { time: Time(0), unix_ns: 0 });
+            survey.is_complete()
+        });
+        assert_eq!(completed, [false, false, true]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Backlog of a tenant's consumers, for the operator. A survey reads no rows and changes none.
+//!
+//! Messages cost nothing for it. Instead, each survey notes how many messages a consumer has finished, and compares this with the
+//! last one. So the time without progress is as exact as surveys are frequent, and begins again when the tenant is opened.
+
+use std::cmp::Reverse;
+
+use glocal_core::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::time::Time;
+
+use super::consumer::Consumer;
+use super::{Keeper, Quota, Totals};
+use crate::Now;
+
+/// Usage and backlog of one tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// Size of the stored messages.
+    pub bytes: u64,
+    /// Number of streams.
+    pub streams: u64,
+    /// Number of consumers.
+    pub consumers: u64,
+    /// Limits.
+    pub quota: Quota,
+    /// Messages that consumers have yet to finish. A message counts once for each consumer.
+    pub backlog: u64,
+    /// Number of stuck consumers.
+    pub stuck: u64,
+}
+
+/// State of one consumer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Queue {
+    /// Name of the stream.
+    pub stream: String,
+    /// Name of the consumer.
+    pub consumer: String,
+    /// Its figures.
+    pub backlog: Backlog,
+}
+
+/// Figures of one consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backlog {
+    /// Messages that were not delivered yet.
+    pub pending: u64,
+    /// Messages that were delivered, and are neither done nor dead.
+    pub unacknowledged: u64,
+    /// Dead letters.
+    pub dead: u64,
+    /// Waiting pulls, or listeners of a push consumer.
+    pub pulls: u64,
+    /// Time for which it has had a backlog and finished no message, in milliseconds.
+    pub waiting_ms: u64,
+    /// Judgement of these figures.
+    pub state: QueueState,
+}
+
+/// Judgement of a consumer. Later ones need more attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum QueueState {
+    /// It has no backlog, makes progress, or has not waited long.
+    Ok,
+    /// It is paused on purpose.
+    Paused,
+    /// Stuck: workers are there, but acknowledge nothing.
+    Unacknowledged,
+    /// Stuck: messages are delivered again and again.
+    Failing,
+    /// Stuck: no worker asks for messages.
+    NoWorker,
+}
+
+/// Progress of a consumer at the last survey.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Surveyed {
+    finished: u64,
+    /// Time of the first survey that found this number and a backlog.
+    since: Time,
+}
+
+impl Backlog {
+    /// Returns the number of messages that the consumer has yet to finish.
+    pub const fn messages(&self) -> u64 {
+        self.pending + self.unacknowledged
+    }
+
+    /// Returns a key that sorts the most urgent consumer first.
+    pub const fn urgency(&self) -> Reverse<(bool, u64, u64)> {
+        Reverse((self.state.is_stuck(), self.messages(), self.dead))
+    }
+}
+
+impl QueueState {
+    /// Returns true if somebody must act.
+    pub const fn is_stuck(self) -> bool {
+        !matches!(self, Self::Ok | Self::Paused)
+    }
+
+    /// Returns the word for operators.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Paused => "paused",
+            Self::Unacknowledged => "unacknowledged",
+            Self::Failing => "failing",
+            Self::NoWorker => "no-worker",
+        }
+    }
+}
+
+impl Keeper {
+    /// Returns the tenant's figures, and its [`SURVEY_TENANT_QUEUES_MAX`] most urgent consumers.
+    pub(crate) fn survey(&mut self, now: Now) -> (Storage, Vec<Queue>) {
+        let clock_ns = self.clock.ns_at(now.time).max(now.unix_ns);
+        let Totals { bytes, streams, consumers, .. } = self.add_to(Totals::default());
+        let mut storage = Storage { bytes, streams, consumers, quota: self.quota, backlog: 0, stuck: 0 };
+        let mut found = Vec::with_capacity(self.catalog.consumers.len());
+        for (id, consumer) in &mut self.catalog.consumers {
+            let backlog = consumer.survey(now.time, clock_ns);
+            storage.backlog += backlog.messages();
+            storage.stuck += u64::from(backlog.state.is_stuck());
+            found.push((*id, backlog));
+        }
+        if found.len() > SURVEY_TENANT_QUEUES_MAX {
+            found.select_nth_unstable_by_key(SURVEY_TENANT_QUEUES_MAX, |(id, backlog)| (backlog.urgency(), *id));
+            found.truncate(SURVEY_TENANT_QUEUES_MAX);
+        }
+
+        let queues = found.into_iter().filter_map(|(id, backlog)| {
+            let stream = self.catalog.stream(id.stream).ok()?.row.config.name.clone();
+            let consumer = self.catalog.consumer(id).ok()?.row.config.name.clone();
+            Some(Queue { stream, consumer, backlog })
+        });
+        (storage, queues.collect())
+    }
+}
+
+impl Consumer {
+    fn survey(&mut self, now: Time, clock_ns: u64) -> Backlog {
+        let mut backlog = Backlog {
+            pending: self.pending(),
+            unacknowledged: self.unacknowledged(),
+            dead: self.phases.dead.len() as u64,
+            pulls: self.pulls.queue.len() as u64,
+            waiting_ms: 0,
+            state: QueueState::Ok,
+        };
+        let is_paused = self.row.config.pause_ns() > clock_ns;
+        if is_paused {
+            backlog.state = QueueState::Paused;
+        }
+        if is_paused || backlog.messages() == 0 {
+            self.surveyed = None;
+            return backlog;
+        }
+
+        let finished = if self.acknowledges() { self.closed } else { self.position.delivery };
+        let unchanged = self.surveyed.filter(|last| last.finished == finished);
+        let surveyed = self.surveyed.insert(unchanged.unwrap_or(Surveyed { finished, since: now }));
+        backlog.waiting_ms = now.micros_since(surveyed.since) / 1000;
+        backlog.state = self.judge(&backlog);
+        backlog
+    }
+
+    fn judge(&self, backlog: &Backlog) -> QueueState {
+        let phases = &self.phases;
+        let has_leases = !phases.waiting.is_empty();
+        let lease_ms = if has_leases { self.row.config.lease_ns(1) / 1_000_000 } else { 0 };
+        // A worker may extend the lease of a long job for as long as it likes. That is a problem only if other messages wait.
+        let others_wait = backlog.pending > 0 || !phases.due.is_empty() || phases.redelivered > 0;
+        if !others_wait || backlog.waiting_ms < QUEUE_STUCK_MS.max(lease_ms) {
+            QueueState::Ok
+        } else if !has_leases && backlog.pulls == 0 {
+            QueueState::NoWorker
+        } else if phases.redelivered > 0 {
+            QueueState::Failing
+        } else {
+            QueueState::Unacknowledged
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Surveys: when a queue counts as stuck, and why.
+
+use glocal_core::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+
+use super::queues::queue;
+use super::*;
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Lets the time pass, and returns the state of the only consumer.
+fn state_after(home: &mut Home, millis: u64) -> QueueState {
+    home.pass(millis);
+    let (storage, queues) = home.keeper.survey(home.now());
+    let state = queues[0].backlog.state;
+    assert_eq!(storage.stuck, u64::from(state.is_stuck()));
+    state
+}
+
+#[test]
+fn a_backlog_without_a_worker_is_stuck_until_a_message_is_finished() {
+    let mut home = queue(json!({}));
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok);
+    home.pass(10 * QUEUE_STUCK_MS);
+    home.publish("q", "one");
+    home.publish("q", "two");
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok, "the time without a backlog does not count");
+    assert_eq!(state_after(&mut home, QUEUE_STUCK_MS - 1), QueueState::Ok);
+    assert_eq!(state_after(&mut home, 1), QueueState::NoWorker);
+
+    let message = home.pull("Q", "w", 1);
+    assert_eq!(state_after(&mut home, 0), QueueState::Unacknowledged);
+    assert!(home.ack(&message[0], "+ACK"));
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok);
+    assert_eq!(home.keeper.survey(home.now()).0.backlog, 1);
+}
+
+#[test]
+fn deliveries_without_an_acknowledgement_are_no_progress() {
+    let mut home = queue(json!({ "ack_wait": SECOND_NS }));
+    home.publish("q", "poison");
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok);
+    for _ in 0..2 {
+        home.pass(QUEUE_STUCK_MS / 2);
+        assert_eq!(home.pull("Q", "w", 1).len(), 1);
+    }
+    assert_eq!(state_after(&mut home, 0), QueueState::Failing);
+}
+
+#[test]
+fn a_long_job_and_a_pause_are_not_stuck() {
+    let mut home = queue(json!({ "ack_wait": 600 * SECOND_NS }));
+    home.publish("q", "long");
+    home.publish("q", "next");
+    assert_eq!(home.pull("Q", "w", 1).len(), 1);
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok);
+    assert_eq!(state_after(&mut home, 599_000), QueueState::Ok);
+    assert_eq!(state_after(&mut home, 1000), QueueState::NoWorker);
+
+    home.ask("CONSUMER.PAUSE.Q.w", &json!({ "pause_until": "2099-01-01T00:00:00Z" }));
+    assert_eq!(state_after(&mut home, QUEUE_STUCK_MS), QueueState::Paused);
+}
+
+#[test]
+fn a_survey_counts_all_consumers_lists_the_most_urgent_and_reads_no_rows() {
+    let mut home = Home::new();
+    home.keeper.quota.consumers = 1000;
+    home.create("S", json!({ "subjects": ["s.*"] }));
+    let last = SURVEY_TENANT_QUEUES_MAX + 20;
+    for number in 0..=last {
+        let name = format!("c{number}");
+        let config = json!({ "durable_name": name, "ack_policy": "explicit", "filter_subject": format!("s.{number}") });
+        home.ask(&format!("CONSUMER.CREATE.S.{name}"), &json!({ "stream_name": "S", "config": config }));
+    }
+    home.publish(&format!("s.{last}"), "job");
+
+    let (storage, queues) = home.keeper.survey(home.now());
+    assert_eq!((storage.consumers, storage.backlog), (last as u64 + 1, 1));
+    assert_eq!(queues.len(), SURVEY_TENANT_QUEUES_MAX);
+    assert!(queues.iter().any(|queue| queue.stream == "S" && queue.consumer == format!("c{last}")));
+    assert!(!home.keeper.has_changes());
+}
