@@ -40,6 +40,9 @@ gzip -9n "$STAGE"/man/*.1
 for shell in bash zsh fish; do "$BINARY" completions $shell >"$STAGE/$shell"; done
 cargo deb --locked --no-build --no-strip --output "$DIST/"
 
+# Alert rules and dashboard, for those who do not use the Debian package.
+tar -czf "$DIST/glocal-$VERSION-monitoring.tar.gz" --owner 0 --group 0 -C run/package monitoring
+
 # The wheel. Installers copy its "scripts" to the path, so no Python code runs.
 WHEEL=$STAGE/wheel/glocal-$VERSION
 install -D "$BINARY" "$WHEEL.data/scripts/glocal"
@@ -65,6 +68,7 @@ END
 dpkg-deb --extract "$DIST"/*.deb "$STAGE/deb"
 "$VENV/bin/pip" install --quiet --no-index --target "$STAGE/pip" "$DIST"/*.whl
 check 'the Debian package has the static binary' cmp "$BINARY" "$STAGE/deb/usr/bin/glocal"
+check 'the Debian package has the alert rules and the dashboard' diff -r run/package/monitoring "$STAGE/deb/usr/share/glocal/monitoring"
 check 'the wheel has the static binary' cmp "$BINARY" "$STAGE/pip/bin/glocal"
 check 'the binary from the wheel runs the demo' "$STAGE/pip/bin/glocal" demo
 (cd "$DIST" && sha256sum glocal* | tee SHA256SUMS)

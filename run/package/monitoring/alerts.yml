@@ -1,0 +1,221 @@
+# Prometheus alert rules for Glocal brokers. docs/MONITORING.md says how to load them.
+#
+# 'critical' should wake somebody: messages are lost, or clients cannot work. 'warning' can wait for the morning.
+#
+# A counter with a tenant or a reason appears with its first event, which increase() cannot see. Rules that must not miss that event
+# also fire for a series that is new at a broker that is not.
+groups:
+  - name: glocal-brokers
+    rules:
+      - alert: GlocalBrokerDown
+        expr: up{job="glocal"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+          description: "Run 'systemctl status glocal' on its machine."
+      - alert: GlocalMemoryNearlyFull
+        expr: (glocal_memory_used_bytes + glocal_memory_reserved_bytes) / glocal_memory_max_bytes > 0.9
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+          description: "Slow subscribers lose messages. Run 'glocal top --sort memory'."
+      - alert: GlocalSessionsNearlyFull
+        expr: glocal_sessions / glocal_sessions_max > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the sessions that it can have"
+          description: "Run 'glocal sessions'. Raise the limit of file descriptors if the sessions are wanted."
+      - alert: GlocalFilesPending
+        expr: glocal_files_pending > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses a file, or cannot store one"
+          description: "'glocal status' names the file and the reason."
+
+  - name: glocal-edges
+    rules:
+      - alert: GlocalEdgeDown
+        expr: glocal_edge_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Edge {{ $labels.edge }} of {{ $labels.instance }} is down"
+          description: "'glocal edges' shows the cause."
+      - alert: GlocalTenantConnectionDown
+        expr: glocal_edge_tenant_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The connection of {{ $labels.tenant }} on the dedicated edge {{ $labels.edge }} is down"
+          description: "Run 'glocal edges --tenant {{ $labels.tenant }}'."
+      - alert: GlocalEdgeFlapping
+        expr: increase(glocal_edge_ups_total[15m]) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: "Edge {{ $labels.edge }} of {{ $labels.instance }} connects again and again"
+          description: "The log has the reasons in its lines with 'bridge down'."
+      - alert: GlocalEdgeFull
+        expr: min_over_time(glocal_edge_queued_bytes[10m]) > 131072
+        labels: { severity: warning }
+        annotations:
+          summary: "Messages have been waiting for edge {{ $labels.edge }} of {{ $labels.instance }} for 10 minutes"
+          description: "'glocal edges' shows whose they are."
+      - alert: GlocalPeerMisbehaves
+        expr: increase(glocal_bridge_faults_total[15m]) > 0 or increase(glocal_edge_refused_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "A neighbour of {{ $labels.instance }} broke the protocol, or sent messages of a forbidden tenant"
+          description: "Run 'glocal edges'. If both ends have the same bundle, treat this as a security incident."
+
+  - name: glocal-messages
+    rules:
+      - alert: GlocalAcknowledgedMessagesDropped
+        expr: >-
+          sum by (instance, tenant, reason) (
+            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large"}[15m]) > 0
+            or (glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large"}
+              unless glocal_dropped_total offset 15m) and on (instance) glocal_sessions offset 15m
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped ctrl or bulk messages of {{ $labels.tenant }} ({{ $labels.reason }})"
+          description: "Run 'glocal page', or 'glocal sessions --sort drops --tenant {{ $labels.tenant }}'."
+      - alert: GlocalMessagesDropped
+        expr: sum by (instance, tenant, reason) (rate(glocal_dropped_total{reason!~"early|repeat|unsaid|gone"}[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} drops {{ $value | humanize }} messages/s of {{ $labels.tenant }} ({{ $labels.reason }})"
+          description: "Run 'glocal sessions --sort drops --tenant {{ $labels.tenant }}'."
+      - alert: GlocalOperationsRefused
+        expr: sum by (instance, tenant, reason) (rate(glocal_denied_total[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing operations of {{ $labels.tenant }} ({{ $labels.reason }})"
+          description: "The log names the agent in its lines with 'DENY'."
+      - alert: GlocalCertificatesRefused
+        expr: rate(glocal_handshakes_refused_total[5m]) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing certificates ({{ $labels.reason }})"
+          description: "The log has the addresses in its lines with 'handshake refused'."
+
+  - name: glocal-trust
+    rules:
+      - alert: GlocalCertificateEndsSoon
+        expr: glocal_certificate_expires_seconds - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }}, or a CA above it, ends in {{ $value | humanizeDuration }}"
+          description: "'glocal status' says what to renew."
+      - alert: GlocalBundleEndsSoon
+        expr: glocal_bundle_expires_seconds - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The bundle of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          description: "Start the controller or the re-signer, or run 'glocal fabric sign'."
+      - alert: GlocalTrustEndsToday
+        expr: glocal_certificate_expires_seconds - time() < 86400 or glocal_bundle_expires_seconds - time() < 86400
+        labels: { severity: critical }
+        annotations:
+          summary: "The certificate or the bundle of {{ $labels.instance }} ends within a day, or has ended"
+          description: "Nobody can connect after that. Run 'glocal status'."
+      - alert: GlocalBundleNotRenewed
+        expr: glocal_bundle_resign_seconds == 0 or increase(glocal_bundle_resign_failures_total[1h]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The re-signer {{ $labels.instance }} cannot renew the bundle"
+          description: "Its log has the reason."
+      - alert: GlocalBundleConflict
+        expr: increase(glocal_bundle_alarms_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has seen different bundles with one version"
+          description: "Two directories sign for this fabric, or its key was stolen. Compare the bundles with 'glocal fabric diff'."
+      - alert: GlocalSectionAwaited
+        expr: count by (instance) (glocal_bundle_awaited_section_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lacks the new rules of {{ $value }} tenants"
+          description: "'glocal status' names them, and the neighbours that may have them."
+      - alert: GlocalEnrolmentProblem
+        expr: glocal_enrolment_warnings > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a problem with enrolment or renewal"
+          description: "'glocal status' has the text."
+
+  - name: glocal-streams
+    rules:
+      - alert: GlocalQueueStuck
+        expr: glocal_tenant_stream_stuck > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} consumers of {{ $labels.tenant }} have a backlog and finish no message"
+          description: "'glocal page' at {{ $labels.instance }} names them, with the cause."
+      - alert: GlocalStorageNearlyFull
+        expr: glocal_tenant_stream_bytes / glocal_tenant_stream_quota_bytes > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.tenant }} has used {{ $value | humanizePercentage }} of its storage"
+          description: "Purge or limit a stream, or raise the tenant's stream_bytes in the plan."
+      - alert: GlocalDiskFull
+        expr: glocal_stream_disk_full == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses to store messages, because its disk is full"
+          description: "Free some space, or purge a stream."
+      - alert: GlocalCommitsFail
+        expr: increase(glocal_stream_commits_failed_total[5m]) > 0
+        for: 6m
+        labels: { severity: critical }
+        annotations:
+          summary: "The store of {{ $labels.instance }} keeps failing to write"
+          description: "Its log has the reason."
+      - alert: GlocalStoreDamaged
+        expr: increase(glocal_stream_damaged_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has met damaged rows"
+          description: "Run 'glocal stream check'."
+      - alert: GlocalStoredMessagesLost
+        expr: increase(glocal_stream_lost_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped messages for streams whose publishers await no answer ({{ $labels.reason }})"
+          description: "Its log names the tenants."
+
+  - name: glocal-cells
+    rules:
+      - alert: GlocalCellHasNoActiveBroker
+        # With several cells, give the targets of each a label 'cell'.
+        expr: max by (cell) (glocal_cell_answers) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "No broker of the cell serves its streams"
+          description: "Is the database running? 'glocal status' at each broker has the reason."
+      - alert: GlocalCellBrokerNotReady
+        expr: glocal_cell_ready == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve the streams of its cell, or take them over"
+          description: "'glocal status' has the reason."
+      - alert: GlocalCellFlapping
+        expr: increase(glocal_cell_takeovers_total[1h]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes over its cell again and again"
+          description: "Look at the load of the brokers, and at their connections to the database."

@@ -1,0 +1,21 @@
+# For 'promtool test rules': the rule that must see the first event of a counter.
+rule_files: [../../run/package/monitoring/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_sessions{instance="old"}', values: "1x60" }
+      - { series: 'glocal_dropped_total{instance="old", tenant="acme", class="ctrl", reason="target-gone"}', values: "_x20 3x40" }
+      - { series: 'glocal_dropped_total{instance="old", tenant="beta", class="ctrl", reason="repeat"}', values: "0+1x60" }
+      # Prometheus has just begun to ask this broker, whose drops are old ones.
+      - { series: 'glocal_sessions{instance="new"}', values: "_x20 1x40" }
+      - { series: 'glocal_dropped_total{instance="new", tenant="acme", class="bulk", reason="memory"}', values: "_x20 7x40" }
+    alert_rule_test:
+      - { eval_time: 19m, alertname: GlocalAcknowledgedMessagesDropped, exp_alerts: [] }
+      - eval_time: 21m
+        alertname: GlocalAcknowledgedMessagesDropped
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: old, tenant: acme, reason: target-gone }
+            exp_annotations:
+              summary: old has dropped ctrl or bulk messages of acme (target-gone)
+              description: Run 'glocal page', or 'glocal sessions --sort drops --tenant acme'.
+      - { eval_time: 40m, alertname: GlocalAcknowledgedMessagesDropped, exp_alerts: [] }
