@@ -61,6 +61,18 @@ check() {
     if printed=$("$@" 2>&1); then pass "$what"; else fail "$what" "$printed"; fi
 }
 
+# checks COMMAND…: counts the checks that a program prints, a line each.
+checks() {
+    local status=0 passed failed
+    "$@" >"$MESH_DIR/checks" || status=$?
+    cat "$MESH_DIR/checks"
+    passed=$(grep -c '^ok ' "$MESH_DIR/checks" || true)
+    failed=$(grep -c '^FAIL ' "$MESH_DIR/checks" || true)
+    PASSED=$((PASSED + passed))
+    FAILED=$((FAILED + failed))
+    if [ "$passed" -eq 0 ] || { [ "$status" -ne 0 ] && [ "$failed" -eq 0 ]; }; then fail "${1##*/} ${2##*/} runs to its end" "exit code $status"; fi
+}
+
 # Prints the totals; succeeds only when something passed and nothing failed.
 summary() {
     printf '%d passed, %d failed\n' "$PASSED" "$FAILED"

@@ -119,6 +119,7 @@ part_release() {
     # Later parts make release builds.
     unset "${LEAN_BUILD[@]%%=*}"
     run/bench/smoke.sh || failed=1
+    MESH_BIN=$MESH_BIN run/bench/watch.sh || failed=1
     return "$failed"
 }
 

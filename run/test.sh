@@ -12,7 +12,7 @@ Runs these steps, and stops after the first that fails:
   format       cargo fmt --check
   lints        cargo clippy, also without 'glocal bench'; warnings are errors
   build        one unoptimised build for all tests and scripts, with the guards that tests may switch off
-  beside       ran during the builds: shellcheck, ruff, mypy, eslint, and the downloads of NATS clients
+  beside       ran during the builds: shellcheck, ruff, mypy, eslint, tsc, and the downloads of NATS clients
   tests        every test of the workspace
   doc-tests    the examples in the documentation
   scripts      run/tests/*.sh with meshes of real processes; four at a time
@@ -21,7 +21,7 @@ Runs these steps, and stops after the first that fails:
   --complete   fails at once if the machine lacks something. Without it, the tests that need it are left out and listed.
 
 No step has a bound on latency, speed, memory or instructions. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
-in Rust, Go, C and Chromium.
+of NATS in Rust, Go, C and Chromium.
 END
 }
 
@@ -94,7 +94,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq)
-    $QUICK || others+=(node_20 nats_server ip namespaces faketime)
+    $QUICK || others+=(node_20 nats_server chromium ip namespaces faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -155,6 +155,7 @@ declare -A NEEDS=(
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [cell_commands_test]='openssl jq postgres'
+    [page_test]='python node node_20 chromium openssl curl jq faketime postgres'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq'

@@ -32,6 +32,7 @@ mod message;
 mod object;
 mod output;
 mod owner;
+mod page;
 mod pki;
 mod publish;
 mod reload;
@@ -153,6 +154,8 @@ enum Command {
     Disconnect(disconnect::Args),
     /// Shows the way of a message without sending it, and where it stops.
     Trace(trace::Args),
+    /// Prints the address of a running broker's web page, with a one-time key.
+    Page(page::Args),
     /// Makes a running broker read its configuration and its bundle again.
     Reload(reload::Args),
     /// Generates load and measures the performance of a mesh.
@@ -217,6 +220,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Top(args) => top::run(args),
         Command::Disconnect(args) => disconnect::run(args),
         Command::Trace(args) => trace::run(args),
+        Command::Page(args) => page::run(args),
         Command::Reload(args) => reload::run(args),
         #[cfg(feature = "bench")]
         Command::Bench(args) => bench::run(args),
@@ -279,6 +283,7 @@ mod tests {
             "tenant",
             "whoami",
             "context",
+            "page",
             "reload",
             "sessions",
             "top",

@@ -30,18 +30,6 @@ if ! await_node $NODE; then
     summary || exit "$FAILED"
 fi
 
-# checks COMMAND…: counts the checks that a program prints, a line each.
-checks() {
-    local status=0 passed failed
-    "$@" >"$MESH_DIR/checks" || status=$?
-    cat "$MESH_DIR/checks"
-    passed=$(grep -c '^ok ' "$MESH_DIR/checks" || true)
-    failed=$(grep -c '^FAIL ' "$MESH_DIR/checks" || true)
-    PASSED=$((PASSED + passed))
-    FAILED=$((FAILED + failed))
-    if [ "$passed" -eq 0 ] || { [ "$status" -ne 0 ] && [ "$failed" -eq 0 ]; }; then fail "${1##*/} ${2##*/} runs to its end" "exit code $status"; fi
-}
-
 # as_alice COMMAND…: a program whose native clients are alice.
 as_alice() {
     GLOCAL_SERVER=127.0.0.1:$(node_key $NODE broker_port) GLOCAL_ROOT=$ROOT GLOCAL_CERT=$CERT.pem GLOCAL_KEY=$CERT.key \

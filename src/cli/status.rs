@@ -91,7 +91,7 @@ pub(crate) fn reload(socket: &Path) -> std::io::Result<Value> {
     exchange(socket, "reload", DEADLINE)
 }
 
-fn exchange(socket: &Path, request: &str, deadline: Duration) -> std::io::Result<Value> {
+pub(super) fn exchange(socket: &Path, request: &str, deadline: Duration) -> std::io::Result<Value> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(deadline))?;
     stream.set_write_timeout(Some(deadline))?;

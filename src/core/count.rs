@@ -139,6 +139,12 @@ impl ClassCounters {
     pub fn drops(&self, reason: Drop) -> u64 {
         self.drops.value(reason as usize)
     }
+
+    /// Returns the reasons that have occurred, with their numbers of drops. It costs almost nothing if there are none.
+    pub fn drops_by_reason(&self) -> impl Iterator<Item = (Drop, u64)> {
+        let counters = self.drops.0.get().map_or(&[][..], |counters| counters.as_slice());
+        Drop::ALL.iter().copied().zip(counters.iter().map(Counter::value)).filter(|(_, count)| *count > 0)
+    }
 }
 
 /// Counters for `N` reasons, allocated at the first count.
@@ -199,6 +205,13 @@ impl Counters {
     #[must_use]
     pub fn denials(&self, access: crate::deny::Access, reason: Deny) -> u64 {
         self.denied.get(access as usize).map_or(0, |denied| denied.value(reason.index()))
+    }
+
+    /// Returns the reasons that have occurred, with their numbers of refused reads and writes.
+    pub fn denials_by_reason(&self) -> impl Iterator<Item = (Deny, u64)> {
+        let reasons = if self.denied.iter().any(|denied| denied.0.get().is_some()) { Deny::ALL } else { &[] };
+        let count = |reason: Deny| self.denied.iter().map(|denied| denied.value(reason.index())).sum();
+        reasons.iter().map(move |reason| (*reason, count(*reason))).filter(|(_, count)| *count > 0)
     }
 }
 

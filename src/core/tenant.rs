@@ -218,6 +218,11 @@ impl State {
         self.sessions.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Returns the number of the tenant's sessions on this node.
+    pub fn session_count(&self) -> u32 {
+        self.sessions.load(Ordering::Relaxed)
+    }
+
     /// Returns the rate limiter for publishing.
     pub const fn ingress(&self) -> &Arc<Ingress> {
         &self.ingress

@@ -351,7 +351,7 @@ async fn carry(
     let ended = tokio::select! {
         biased;
         () = cancel.cancelled() => replaced(),
-        ended = path.watch(context.clock, |rtt_micros| status.rtt(rtt_micros)) => ended,
+        ended = path.watch(context.clock, status, |rtt_micros| status.rtt(rtt_micros)) => ended,
         ended = conversation.run(&mut follower, control, to_answer) => ended,
         ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
         ended = write => ended,

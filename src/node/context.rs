@@ -8,6 +8,7 @@ pub mod edge_status;
 pub(crate) mod effects;
 pub mod enrolment;
 pub mod later_incarnation;
+pub mod page_keys;
 pub(crate) mod polling;
 pub mod reloader;
 pub mod streams;
@@ -31,6 +32,7 @@ use self::dial_requests::DialRequests;
 use self::edge_status::EdgeStatuses;
 use self::enrolment::Enrolment;
 use self::later_incarnation::LaterIncarnation;
+use self::page_keys::PageKeys;
 use self::polling::BusyPolls;
 use self::reloader::Reloader;
 use self::streams::Streams;
@@ -76,6 +78,8 @@ pub struct Context {
     pub later_incarnation: Arc<LaterIncarnation>,
     /// State of enrolment and renewal, for reports.
     pub enrolment: Arc<Enrolment>,
+    /// Access to the operators' page.
+    pub page_keys: Arc<PageKeys>,
     /// Counters of the node.
     pub counters: Arc<NodeCounters>,
     /// File descriptors that are available to clients.

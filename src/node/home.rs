@@ -248,6 +248,10 @@ impl Task {
                 *self.context.streams.figures.lock() = Figures { totals, faults: self.home.faults() };
                 _ = done.send(());
             }
+            Request::Survey(mut survey, done) => {
+                self.home.survey(&mut survey, self.now());
+                _ = done.send(Some(survey));
+            }
             Request::Refusals(done) => {
                 let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
                 _ = done.send(self.home.refusals().chain(self.mismatches()).filter_map(line).collect());

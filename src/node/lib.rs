@@ -17,7 +17,7 @@
 //! | `session` | connections of clients |
 //! | `bridge` | connections to other brokers |
 //! | `home` | task that serves streams |
-//! | `ops` | operators' socket, metrics, health routes and logs |
+//! | `ops` | operators' socket, metrics, health routes, web page and logs |
 //! | `tasks` | control task and periodic tasks |
 //! | `node` | [`Node`], which opens the ports and starts all tasks |
 

@@ -18,6 +18,7 @@ use crate::bridge::runtime::BridgeRuntime;
 use crate::config::{ClientAuth, Config, SOCKET};
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
+use crate::context::page_keys::PageKeys;
 use crate::context::streams::{self, Streams};
 use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
@@ -107,6 +108,7 @@ impl Node {
             streams,
             later_incarnation: Arc::default(),
             enrolment: Arc::default(),
+            page_keys: Arc::new(PageKeys::new(ops_listener.as_ref().and_then(|l| l.local_addr().ok()))),
             clock,
             control,
             counters: Arc::new(NodeCounters::default()),
@@ -127,7 +129,7 @@ impl Node {
             nats_ws: nats_ws_listener.as_ref().and_then(|l| l.local_addr().ok()),
             http: http_listener.as_ref().and_then(|l| l.local_addr().ok()),
             bridge: local(bridges.local_addr(), context.config().bridge),
-            ops: ops_listener.as_ref().and_then(|l| l.local_addr().ok()),
+            ops: context.page_keys.address,
             socket: socket_path,
         };
         let tls = tls::native_tcp_server_config(&context.trust)?;

@@ -1,9 +1,10 @@
-//! The operator's view: the local socket, metrics, health routes, logs, and the service manager.
+//! The operator's view: the local socket, metrics, health routes, the web page, logs, and the service manager.
 
 pub mod admin;
 pub(crate) mod http;
 pub(crate) mod inquiry;
 pub(crate) mod metrics;
+mod page;
 pub(crate) mod reports;
 pub mod service;
 pub mod telemetry;

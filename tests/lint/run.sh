@@ -10,7 +10,7 @@ usage: tests/lint/run.sh shell|python|javascript
 
   shell        shellcheck
   python       ruff, and outside tests/ also mypy --strict
-  javascript   eslint
+  javascript   eslint, and for the broker's web page also tsc
 
 A file belongs to a language by its extension or by its first line. The files in tests/lint/exempt.txt are left out.
 END
@@ -69,6 +69,7 @@ lint_javascript() {
     find_files 'js|mjs|cjs' node
     install_javascript
     "$HERE/node_modules/.bin/eslint" --config "$HERE/eslint.config.js" --max-warnings 0 -- "${FILES[@]}"
+    "$HERE/node_modules/.bin/tsc" --project "$HERE/tsconfig.json"
 }
 
 case $* in

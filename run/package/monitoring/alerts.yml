@@ -15,7 +15,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: "Run 'systemctl status glocal' on its machine."
       - alert: GlocalMemoryNearlyFull
-        expr: (glocal_memory_used_bytes + glocal_memory_reserved_bytes) / glocal_memory_max_bytes > 0.9
+        expr: (glocal_memory_used_bytes + glocal_memory_reserved_bytes + glocal_memory_aside_bytes) / glocal_memory_max_bytes > 0.9
         for: 5m
         labels: { severity: critical }
         annotations:

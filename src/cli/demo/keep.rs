@@ -8,9 +8,10 @@ use glocal_core::text::shell_word;
 
 use super::Folder;
 use super::mesh::{Mesh, program};
-use super::plan::{AGENTS, ALICE, Fabric, REGION_A};
+use super::plan::{AGENTS, ALICE, Fabric, GLOBAL, REGION_A};
 use super::story::Story;
 use crate::cli::context::{Saved, Store};
+use crate::cli::page;
 
 /// Environment variable for the folder of contexts.
 const CONFIG_DIR: &str = "GLOCAL_CONFIG_DIR";
@@ -39,6 +40,8 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
     let http = mesh.ready(REGION_A)?.http;
     let (cert, key) = fabric.identity(ALICE);
     let curl = format!("curl --cacert {} --cert {} --key {}", word(&fabric.root()), word(&cert), word(&key));
+    let page = page::address(&mesh.ready(GLOBAL)?.socket)?;
+    let home_socket = word(&mesh.ready(GLOBAL)?.socket);
     let pids: Vec<String> = mesh.keep().iter().map(ToString::to_string).collect();
     let pids = pids.join(" ");
     let stop = dir.join("stop.sh");
@@ -63,12 +66,15 @@ pub(super) fn hand_over(story: &mut Story, mesh: &mut Mesh, fabric: &Fabric, fol
          {curl} https://{http}/v1/streams\n  \
          glocal status --socket {socket}\n  \
          tail -f {dir}/*.log\n\
+         Its web page; the address works once, and the command prints another:\n  \
+         {page}\n  \
+         glocal page --socket {home_socket}\n\
          Stop it{and_remove} (processes {pids}):\n  \
          {stop}"
     );
     story.finale(
         &commands,
-        &serde_json::json!({ "pids": pids, "contexts": contexts.display().to_string(), "stop": stop }),
+        &serde_json::json!({ "pids": pids, "contexts": contexts.display().to_string(), "stop": stop, "page": page }),
     )
 }
 

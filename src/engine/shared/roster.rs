@@ -85,7 +85,7 @@ impl AddAssign<&Self> for Figures {
 }
 
 /// Usage of a session, an agent or a tenant.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Line {
     /// Principal of the session, or of one of the sessions.
     pub(crate) principal: Arc<Principal>,
@@ -213,6 +213,21 @@ impl Roster {
         if unshared.is_some_and(|members| members.get_mut().is_idle(now)) {
             tenants.remove(&tenant);
         }
+    }
+}
+
+impl Samples {
+    /// Keeps only the agents and sessions for which `keep` returns true. The sums of their tenants stay whole.
+    #[must_use]
+    pub fn of_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
+        let kept = |lines: &[Line]| lines.iter().filter(|line| keep(&line.principal)).cloned().collect();
+        let narrowed = self.ready.iter().map(|sample| Sample {
+            key: sample.key,
+            tenant: sample.tenant.clone(),
+            agents: kept(&sample.agents),
+            sessions: kept(&sample.sessions),
+        });
+        Self { ready: narrowed.filter(|sample| !sample.agents.is_empty()).map(Arc::new).collect(), ..self }
     }
 }
 

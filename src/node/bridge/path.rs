@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
-use crate::context::edge_status::Failure;
+use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::os::clock::Clock;
 
 /// Probes of one bridge, in both directions.
@@ -43,8 +43,10 @@ impl Path {
     }
 
     /// Returns when the peer is dead or half-dead. `on_rtt` is called at each check with the smoothed round-trip time in
-    /// microseconds.
-    pub(super) async fn watch(&self, clock: Clock, on_rtt: impl Fn(u64)) -> Ended {
+    /// microseconds. Each check also adds the connection's bytes to the counters of its edge.
+    pub(super) async fn watch(&self, clock: Clock, edge: &EdgeStatus, on_rtt: impl Fn(u64)) -> Ended {
+        let mut sent = 0;
+        let mut arrived = 0;
         let mut liveness = Liveness::new(received(&self.connection.stats().frame_rx), clock.now());
         let mut checks = tokio::time::interval(Duration::from_millis(LIVENESS_CHECK_MS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -54,6 +56,10 @@ impl Path {
             let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
             on_rtt(rtt_micros);
+            edge.sent_bytes.add(stats.udp_tx.bytes - sent);
+            edge.received_bytes.add(stats.udp_rx.bytes - arrived);
+            sent = stats.udp_tx.bytes;
+            arrived = stats.udp_rx.bytes;
             if liveness.is_dead(received(&stats.frame_rx), rtt_micros, now) {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }

@@ -239,8 +239,8 @@ pub const KEYS: &[Key] = &[
         "ops_listen",
         Kind::Listen,
         Presence::Default("127.0.0.1:32080"),
-        "Address and port of `/metrics`, `/healthz` and `/readyz`. They have no authentication, so use loopback or a \
-         private network. `off` disables them.",
+        "Address and port of `/metrics`, `/healthz` and `/readyz`, and of the web page. Only the page needs \
+         a key, and nothing is encrypted, so use loopback or a private network. `off` disables them.",
     ),
     Key::new(
         "state_dir",

@@ -118,6 +118,10 @@ pub struct EdgeStatus {
     pub dials: Counter,
     /// Bridges that came up.
     pub ups: Counter,
+    /// Bytes of UDP payload that the edge's connections have sent.
+    pub sent_bytes: Counter,
+    /// Bytes of UDP payload that they have received.
+    pub received_bytes: Counter,
     failures: [Counter; Failure::ALL.len()],
     numbers: Counter,
     /// Tenants' connections of a dedicated edge while its bridge is up.
@@ -218,6 +222,8 @@ impl EdgeStatuses {
             outdated_peer: Mutex::default(),
             dials: Counter::default(),
             ups: Counter::default(),
+            sent_bytes: Counter::default(),
+            received_bytes: Counter::default(),
             failures: std::array::from_fn(|_| Counter::default()),
             numbers: Counter::default(),
             tenants: Mutex::default(),

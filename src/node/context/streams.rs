@@ -10,7 +10,7 @@ use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
 use glocal_core::quota::memory::Aside;
 use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
-use glocal_stream::home::Faults;
+use glocal_stream::home::{Faults, Survey};
 use glocal_stream::keeper::Totals;
 use glocal_stream::store::report;
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub(crate) enum Request {
     /// Answered when [`Streams::figures`] is up to date.
     Figures(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<String>>),
+    /// Answered after the next step of this survey.
+    Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
 
 impl Streams {
@@ -102,6 +104,15 @@ impl Streams {
     /// Returns a line for each tenant whose streams are not available.
     pub(crate) async fn refusals(&self) -> Vec<String> {
         self.ask(Request::Refusals).await
+    }
+
+    /// Returns the storage and the backlog of the open tenants, or `None` if the task does not answer in time.
+    pub(crate) async fn survey(&self) -> Option<Survey> {
+        let mut survey = Survey::default();
+        while !survey.is_complete() {
+            survey = self.ask(|done| Request::Survey(survey, done)).await?;
+        }
+        Some(survey)
     }
 
     async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {

@@ -19,7 +19,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
-use crate::ops::{inquiry, reports};
+use crate::ops::{inquiry, page, reports};
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -88,6 +88,7 @@ async fn report(context: &Context, request: &str) -> Result<Value, String> {
         (Some("status"), tenant, None) => reports::status(context, &permit(context, tenant)?).await,
         (Some("edges"), tenant, None) => reports::edges(context, &permit(context, tenant)?).await,
         (Some("routes"), tenant, None) => reports::routes(context, &permit(context, tenant)?).await,
+        (Some("page"), None, None) => page::invite(context, &permit(context, None)?)?,
         (Some("reload"), None, None) => {
             permit(context, None)?;
             // The reload runs in a task of its own, so it is completed even if the operator disconnects.
@@ -95,7 +96,11 @@ async fn report(context: &Context, request: &str) -> Result<Value, String> {
             let reload = context.tasks.spawn(async move { held.reloader.reload(&held).await });
             json!(reload.await.map_err(|error| error.to_string())?)
         }
-        _ => return Err("unknown request; known: status [tenant], edges [tenant], routes [tenant], reload".to_owned()),
+        _ => {
+            return Err(
+                "unknown request; known: status [tenant], edges [tenant], routes [tenant], page, reload".to_owned()
+            );
+        }
     })
 }
 

@@ -1,4 +1,5 @@
 //! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. Loopback by default, read-only, without credentials.
+//! It also serves the [`page`], which needs a key.
 //!
 //! Each connection serves one request within [`OPS_REQUEST_MS_MAX`]. There are at most [`OPS_CONNECTIONS_MAX`]
 //! connections. A further one replaces a silent one, as in [`crate::net::handshakes`].
@@ -13,6 +14,7 @@ use axum::routing::get;
 use glocal_core::limits::{OPS_CONNECTIONS_MAX, OPS_REQUEST_MS_MAX};
 use glocal_store::CellStatus;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
@@ -21,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::context::Context;
 use crate::context::accept::accepted;
 use crate::net::handshakes::Handshakes;
-use crate::ops::metrics;
+use crate::ops::{metrics, page};
 use crate::reload::awaited;
 use crate::trust::unix_now;
 
@@ -34,7 +36,8 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         .route("/metrics", get(metrics_page))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .with_state(context.clone());
+        .with_state(context.clone())
+        .merge(page::start(&context));
     let service = TowerToHyperService::new(router);
     let connections = Handshakes::new(context.clock);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
@@ -47,6 +50,11 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
             let request = async {
                 stream.peek(&mut [0]).await?;
                 place.on_data();
+                let local = page::LocalAddress(stream.local_addr()?.ip());
+                let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+                    request.extensions_mut().insert(local);
+                    service.call(request)
+                });
                 let http = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
                 http.await.map_err(std::io::Error::other)
             };
@@ -60,9 +68,11 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 async fn metrics_page(State(context): State<Context>) -> Response {
     static RENDERING: Semaphore = Semaphore::const_new(1);
     let permit = RENDERING.acquire().await;
-    let figures = context.streams.figures().await;
+    let (figures, survey) = tokio::join!(context.streams.figures(), context.streams.survey());
     // The job holds the permit, because it continues if the client disconnects.
-    match tokio::task::spawn_blocking(move || (metrics::render(&context, figures), permit)).await {
+    match tokio::task::spawn_blocking(move || (metrics::render(&context, figures, survey.unwrap_or_default()), permit))
+        .await
+    {
         Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }

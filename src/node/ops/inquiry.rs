@@ -8,13 +8,16 @@ pub(crate) mod desk;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::reach::{Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, shown_filter};
 use glocal_engine::inquiry::{Asker, Question};
+use glocal_engine::shared::roster::{Roster, Samples};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -46,6 +49,15 @@ pub(crate) async fn answer_operator(
 /// A text for the operator.
 pub(crate) async fn usage(context: &Context, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
     Job::free(context).usage(tenant, query).await
+}
+
+/// Works as [`usage`], for the agents of all tenants for which `keep` returns true.
+pub(crate) async fn usage_of(
+    context: &Context,
+    keep: impl Fn(&Principal) -> bool + Clone + Send + 'static,
+    query: Query,
+) -> Result<Report, String> {
+    Job::free(context).report(move |roster, now| roster.sample(None, now).of_agents(&keep), query).await
 }
 
 /// Returns this broker's step of a message, for the operator.
@@ -88,12 +100,21 @@ impl<'j> Job<'j> {
 
     async fn usage(&self, tenant: Option<&Arc<Tenant>>, query: Query) -> Result<Report, String> {
         let one = tenant.map(|tenant| tenant.key());
+        self.report(move |roster, now| roster.sample(one, now), query).await
+    }
+
+    /// Returns the report about the samples that `take` returns.
+    async fn report(
+        &self,
+        take: impl Fn(&Roster, Time) -> Samples + Clone + Send + 'static,
+        query: Query,
+    ) -> Result<Report, String> {
         let sample = move |context: &Context| {
             let now = context.clock.now();
-            let samples = context.shared.roster.sample(one, now);
+            let samples = take(&context.shared.roster, now);
             (Report::of(&context.shared, &samples.ready, query, now), samples.complete_at)
         };
-        let (mut report, complete_at) = self.run(sample).await?;
+        let (mut report, complete_at) = self.run(sample.clone()).await?;
         if let Some(time) = complete_at {
             tokio::time::sleep_until(self.context.clock.instant(time)).await;
             (report, _) = self.run(sample).await?;

@@ -12,6 +12,8 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::shared::link::EdgeLanes;
+use glocal_stream::home::Survey;
+use glocal_stream::keeper::Storage;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -29,9 +31,9 @@ use crate::reload::awaited;
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context, streams: Figures) -> Result<String, fmt::Error> {
+pub(crate) fn render(context: &Context, streams: Figures, survey: Survey) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("glocal");
-    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams }));
+    registry.register_collector(Box::new(NodeCollector { context: context.clone(), streams, survey }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
@@ -41,6 +43,7 @@ pub(crate) fn render(context: &Context, streams: Figures) -> Result<String, fmt:
 struct NodeCollector {
     context: Context,
     streams: Figures,
+    survey: Survey,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -72,6 +75,7 @@ impl Collector for NodeCollector {
         self.edges(&mut encoder)?;
         self.streams(&mut encoder)?;
         self.cell(&mut encoder)?;
+        self.storage(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
     }
@@ -88,6 +92,7 @@ impl NodeCollector {
         counters(e, "sessions_opened", "Sessions accepted", one(node.sessions_opened.value()))?;
         counters(e, "handshakes_failed", "Handshakes that failed or timed out", one(node.handshakes_failed.value()))?;
         counters(e, "connections_refused", "Connections refused at a limit", one(node.connections_refused.value()))?;
+        counters(e, "page_refused", "Refused requests to the page", one(context.page_keys.refused.value()))?;
         counters(e, "protocol_errors", "Sessions closed for protocol errors", one(node.protocol_errors.value()))?;
         counters(e, "bridge_faults", "Bridges closed for protocol violations", one(node.bridge_faults.value()))?;
         let polls = [("hit", &context.busy_polls.hits), ("miss", &context.busy_polls.misses)];
@@ -180,6 +185,24 @@ impl NodeCollector {
         counters(e, "stream_commits_failed", "Commits that failed", one(streams.failed_commits.value()))
     }
 
+    /// Adds the storage of each tenant with stored messages, and the backlog of each that has one.
+    fn storage(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        type Read = fn(&Storage) -> u64;
+        let tenants = self.context.shared.tenants();
+        let each = |needed: Read, read: Read| -> Samples {
+            let shown = self.survey.tenants.iter().filter(|(_, storage)| needed(storage) > 0);
+            shown
+                .filter_map(|(key, of)| Some((vec![("tenant", tenants.by_key(*key)?.id().to_string())], read(of))))
+                .collect()
+        };
+        let bytes: Read = |storage| storage.bytes;
+        let backlog: Read = |storage| storage.backlog;
+        gauges(e, "tenant_stream_bytes", "Size of a tenant's stored messages", each(bytes, bytes))?;
+        gauges(e, "tenant_stream_quota_bytes", "Limit for this size", each(bytes, |storage| storage.quota.bytes))?;
+        gauges(e, "tenant_stream_backlog", "Messages that a tenant's consumers must finish", each(backlog, backlog))?;
+        gauges(e, "tenant_stream_stuck", "Consumers that make no progress", each(backlog, |storage| storage.stuck))
+    }
+
     fn resigner(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let Some(resigner) = self.context.reloader.resigner() else { return Ok(()) };
         counters(e, "bundle_resigned", "Bundles that this node has renewed", one(resigner.signed.value()))?;
@@ -219,6 +242,8 @@ impl NodeCollector {
         counters(e, "edge_refused", "Frames that the edge does not allow", sum(|s| s.edge().refused.value()))?;
         counters(e, "edge_dials", "Attempts to dial the peer", sum(|s| s.dials.value()))?;
         counters(e, "edge_ups", "Bridges that came up", sum(|s| s.ups.value()))?;
+        counters(e, "edge_sent_bytes", "Bytes sent on the edge", sum(|s| s.sent_bytes.value()))?;
+        counters(e, "edge_received_bytes", "Bytes received on the edge", sum(|s| s.received_bytes.value()))?;
         let failures = ever.iter().flat_map(|status| {
             Failure::ALL.iter().map(|failure| {
                 let labels = vec![("edge", status.edge().name().to_string()), ("state", failure.code().to_owned())];

@@ -98,7 +98,7 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
     })
 }
 
-fn cell(status: &CellStatus) -> Value {
+pub(super) fn cell(status: &CellStatus) -> Value {
     let term = if let Role::Active { term } = status.role { Some(term) } else { None };
     json!({
         "role": if term.is_some() { "active" } else { "standby" },

@@ -1,0 +1,75 @@
+//! `glocal page`: prints the address of a broker's web page, with a one-time key.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::Value;
+
+use super::failure::with_hint;
+use super::output::{self, complain};
+use super::status::{Broker, exchange, text};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal page                              for the broker of 'glocal init' or 'glocal join'
+  xdg-open \"$(glocal page --dir state)\"    opens the page in a browser
+  ssh -L 32080:127.0.0.1:32080 HOST        from another machine; then run 'glocal page' in that shell
+
+The page shows what needs attention, the fabric, tenants, sessions and queues. It changes nothing, and shows no payloads.
+The key works once, within 10 minutes. The browser's tab then has access for 12 hours, or until the broker restarts.
+
+Exit codes: 0 ok, 1 the broker did not answer or has no page, 2 wrong usage.";
+
+/// Maximum time for the broker's answer.
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Arguments of `glocal page`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    broker: Broker,
+
+    /// Prints the answer as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command. Standard output gets only the address.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let answer = args.broker.answer("page", DEADLINE)?;
+    let Ok(address) = text(&answer, "address").parse::<SocketAddr>() else {
+        let error = anyhow::anyhow!("{} has no page, because its ops_listen is off", text(&answer, "node"));
+        let hint =
+            "set ops_listen = \"127.0.0.1:32080\" for this broker in the plan or in its node.toml, and restart it";
+        return Err(with_hint(error, hint));
+    };
+    let code = output::print(args.json, &answer, |out| out.line(&text(&answer, "url")))?;
+    if !args.json {
+        let minutes = answer.get("valid_s").and_then(Value::as_u64).unwrap_or_default() / 60;
+        complain("note", &format!("the key works once, within {minutes} minutes"));
+        complain("note", &tunnel_advice(address));
+    }
+    Ok(code)
+}
+
+/// Returns the address of the page of the broker with this socket, with a new key.
+pub(crate) fn address(socket: &Path) -> anyhow::Result<String> {
+    let answer = exchange(socket, "page", DEADLINE).context("the broker does not answer on its operators' socket")?;
+    Ok(text(&answer, "url"))
+}
+
+fn tunnel_advice(address: SocketAddr) -> String {
+    let port = address.port();
+    let tunnel = format!("ssh -N -L {port}:{address} HOST");
+    if address.ip().is_loopback() {
+        format!("from another machine, first run: {tunnel}")
+    } else {
+        format!(
+            "the page is not encrypted; from another machine, run '{tunnel}', and use localhost:{port} in the address"
+        )
+    }
+}

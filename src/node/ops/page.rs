@@ -1,0 +1,122 @@
+//! The operators' web page on `ops_listen`. It only reads, and none of its answers contains a payload.
+//!
+//! | route | needs | answer |
+//! | --- | --- | --- |
+//! | `GET /`, `GET /page/FILE` | | the files of `web/`. They are the same on all brokers, and contain no data |
+//! | `POST /page/secret` | a key | a secret, see [`crate::context::page_keys`] |
+//! | `GET /page/state` | a secret | problems, charts, the map and one table |
+//! | `GET /page/trace` | a secret | this broker's step of a message's way |
+//!
+//! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and add it to the
+//! requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin and one tab.
+
+mod attention;
+mod chart;
+mod edges;
+mod files;
+mod guard;
+mod incidents;
+mod queues;
+mod sampler;
+mod sessions;
+mod state;
+mod table;
+mod tenants;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router, middleware};
+use glocal_core::limits::PAGE_KEY_MS_MAX;
+use glocal_core::policy::{Administer, Permit};
+use glocal_engine::inquiry::trace::Probe;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+pub(crate) use self::guard::LocalAddress;
+use self::sampler::Sampler;
+use crate::context::Context;
+use crate::context::page_keys::Token;
+use crate::ops::inquiry;
+
+/// State of the routes.
+#[derive(Clone)]
+struct Page {
+    context: Context,
+    sampler: Arc<Sampler>,
+}
+
+/// Parameters of `/page/trace`.
+#[derive(Deserialize)]
+struct TraceQuery {
+    tenant: String,
+    subject: String,
+    class: Option<String>,
+    agent: Option<String>,
+}
+
+/// Returns the routes of the page, and starts the task that takes samples. Each request must have a [`LocalAddress`].
+pub(crate) fn start(context: &Context) -> Router {
+    let page = Page { context: context.clone(), sampler: Arc::default() };
+    context.tasks.spawn(Arc::clone(&page.sampler).run(context.clone()));
+    Router::new()
+        .route("/page/state", get(state_of_broker))
+        .route("/page/trace", get(trace))
+        .route_layer(middleware::from_fn_with_state(context.clone(), guard::require_secret))
+        .route("/page/secret", post(secret))
+        .merge(files::router())
+        .route_layer(middleware::from_fn_with_state(context.clone(), guard::require_own_origin))
+        .with_state(page)
+}
+
+/// Returns the address of the page with a new key, for `glocal page`. The address is `null` if `ops_listen` is off.
+pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> Result<Value, String> {
+    let node = context.shared.node.to_string();
+    let Some(mut address) = context.page_keys.address else { return Ok(json!({ "node": node, "url": null })) };
+    match address.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    let key = Token::random().ok_or("the system has no random numbers")?;
+    // Browsers do not send the fragment, so the key reaches no proxy's log, and a preview of the link does not use it up.
+    let url = format!("http://{address}/#key={}", key.as_str());
+    context.page_keys.issue(key, context.clock.now());
+    Ok(json!({ "node": node, "url": url, "address": address, "valid_s": PAGE_KEY_MS_MAX / 1000 }))
+}
+
+async fn secret(State(Page { context, .. }): State<Page>, headers: HeaderMap) -> Response {
+    let Some(secret) = Token::random() else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
+    if !context.page_keys.exchange(guard::bearer(&headers), secret.clone(), context.clock.now()) {
+        let text = "this key was used, has expired, or is for another broker; 'glocal page' prints a new one";
+        return guard::refuse(&context, StatusCode::UNAUTHORIZED, text);
+    }
+    tracing::info!("a browser has opened the operators' page");
+    Json(json!({ "secret": secret.as_str() })).into_response()
+}
+
+async fn state_of_broker(State(page): State<Page>, Query(query): Query<table::Query>) -> Response {
+    answer(state::report(page.context, &page.sampler, query).await)
+}
+
+async fn trace(State(Page { context, .. }): State<Page>, Query(query): Query<TraceQuery>) -> Response {
+    let TraceQuery { tenant, subject, class, agent } = query;
+    let Some(tenant) = context.shared.tenant(&tenant) else {
+        return answer::<()>(Err(format!(
+            "this broker has no tenant '{tenant}'; the tab Tenants lists those that it has"
+        )));
+    };
+    let probe = Probe { subject, class, agent, ..Probe::default() };
+    answer(inquiry::trace_as_operator(&context, &tenant, probe).await)
+}
+
+fn answer<T: serde::Serialize>(result: Result<T, String>) -> Response {
+    match result {
+        Ok(report) => Json(report).into_response(),
+        Err(text) => (StatusCode::BAD_REQUEST, text + "\n").into_response(),
+    }
+}

@@ -1,0 +1,95 @@
+//! Problems of edges and of other brokers.
+
+use std::collections::BTreeSet;
+
+use super::{Attention, Level, Problem, Scene, counted};
+use crate::context::edge_status::{Failure, State};
+use crate::ops::page::tenants::name;
+
+/// Number of unreachable brokers that a problem names.
+const NAMED: usize = 6;
+
+pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
+    find_own(scene, reached, attention);
+
+    let samples = scene.samples;
+    let ends = samples.edges.iter().flat_map(|edge| &edge.ends).map(String::as_str);
+    let mut lost: BTreeSet<_> = ends.filter(|broker| !reached.contains(broker)).collect();
+    // The problem of the edge says this of a neighbour.
+    lost.retain(|broker| samples.own_edges.values().all(|own| own.peer != *broker));
+    if !lost.is_empty() {
+        let names: Vec<_> = lost.iter().copied().take(NAMED).collect();
+        let title = format!("{} cannot be reached", counted(lost.len() as u64, "broker"));
+        let more = if lost.len() > NAMED { " and others" } else { "" };
+        let cause =
+            format!("No path of working edges leads to {}{more}. The map shows where it ends.", names.join(", "));
+        attention.add(Problem::new(Level::Critical, title, cause, scene.command("routes")));
+    }
+
+    let down = samples.edges.iter().filter(|edge| edge.cost.is_none() && !samples.own_edges.contains_key(&edge.name));
+    attention.add_first(down.filter(|edge| edge.ends.iter().all(|end| reached.contains(end.as_str()))), |edge| {
+        let [one, other] = &edge.ends;
+        let cause = format!(
+            "Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two know the cause."
+        );
+        Problem::new(Level::Warning, format!("Edge {} is down", edge.name), cause, "glocal edges")
+            .place(format!("at {one}"))
+    });
+}
+
+fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
+    let edges = &scene.samples.own_edges;
+    let down = edges.iter().filter(|(_, own)| !own.state.up);
+    attention.add_largest(down.map(|edge| (!reached.contains(edge.1.peer.as_str()), edge)), |(edge, own)| {
+        let (level, title) = if reached.contains(own.peer.as_str()) {
+            (Level::Warning, format!("Edge {edge} to {} is down", own.peer))
+        } else {
+            (Level::Critical, format!("Edge {edge} is down, and {} cannot be reached", own.peer))
+        };
+        Problem::new(level, title, explain(&own.state), scene.command("edges"))
+            .since(scene.seconds_since(own.state.since))
+    });
+
+    let failed = edges.iter().flat_map(|(edge, own)| own.failed.iter().map(move |failed| (edge, failed)));
+    attention.add_first(failed, |(edge, (tenant, state))| {
+        let tenant = name(scene.tenants, *tenant);
+        let title = format!("The connection of {tenant} on edge {edge} is down");
+        let command = scene.command(&format!("edges --tenant {tenant}"));
+        Problem::new(Level::Critical, title, explain(state), command).since(scene.seconds_since(state.since))
+    });
+
+    attention.add_first(edges.iter().filter_map(|(edge, own)| Some((edge, own, own.filled_by?))), |(edge, own, tenant)| {
+        let tenant = name(scene.tenants, tenant);
+        let title = format!("Edge {edge} to {} is full", own.peer);
+        let cause = format!("Most of the waiting bytes are of {tenant}. The link or a cap is too slow. Other tenants keep their shares.");
+        Problem::new(Level::Warning, title, cause, scene.command(&format!("edges --tenant {tenant}")))
+    });
+}
+
+/// Returns the cause of a connection that is down, with its repair.
+fn explain(state: &State) -> String {
+    let Some(failure) = state.failure else {
+        return "The peer has not connected since this broker started. Does it run? Its log has the reason.".to_owned();
+    };
+    let cause = match failure {
+        Failure::Unreachable => {
+            "The peer does not answer. Does it run? Does the firewall let UDP pass to its bridge_port?"
+        }
+        Failure::WrongCa => "The certificates belong to different fabrics.",
+        Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
+        Failure::WrongName => "Another broker answers at the peer's address.",
+        Failure::Refused => "One end refuses the other's certificate. Do both have the newest bundle?",
+        Failure::Handshake => "The two ends disagree. Do both have the newest bundle?",
+        Failure::Silent => "The peer has stopped answering. Does it run? Is the path overloaded?",
+        Failure::Fault => {
+            "The peer broke the protocol. If both have the same bundle, treat this as a security incident."
+        }
+        Failure::Closed => "The connection was closed. Does the peer run? Its log has the reason.",
+        Failure::DuplicateNode => "Two running brokers have one name. Stop the wrong one.",
+        Failure::EdgeMode => "The two ends have different modes for this edge.",
+        Failure::HalfDead => "The peer answers, but does not read. If this repeats, look at its load.",
+        Failure::Clock => "The clocks of the two ends differ by hours.",
+        Failure::Version => "The two releases have no protocol in common. Upgrade the older broker.",
+    };
+    format!("{cause} ({})", state.detail)
+}

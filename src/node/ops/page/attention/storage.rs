@@ -1,0 +1,107 @@
+//! Problems of the store, of queues and of quotas for streams.
+
+use glocal_core::text::shell_word;
+use glocal_stream::keeper::{Queue, QueueState, Storage};
+
+use super::{Attention, Level, Problem, Scene, counted};
+use crate::ops::page::tenants::{name, used_part};
+
+/// Used part of a quota from which it needs attention.
+pub(super) const NEARLY_FULL: f64 = 0.9;
+/// Used part of the quota for bytes from which messages are probably refused.
+const FULL: f64 = 0.99;
+
+pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
+    find_in_store(scene, attention);
+
+    let survey = &scene.samples.survey;
+    let stuck = survey.queues.iter().filter(|(_, queue)| queue.backlog.state.is_stuck());
+    attention.add_first(stuck, |(tenant, queue)| stuck_queue(name(scene.tenants, *tenant), queue));
+
+    let full = survey.tenants.iter().filter(|(_, storage)| used_part(storage) >= NEARLY_FULL);
+    attention.add_largest(full.map(|of| (percent(&of.1), of)), |(tenant, storage)| {
+        let tenant = name(scene.tenants, *tenant);
+        let level = if used_part(storage) >= FULL { Level::Critical } else { Level::Warning };
+        let title = format!("{tenant} has used {} % of its storage", percent(storage));
+        let cause = "At the quota, its streams refuse new messages. Purge or limit a stream, or raise stream_bytes in the plan.";
+        Problem::new(level, title, cause, "glocal stream list").for_agent_of(tenant)
+    });
+
+    let at_limit = survey.tenants.iter().filter_map(|(tenant, storage)| Some((tenant, exhausted(storage)?)));
+    attention.add_first(at_limit, |(tenant, things)| {
+        let tenant = name(scene.tenants, *tenant);
+        let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
+        let title = format!("{tenant} has as many {things} as it may have");
+        Problem::new(Level::Warning, title, cause, "glocal stream usage").for_agent_of(tenant)
+    });
+}
+
+fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
+    let status = scene.command("status");
+    if let Some(problem) = scene.context.streams.store().cell_status().and_then(|cell| cell.problem) {
+        attention.add(Problem::new(
+            Level::Critical,
+            "This broker cannot serve the streams of its cell",
+            problem,
+            &status,
+        ));
+    }
+    if scene.samples.is_home_silent {
+        let cause = "Its task is overloaded. The figures of queues are older ones.";
+        attention.add(Problem::new(Level::Critical, "The home of streams does not answer", cause, &status));
+    }
+    if scene.context.streams.store().is_full() {
+        let cause =
+            "New messages are refused. Acknowledgements and deletions work. Free some space, or purge a stream.";
+        attention.add(Problem::new(Level::Critical, "The disk of the store is full", cause, "df -h"));
+    }
+    attention.add_first(&scene.samples.refused_streams, |line| {
+        Problem::new(Level::Critical, "A tenant cannot use its streams", line, &status)
+    });
+}
+
+fn stuck_queue(tenant: &str, queue: &Queue) -> Problem {
+    let backlog = &queue.backlog;
+    let waiting = counted(backlog.messages(), "message");
+    let title = format!("Queue {}/{} of {tenant} is stuck with {waiting}", queue.stream, queue.consumer);
+    let cause = match backlog.state {
+        QueueState::NoWorker => "No worker asks for messages. Start one, or pause the consumer if this is intended.",
+        QueueState::Failing => {
+            "Messages are delivered again and again, and none is acknowledged. Look at the workers' logs."
+        }
+        _ => "Workers are connected, but acknowledge nothing. They may hang, or not read their connections.",
+    };
+    let separator = if queue.stream.starts_with('-') { "-- " } else { "" };
+    let command = format!("glocal stream info {separator}{}", shell_word(&queue.stream));
+    Problem::new(Level::Warning, title, cause, command).for_agent_of(tenant).since(backlog.waiting_ms / 1000)
+}
+
+fn percent(storage: &Storage) -> u64 {
+    storage.bytes.saturating_mul(100) / storage.quota.bytes.max(1)
+}
+
+/// Returns the things of which a tenant may create no more.
+fn exhausted(&Storage { streams, consumers, quota, .. }: &Storage) -> Option<&'static str> {
+    if streams >= quota.streams.into() {
+        Some("streams")
+    } else {
+        (consumers > 0 && consumers >= quota.consumers.into()).then_some("consumers")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_stream::keeper::Backlog;
+
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_stream_cannot_change_the_command() {
+        let state = QueueState::NoWorker;
+        let backlog = Backlog { pending: 2, unacknowledged: 1, dead: 0, pulls: 0, waiting_ms: 61_000, state };
+        let problem = stuck_queue("acme", &Queue { stream: "-x;$(id)".into(), consumer: "w".into(), backlog });
+        assert_eq!(problem.command, "glocal stream info -- '-x;$(id)'");
+        assert_eq!(problem.title, "Queue -x;$(id)/w of acme is stuck with 3 messages");
+        assert_eq!(problem.since_s, Some(61));
+    }
+}

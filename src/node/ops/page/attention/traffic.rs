@@ -1,0 +1,145 @@
+//! Drops and refusals of the last minutes, and limits for memory and sessions that are nearly reached.
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenant;
+
+use super::storage::NEARLY_FULL;
+use super::{Attention, Level, Problem, Scene, counted};
+use crate::ops::page::incidents::{Source, Summary};
+use crate::ops::page::tenants::name;
+
+pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
+    let kinds: [fn(&Source) -> bool; 4] = [
+        |source| matches!(source, Source::Dropped(..)),
+        |source| matches!(source, Source::Denied(..)),
+        |source| matches!(source, Source::Certificate(_)),
+        |source| !matches!(source, Source::Dropped(..) | Source::Denied(..) | Source::Certificate(_)),
+    ];
+    let recent = scene.samples.incidents.recent(scene.now);
+    for is_of_kind in kinds {
+        let found = recent.iter().filter(|(source, _)| is_of_kind(source));
+        let ranked =
+            found.map(|(source, summary)| ((level(*source) == Level::Critical, summary.events), (source, summary)));
+        attention.add_largest(ranked, |(source, summary)| describe(scene, *source, summary));
+    }
+    find_limits(scene, attention);
+}
+
+fn level(source: Source) -> Level {
+    match source {
+        // The publisher knows of these.
+        Source::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
+        Source::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
+        Source::BridgeFaults | Source::FailedCommits | Source::DamagedRows => Level::Critical,
+        Source::Dropped(..) | Source::Denied(..) | Source::Certificate(_) | Source::Connections => Level::Warning,
+    }
+}
+
+fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
+    let count = |thing: &str| counted(summary.events, thing);
+    let tenant = summary.leader.map(|tenant| name(scene.tenants, tenant)).unwrap_or_default();
+    let whose = match summary.tenants {
+        0 | 1 => tenant.to_owned(),
+        tenants => format!("{tenant} and {}", counted(tenants - 1, "other tenant")),
+    };
+    let (title, cause, command) = match source {
+        Source::Dropped(class, reason) => {
+            let messages = count(&format!("{} message", class.as_str()));
+            let (cause, words) = explain_drop(reason);
+            let command = scene.command(&format!("{words} --tenant {tenant}"));
+            (format!("{messages} of {whose} dropped ({})", reason.code()), cause, command)
+        }
+        Source::Denied(reason) => {
+            let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
+            (title, reason.doc().trim(), scene.command(&format!("sessions --tenant {tenant}")))
+        }
+        Source::Certificate(reason) => {
+            let title = format!("{} refused ({})", count("handshake"), reason.code());
+            (title, reason.doc().trim(), "journalctl -u glocal --grep 'handshake refused'".to_owned())
+        }
+        Source::Connections => {
+            let cause = "The broker has reached its limit for sessions or for unfinished handshakes.";
+            (format!("{} refused", count("connection")), cause, scene.command("top"))
+        }
+        Source::BridgeFaults => {
+            let cause = "A neighbour broke the protocol, or sent messages of a tenant that its edge does not allow.";
+            (format!("{} closed for a fault", count("bridge")), cause, scene.command("edges"))
+        }
+        Source::FailedCommits => {
+            let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
+            (format!("{} failed", count("commit")), cause, scene.command("status"))
+        }
+        Source::DamagedRows => {
+            let cause = "Stored data cannot be read. Nothing was deleted.";
+            (format!("The store has {}", count("damaged row")), cause, scene.command("stream check"))
+        }
+    };
+    Problem { last_s: Some(scene.seconds_since(summary.last)), ..Problem::new(level(source), title, cause, command) }
+}
+
+/// Returns the cause of a drop, and the command that shows more.
+const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
+    use DropReason as R;
+    match reason {
+        R::LaneFull | R::Aged | R::Congested => {
+            ("A subscriber or an edge is too slow, and its queue is full.", "sessions --sort drops")
+        }
+        R::Memory => ("Slow subscribers have used up the tenant's memory.", "sessions --sort backlog"),
+        R::Rate => ("A publisher exceeds a rate limit.", "top"),
+        R::TooLarge => ("A message is larger than max_payload.", "sessions --sort bytes"),
+        R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
+        R::NoRoute | R::TargetGone | R::OriginGone => {
+            ("A broker on the way was out of reach, or has restarted.", "routes")
+        }
+        R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
+        R::NoMember => ("The last member of a queue group has left.", "sessions"),
+        R::NoKey | R::Unsealed | R::BadSeal | R::Replayed | R::SealedElsewhere => {
+            ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
+        }
+        R::Interest => ("A peer has more subscriptions than this broker keeps.", "status"),
+        R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
+        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid => {
+            ("Copies came late or twice, as after a change of the route.", "edges")
+        }
+    }
+}
+
+fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
+    let is_near = |used: usize, max: usize| max > 0 && used as f64 >= max as f64 * NEARLY_FULL;
+    let pool = scene.tenants.memory();
+    if is_near(pool.used() + pool.reserved() + pool.aside(), pool.bounds().node_bytes) {
+        let cause =
+            "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes.";
+        attention.add(Problem::new(
+            Level::Critical,
+            "The broker's memory is nearly full",
+            cause,
+            scene.command("top --sort memory"),
+        ));
+    }
+    if is_near(scene.context.counters.sessions.value(), scene.context.descriptors.places().sessions) {
+        let cause = "The limit of file descriptors allows few more. Raise it, for example with LimitNOFILE.";
+        attention.add(Problem::new(
+            Level::Warning,
+            "The broker has nearly all sessions that it can have",
+            cause,
+            scene.command("top"),
+        ));
+    }
+
+    let memory = |tenant: &Tenant| tenant.memory().used() + tenant.memory().reserved();
+    let full = scene.tenants.iter().filter(|tenant| is_near(memory(tenant), tenant.memory().max()));
+    attention.add_first(full, |tenant| {
+        let cause = "Its slow subscribers lose messages. Disconnect them, or raise its memory_bytes.";
+        let command = scene.command(&format!("sessions --sort memory --tenant {}", tenant.id()));
+        Problem::new(Level::Warning, format!("The memory of {} is nearly full", tenant.id()), cause, command)
+    });
+    let connected = scene.tenants.iter().filter(|tenant| tenant.session_count() > 0);
+    let full = connected.filter(|tenant| (1..=tenant.session_count()).contains(&tenant.section().sessions_max));
+    attention.add_first(full, |tenant| {
+        let title = format!("{} has as many sessions as it may have", tenant.id());
+        let cause = "New ones are refused. Disconnect some, or raise its sessions_max in the plan.";
+        Problem::new(Level::Warning, title, cause, scene.command(&format!("sessions --tenant {}", tenant.id())))
+    });
+}

@@ -1,0 +1,62 @@
+//! Problems of the certificate, the bundle and the broker's files.
+
+use glocal_core::access::bundle::BundleState;
+
+use super::{Attention, Level, Problem, Scene};
+use crate::reload::awaited;
+use crate::trust::unix_now;
+
+/// Remaining validity below which an expiry is critical, in seconds.
+const URGENT_S: i64 = 24 * 60 * 60;
+const PLAN_MACHINE: &str = "on the machine with the plan";
+
+pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
+    find_expiries(scene, attention);
+    let context = scene.context;
+    let status = scene.command("status");
+    attention.add_first(context.reloader.refusals.open(), |refused| {
+        let title = format!("A bundle from {} was refused ({})", refused.from, refused.reason);
+        Problem::new(Level::Warning, title, refused.detail, &status)
+    });
+    attention.add_first(context.reloader.pending.texts(), |text| {
+        Problem::new(Level::Warning, "A file is not in force", text, scene.command("reload"))
+    });
+    attention.add_first(context.enrolment.warnings(), |text| {
+        Problem::new(Level::Warning, "Enrolment or renewal has a problem", text, &status)
+    });
+    attention.add_largest(awaited(context).into_iter().map(|section| (!section.in_force, section)), |section| {
+        let level = if section.in_force { Level::Warning } else { Level::Critical };
+        let title = format!("The new section of {} has not arrived", section.tenant);
+        Problem::new(level, title, format!("This broker awaits {section}."), scene.command("edges"))
+    });
+}
+
+fn find_expiries(scene: &Scene<'_>, attention: &mut Attention) {
+    let trust = scene.context.trust();
+    let now = unix_now();
+    let level = |ends: i64| if ends.saturating_sub(now.0) < URGENT_S { Level::Critical } else { Level::Warning };
+    if let Some(remark) = trust.identity_remark(now) {
+        let ends = trust.identity_ends();
+        let title =
+            if now > ends { "This broker's certificate has expired" } else { "This broker's certificate ends soon" };
+        let has_controller =
+            trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_some();
+        let problem = |command: &str| Problem::new(level(ends.0), title, &remark, command);
+        attention.add(if has_controller {
+            problem("glocal status").place("at the controller")
+        } else {
+            problem("glocal fabric apply PLAN --out DIR --renew").place(PLAN_MACHINE)
+        });
+    }
+
+    let expires = trust.bundle().head().expires;
+    let (title, cause) = match trust.bundle().state(now) {
+        BundleState::Fresh => return,
+        BundleState::Ageing => ("The bundle ends soon", "After that, brokers refuse new sessions."),
+        BundleState::Grace => ("The bundle has expired", "New sessions are refused, and all end a day later."),
+        BundleState::Dead => ("The bundle has expired", "All sessions are refused."),
+    };
+    let cause =
+        format!("Its end is {expires}. {cause} Start the controller or re-signer, or sign it and copy it to a broker.");
+    attention.add(Problem::new(level(expires.0), title, cause, "glocal fabric sign DIR").place(PLAN_MACHINE));
+}

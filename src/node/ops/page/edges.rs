@@ -1,0 +1,177 @@
+//! Brokers and edges of the fabric, and the load of this broker's own edges.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::TenantSet;
+use glocal_core::tenant::Tenants;
+use serde_json::{Value, json};
+
+use super::table::{self, Cell, Column, Query};
+use super::tenants::{Rate, Traffics, name};
+use crate::context::Context;
+use crate::context::control_queue::KnownEdge;
+use crate::context::edge_status::State;
+
+/// Number of tenants that a row names.
+const NAMED: usize = 4;
+/// Queued bytes from which an edge counts as full, if two samples in a row find them.
+const FULL_BYTES: usize = 128 * 1024;
+
+/// Edges of this broker, by name.
+pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
+
+/// Edge of this broker at the last sample.
+#[derive(Clone, Debug)]
+pub(super) struct OwnEdge {
+    pub(super) peer: String,
+    pub(super) state: State,
+    pub(super) sent: Rate,
+    received: Rate,
+    queued_bytes: usize,
+    /// Tenant with the most queued bytes, if the edge is full.
+    pub(super) filled_by: Option<TenantKey>,
+    /// Tenants of a dedicated edge whose connections have failed.
+    pub(super) failed: Vec<(TenantKey, State)>,
+    tenants: Arc<TenantSet>,
+}
+
+struct Row<'s> {
+    edge: &'s KnownEdge,
+    own: Option<&'s OwnEdge>,
+    state: &'static str,
+    carries: String,
+}
+
+/// Reads this broker's edges, `seconds` after the last time.
+pub(super) fn sample(context: &Context, before: &OwnEdges, traffics: &Traffics, seconds: f64) -> OwnEdges {
+    let mut edges = OwnEdges::new();
+    for status in context.edges.list() {
+        let edge = status.edge();
+        let last = before.get(edge.name().as_str());
+        let mut own = OwnEdge {
+            peer: edge.peer().to_string(),
+            state: status.state(),
+            sent: last.map(|last| last.sent).unwrap_or_default(),
+            received: last.map(|last| last.received).unwrap_or_default(),
+            queued_bytes: 0,
+            filled_by: None,
+            failed: status.tenants().into_iter().filter(|(_, state)| !state.up && state.failure.is_some()).collect(),
+            tenants: edge.effective(),
+        };
+        own.sent.follow(status.sent_bytes.value(), seconds);
+        own.received.follow(status.received_bytes.value(), seconds);
+        if let Some(link) = context.shared.link(edge.key()) {
+            link.inbox().with(|lanes| {
+                let sched = lanes.sched();
+                own.queued_bytes = sched.backlog_bytes();
+                if last.is_some_and(|last| last.queued_bytes.min(own.queued_bytes) >= FULL_BYTES) {
+                    own.filled_by = traffics.keys().copied().max_by_key(|tenant| sched.tenant_backlog(*tenant));
+                }
+            });
+        }
+        edges.insert(edge.name().to_string(), own);
+    }
+    edges
+}
+
+/// Returns the brokers to which edges that are up lead from `own`, including `own`.
+pub(super) fn reachable<'e>(own: &'e str, edges: &'e [KnownEdge]) -> BTreeSet<&'e str> {
+    let mut neighbours: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for KnownEdge { ends: [one, other], .. } in edges.iter().filter(|edge| edge.cost.is_some()) {
+        neighbours.entry(one).or_default().push(other);
+        neighbours.entry(other).or_default().push(one);
+    }
+    let mut reached = BTreeSet::from([own]);
+    let mut next = vec![own];
+    while let Some(broker) = next.pop() {
+        next.extend(neighbours.remove(broker).into_iter().flatten().filter(|other| reached.insert(other)));
+    }
+    reached
+}
+
+/// Returns the brokers and edges for the map.
+pub(super) fn map(context: &Context, edges: &[KnownEdge], own: &OwnEdges, reached: &BTreeSet<&str>) -> Value {
+    let broker = |name: String| json!({ "reachable": reached.contains(name.as_str()), "name": name });
+    let trust = context.trust();
+    let brokers: Vec<_> = trust.bundle().head().nodes.iter().map(|entry| broker(entry.node.to_string())).collect();
+    let edge = |edge: &KnownEdge| {
+        let own = own.get(&edge.name);
+        let bytes_per_s = own.map(|own| own.sent.per_s + own.received.per_s);
+        json!({ "name": edge.name, "ends": edge.ends, "state": state(edge, own, reached), "bytes_per_s": bytes_per_s })
+    };
+    json!({ "brokers": brokers, "edges": edges.iter().map(edge).collect::<Vec<_>>() })
+}
+
+/// Returns the table of all edges. Only this broker's own have figures.
+pub(super) fn table(
+    tenants: &Tenants,
+    edges: &[KnownEdge],
+    own: &OwnEdges,
+    reached: &BTreeSet<&str>,
+    query: &Query,
+) -> Result<Value, String> {
+    let columns: &[Column<Row<'_>>] = &[
+        ("edge", |row| Cell::text(&row.edge.name)),
+        ("urgency", |row| {
+            Cell::count(2 * u64::from(!["up", "unknown"].contains(&row.state)) + u64::from(row.own.is_some()))
+        }),
+        ("ends", |row| Cell::text(row.edge.ends.join(" – "))),
+        ("state", |row| Cell::text(row.state)),
+        ("rtt", |row| Cell::count_if_known(row.own.filter(|own| own.state.up).map(|own| own.state.rtt_micros))),
+        ("sent", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.sent.per_s))),
+        ("received", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.received.per_s))),
+        ("queued", |row| Cell::count_if_known(row.own.map(|own| own.queued_bytes as u64))),
+        ("tenants", |row| Cell::count_if_known(row.own.map(|own| own.tenants.len() as u64))),
+        ("carries", |row| Cell::text(&row.carries)),
+    ];
+    let wanted = tenants.by_id(&query.find).map(|tenant| tenant.key());
+    let rows = edges.iter().map(|edge| {
+        let own = own.get(&edge.name);
+        Row {
+            edge,
+            own,
+            state: state(edge, own, reached),
+            carries: own.map(|own| carried(tenants, &own.tenants, wanted)).unwrap_or_default(),
+        }
+    });
+    table::select(rows, columns, query, 0)
+}
+
+/// Returns the state of an edge. That of an edge between brokers that are out of reach is not known any more.
+fn state(edge: &KnownEdge, own: Option<&OwnEdge>, reached: &BTreeSet<&str>) -> &'static str {
+    match own {
+        Some(own) if own.state.up && own.filled_by.is_some() => "full",
+        Some(own) => own.state.code(),
+        None if !edge.ends.iter().any(|end| reached.contains(end.as_str())) => "unknown",
+        None if edge.cost.is_some() => "up",
+        None => "down",
+    }
+}
+
+/// Names some tenants of an edge. A tenant that the operator searches for is the first, so that the search finds its edges.
+fn carried(tenants: &Tenants, set: &TenantSet, wanted: Option<TenantKey>) -> String {
+    let first = wanted.filter(|wanted| set.contains(*wanted));
+    let keys = first.into_iter().chain(set.iter().filter(|key| Some(*key) != first));
+    let names: Vec<_> = keys.take(NAMED).map(|key| name(tenants, key)).collect();
+    names.join(", ") + if set.len() > NAMED { ", …" } else { "" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_behind_an_edge_that_is_down_are_not_reachable() {
+        let edge = |ends: [&str; 2], cost| KnownEdge { name: ends.concat(), ends: ends.map(str::to_owned), cost };
+        let edges = [
+            edge(["a", "b"], Some(1)),
+            edge(["c", "b"], Some(1)),
+            edge(["a", "c"], None),
+            edge(["c", "d"], None),
+            edge(["d", "e"], Some(1)),
+        ];
+        assert_eq!(reachable("a", &edges), BTreeSet::from(["a", "b", "c"]));
+    }
+}

@@ -1,0 +1,95 @@
+//! The answer of `/page/state`: everything that the page shows at one time.
+
+use serde_json::{Value, json};
+
+use super::attention::Attention;
+use super::sampler::{Sampler, Samples};
+use super::table::Query;
+use super::{edges, queues, sessions, tenants};
+use crate::context::Context;
+use crate::ops::reports;
+
+/// Returns the report.
+///
+/// # Errors
+/// A text for the operator.
+pub(super) async fn report(context: Context, sampler: &Sampler, query: Query) -> Result<Value, String> {
+    const FAILED: &str = "the broker has failed to make the report";
+    let usage = if query.table == "sessions" { Some(sessions::ask(&context, &query).await?) } else { None };
+    let mut samples = sampler.fresh(&context).await.ok_or(FAILED)?;
+    let report = tokio::task::spawn_blocking(move || {
+        let table = match usage {
+            Some(usage) => {
+                sessions::table(&usage, &query, &mut samples, context.counters.sessions.value(), context.clock.now())
+            }
+            None => table(&context, &samples, &query)?,
+        };
+        Ok(assemble(&context, &samples, table, query.map))
+    });
+    report.await.map_err(|_| FAILED)?
+}
+
+fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, String> {
+    let all = context.shared.tenants();
+    match query.table.as_str() {
+        "" => Ok(Value::Null),
+        "edges" => {
+            let node = context.shared.node.to_string();
+            edges::table(&all, &samples.edges, &samples.own_edges, &edges::reachable(&node, &samples.edges), query)
+        }
+        "tenants" => tenants::table(&all, &samples.traffics, &samples.survey, query),
+        "queues" => queues::table(&all, &samples.survey, query),
+        _ => Err("the tables are edges, tenants, sessions and queues".to_owned()),
+    }
+}
+
+fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) -> Value {
+    let now = context.clock.now();
+    let node = context.shared.node.to_string();
+    let reached = edges::reachable(&node, &samples.edges);
+    let trust = context.trust();
+    let head = trust.bundle().head();
+    let all = context.shared.tenants();
+    let charts = &samples.charts;
+    let mut report = json!({
+        "refresh_ms": samples.interval_ms,
+        "broker": {
+            "node": node,
+            "fabric": head.fabric.as_str(),
+            "version": env!("CARGO_PKG_VERSION"),
+            "uptime_s": now.as_millis() / 1000,
+            "is_leaving": context.lame_duck.is_cancelled(),
+            "cell": context.streams.store().cell_status().as_ref().map(reports::cell),
+            "bundle_version": head.version,
+            // Seconds since 1970.
+            "bundle_ends": head.expires.0,
+            "certificate_ends": trust.identity_ends().0,
+            "brokers": head.nodes.len(),
+            "reachable": reached.len(),
+            "edges": samples.edges.len(),
+            "edges_up": samples.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count(),
+            "tenants": samples.tenant_count,
+            "sessions": context.counters.sessions.value(),
+            "memory_bytes": all.memory().used() + all.memory().reserved() + all.memory().aside(),
+            "memory_bytes_max": all.memory().bounds().node_bytes,
+            "stored_bytes": samples.survey.tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
+        },
+        "attention": Attention::of(context, samples, &reached),
+    });
+    // `json!` would copy these large values.
+    if let Some(report) = report.as_object_mut() {
+        let charts = [
+            ("tenants", &charts.tenants),
+            ("drops", &charts.drops),
+            ("sessions", &charts.sessions),
+            ("agents", &charts.agents),
+            ("queues", &charts.queues),
+        ];
+        let map =
+            if with_map { edges::map(context, &samples.edges, &samples.own_edges, &reached) } else { Value::Null };
+        report.insert("charts".into(), charts.into_iter().map(|(name, chart)| (name, chart.report(now))).collect());
+        report.insert("map".into(), map);
+        report.insert("table".into(), table);
+    }
+    report
+}

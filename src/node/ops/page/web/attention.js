@@ -1,0 +1,80 @@
+// The list of problems, and the broker's key figures.
+
+import { html } from "./dom.js";
+import { bytes, count, counted, duration } from "./format.js";
+
+/** @param {State["attention"]} attention */
+export function problemList({ problems, omitted }) {
+  if (problems.length === 0) {
+    const checked = "Edges, queues, quotas and certificates are in order. Nothing was dropped or refused in the last 15 minutes.";
+    return html("section", { id: "attention", class: "card calm" }, html("h2", {}, "✓ Nothing needs attention"), html("p", {}, checked));
+  }
+  const more = omitted > 0 && html("span", { class: "quiet" }, `The largest of each kind. ${count(omitted)} more are not listed.`);
+  return html(
+    "section",
+    { id: "attention", class: "card" },
+    html("div", { class: "heading" }, html("h2", {}, "Needs attention"), more),
+    html("ul", { class: "problems" }, ...problems.map(problem)),
+  );
+}
+
+/** @param {Problem} problem */
+function problem({ level, title, cause, command, place, since_s, last_s }) {
+  let time = "";
+  if (since_s !== null) time = `for ${duration(since_s)}`;
+  if (last_s !== null) time = last_s < 5 ? "now" : `${duration(last_s)} ago`;
+  return html(
+    "li",
+    { class: level },
+    html("span", { class: `badge ${level}` }, level),
+    html("div", {}, html("h3", {}, title, " ", html("span", { class: "quiet" }, time)), html("p", {}, cause)),
+    commandLine(command, place),
+  );
+}
+
+/**
+ * Returns a command with a button that copies it.
+ * @param {string} command
+ * @param {string | null} place Machine or identity that it needs.
+ */
+export function commandLine(command, place) {
+  const copy = html("button", { type: "button", "data-copy": true, "aria-label": "Copy the command" }, "Copy");
+  // The flag that names this broker is the same in all commands.
+  const [, words, flag] = /^(.*?)( --dir .*)?$/s.exec(command) ?? [];
+  const code = html("code", { title: command }, words, html("span", {}, flag));
+  return html("div", { class: "command" }, code, place !== null && html("span", { class: "quiet" }, place), copy);
+}
+
+/** @param {Broker} broker */
+export function figures(broker) {
+  const left = (/** @type {number} */ end) => (end * 1000 > Date.now() ? duration(end - Date.now() / 1000) : "expired");
+  const { cell } = broker;
+  return html(
+    "dl",
+    { class: "figures" },
+    figure("Brokers in reach", count(broker.reachable), `of ${count(broker.brokers)}`, broker.reachable < broker.brokers),
+    figure("Edges up", count(broker.edges_up), `of ${count(broker.edges)}`, broker.edges_up < broker.edges),
+    figure("Tenants", count(broker.tenants), ""),
+    figure("Sessions", count(broker.sessions), ""),
+    figure("Memory", bytes(broker.memory_bytes), `of ${bytes(broker.memory_bytes_max)}`),
+    figure("Stored here", bytes(broker.stored_bytes), ""),
+    cell && figure("Cell", cell.role, cellRemark(cell), cell.problem !== null),
+    figure("Certificate valid", left(broker.certificate_ends), ""),
+    figure("Bundle valid", left(broker.bundle_ends), ""),
+  );
+}
+
+/** @param {NonNullable<Broker["cell"]>} cell */
+function cellRemark(cell) {
+  if (cell.role === "active") return cell.answers ? counted(cell.takeovers, "takeover") : "cannot answer";
+  return `${cell.active ?? "nobody"} is active`;
+}
+
+/**
+ * @param {string} name
+ * @param {string} value
+ * @param {string} remark
+ */
+function figure(name, value, remark, isBad = false) {
+  return html("div", {}, html("dt", {}, name), html("dd", {}, html("b", { class: isBad && "bad" }, value), " ", remark));
+}

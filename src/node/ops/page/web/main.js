@@ -1,0 +1,263 @@
+// Asks the broker at its pace, shows the view that the address names, and handles keys and clicks.
+
+import { figures, problemList } from "./attention.js";
+import { askState, askTrace, Refusal, useKey } from "./broker.js";
+import { chartCard } from "./chart.js";
+import { byId, html, show } from "./dom.js";
+import { clock, duration } from "./format.js";
+import { mapCard } from "./map.js";
+import { LENGTHS, tableOf } from "./table.js";
+import { way } from "./trace.js";
+import { CHART_TITLES, VIEWS } from "./views.js";
+
+const RETRY_MS = 2000;
+/** Pause in typing after which the broker searches. */
+const TYPING_MS = 200;
+/** Sizes from style.css, in pixels. */
+const CARD_FRAME = 34;
+const CARD_GAP = 14;
+const CHART_WIDTH_MIN = 300;
+
+const search = /** @type {HTMLInputElement} */ (byId("find"));
+const probe = /** @type {HTMLFormElement} */ (byId("probe"));
+
+let view = VIEWS[0];
+/** @type {Choice} */
+let choice = { find: "", sort: "", reverse: false, rows: LENGTHS[0] };
+/** The last answer, with its time and the view that asked. @type {{ state: State, at: number, view: typeof view } | null} */
+let shown = null;
+/** @type {import("./chart.js").Frame["pointer"]} */
+let pointer = null;
+let isPaused = false;
+let timer = 0;
+/** Number of the latest request. Answers to earlier ones are ignored. */
+let asked = 0;
+
+async function refresh() {
+  clearTimeout(timer);
+  const request = ++asked;
+  let pause = RETRY_MS;
+  try {
+    const state = await askState({ ...choice, table: view.table?.name ?? "", map: view.hasMap ?? false });
+    if (request !== asked) return;
+    shown = { state, at: Date.now(), view };
+    pause = state.refresh_ms;
+    notify(state.broker.is_leaving ? "This broker is shutting down." : "");
+  } catch (error) {
+    if (request !== asked) return;
+    if (!report(error)) return;
+  }
+  render();
+  // A tab in the background costs the broker nothing.
+  if (!isPaused && !document.hidden) timer = window.setTimeout(refresh, pause);
+}
+
+/**
+ * Shows why a request has failed. Returns true if another attempt can help.
+ * @param {unknown} error
+ */
+function report(error) {
+  if (error instanceof Refusal && error.status === 401) {
+    lock(error.message);
+    return false;
+  }
+  const cause = error instanceof Refusal ? `The broker refuses: ${error.message}.` : "The broker does not answer. Does it run, and the tunnel?";
+  notify(shown ? `${cause} These figures are from ${clock(new Date(shown.at))}.` : cause);
+  return true;
+}
+
+/** @param {string} text */
+function notify(text) {
+  show(byId("notice"), text);
+  byId("notice").hidden = text === "";
+}
+
+/** @param {string} reason */
+function lock(reason) {
+  shown = null;
+  notify("");
+  for (const id of ["view", "table", "way", "tabs", "live"]) show(byId(id));
+  show(byId("reason"), reason.replace(/^./, (first) => first.toUpperCase()).replace(/.$/, "$&."));
+  byId("locked").hidden = false;
+  byId("main").hidden = true;
+  byId("pause").hidden = true;
+}
+
+function render() {
+  if (!shown) return;
+  const { state, at } = shown;
+  byId("locked").hidden = true;
+  byId("main").hidden = false;
+  renderFrame(state, at);
+  // The view changes with its first answer, so that it never shows the rows of another one.
+  if (shown.view !== view) return;
+
+  const width = byId("view").clientWidth;
+  const columns = width >= view.charts.length * (CHART_WIDTH_MIN + CARD_GAP) ? view.charts.length : 1;
+  const frame = { width: Math.floor((width + CARD_GAP) / columns) - CARD_GAP - CARD_FRAME, at, pointer };
+  const charts = view.charts.map((name) => chartCard(CHART_TITLES[name], state.charts[name], frame));
+  show(
+    byId("view"),
+    view === VIEWS[0] && problemList(state.attention),
+    view === VIEWS[0] && figures(state.broker),
+    charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
+    state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),
+  );
+
+  byId("trace").hidden = view.name !== "trace";
+  byId("list").hidden = !view.table;
+  if (view.table && state.table) {
+    show(byId("list-title"), view.table.title);
+    search.placeholder = view.table.hint;
+    search.ariaLabel = `Search: ${view.table.hint}`;
+    show(byId("table"), ...tableOf(state.table, view.table.columns, choice, view.table.name));
+  }
+  document.body.dataset.view = view.name;
+}
+
+/**
+ * Shows header and footer.
+ * @param {State} state
+ * @param {number} at
+ */
+function renderFrame({ broker, attention }, at) {
+  const problems = attention.problems.length + attention.omitted;
+  const counter = problems > 0 && html("span", { class: `badge ${attention.problems[0].level}` }, String(problems));
+  const tab = (/** @type {typeof view} */ one) =>
+    html("a", { href: `#view=${one.name}`, "aria-current": one === view && "page" }, one.title, one === VIEWS[0] && counter);
+  document.title = `${problems > 0 ? `(${problems}) ` : ""}${broker.node} · Glocal`;
+  show(byId("node"), broker.node, html("span", { class: "quiet" }, broker.fabric));
+  show(byId("tabs"), ...VIEWS.map(tab));
+  const isLive = !isPaused && byId("notice").hidden;
+  show(byId("live"), html("i", { class: isLive && "on" }), clock(new Date(at)));
+  show(byId("pause"), isPaused ? "Resume" : "Pause");
+  byId("pause").hidden = false;
+  show(byId("about"), `Glocal ${broker.version} · up ${duration(broker.uptime_s)} · bundle ${broker.bundle_version}`);
+}
+
+/** Takes key, view and search from the address. */
+async function navigate() {
+  try {
+    await useKey();
+  } catch (error) {
+    report(error);
+    return;
+  }
+  const address = new URLSearchParams(location.hash.slice(1));
+  view = VIEWS.find((one) => one.name === address.get("view")) ?? VIEWS[0];
+  choice = { find: address.get("find") ?? "", sort: view.table?.sort ?? "", reverse: false, rows: LENGTHS[0] };
+  search.value = choice.find;
+  await refresh();
+  // A large map stands between a broker that was chosen and its edges.
+  if (view.hasMap && choice.find !== "") byId("list").scrollIntoView({ block: "nearest" });
+}
+
+function onSearch() {
+  choice.find = search.value.trim();
+  history.replaceState(null, "", `#${new URLSearchParams({ view: view.name, find: choice.find })}`);
+  clearTimeout(timer);
+  asked += 1;
+  timer = window.setTimeout(refresh, TYPING_MS);
+}
+
+async function onTrace() {
+  const fields = [...new FormData(probe)].map(([name, value]) => [name, String(value).trim()]);
+  try {
+    show(byId("way"), ...way(await askTrace(Object.fromEntries(fields.filter(([, value]) => value !== "")))));
+  } catch (error) {
+    show(byId("way"), html("p", { class: "bad" }, error instanceof Refusal ? error.message : "The broker does not answer."));
+  }
+}
+
+function togglePause() {
+  isPaused = !isPaused;
+  refresh();
+}
+
+function toggleTheme() {
+  const theme = document.documentElement.dataset.theme === "dark" ? "light" : "dark";
+  document.documentElement.dataset.theme = theme;
+  localStorage.setItem("glocal-theme", theme);
+}
+
+/** @param {Element} button */
+async function copy(button) {
+  const code = button.parentElement?.querySelector("code");
+  if (!code) return;
+  // Without a secure context there is no clipboard. The selection then lets the operator copy.
+  getSelection()?.selectAllChildren(code);
+  const isCopied = await navigator.clipboard?.writeText(code.textContent ?? "").then(() => true, () => false);
+  if (isCopied) show(button, "Copied");
+}
+
+/** @param {Element} target */
+function activate(target) {
+  const control = target.closest("[data-sort], [data-rows], [data-copy], [data-broker]");
+  if (!(control instanceof HTMLElement || control instanceof SVGElement)) return;
+  const { sort, rows, broker } = control.dataset;
+  if (sort) {
+    choice = { ...choice, sort, reverse: sort === choice.sort && !choice.reverse && !view.table?.isOneWay };
+    refresh();
+  } else if (rows) {
+    choice.rows = Number(rows);
+    refresh();
+  } else if (broker) {
+    location.hash = String(new URLSearchParams({ view: "fabric", find: broker }));
+  } else {
+    copy(control);
+  }
+}
+
+/** @param {KeyboardEvent} event */
+function onKey(event) {
+  const { key, target } = event;
+  if (event.ctrlKey || event.metaKey || event.altKey || !(target instanceof Element)) return;
+  if (target.matches("input, select")) {
+    if (key === "Escape" && target instanceof HTMLElement) target.blur();
+    return;
+  }
+  const brokers = [...document.querySelectorAll("#map .broker")];
+  const step = { ArrowDown: 1, ArrowRight: 1, ArrowUp: -1, ArrowLeft: -1 }[key];
+  const chosen = VIEWS[Number.parseInt(key) - 1];
+  if (brokers.includes(target) && step) {
+    /** @type {SVGElement} */ (brokers.at((brokers.indexOf(target) + step) % brokers.length)).focus();
+  } else if (brokers.includes(target) && key === "Enter") {
+    activate(target);
+  } else if (chosen) {
+    location.hash = `view=${chosen.name}`;
+  } else if (key === "/") {
+    (view.name === "trace" ? probe.querySelector("input") : search)?.focus();
+  } else if (key === "p") {
+    togglePause();
+  } else if (key === "t") {
+    toggleTheme();
+  } else {
+    return;
+  }
+  event.preventDefault();
+}
+
+/** @param {PointerEvent} event */
+function onPointer({ target, clientX }) {
+  const chart = target instanceof Element ? target.closest("[data-chart]") : null;
+  if (!chart && !pointer) return;
+  pointer = chart && { title: chart.getAttribute("data-chart") ?? "", x: clientX - chart.getBoundingClientRect().left };
+  render();
+}
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)").matches;
+document.documentElement.dataset.theme = localStorage.getItem("glocal-theme") ?? (prefersDark ? "dark" : "light");
+byId("theme").addEventListener("click", toggleTheme);
+byId("pause").addEventListener("click", togglePause);
+search.addEventListener("input", onSearch);
+probe.addEventListener("submit", (event) => {
+  event.preventDefault();
+  onTrace();
+});
+document.addEventListener("click", ({ target }) => target instanceof Element && activate(target));
+document.addEventListener("keydown", onKey);
+document.addEventListener("pointermove", onPointer);
+document.addEventListener("visibilitychange", () => shown && !document.hidden && !isPaused && refresh());
+addEventListener("hashchange", navigate);
+addEventListener("resize", render);
+navigate();

@@ -1,0 +1,60 @@
+// Tables. The broker has searched, sorted and cut their rows.
+
+import { html } from "./dom.js";
+import { count } from "./format.js";
+
+/** Numbers of rows that a table can have. The broker sends no more than the last. */
+export const LENGTHS = [25, 100, 500];
+
+/**
+ * @typedef {object} Column
+ * @property {string} key Name of the cell in a row, and of the order.
+ * @property {string} title
+ * @property {(value: number) => string} [number] Format of a numeric column.
+ * @property {(value: number) => boolean} [isBad]
+ * @property {(text: string) => Element} [text] Content of a cell with text, unless it is plain.
+ * @property {boolean} [isFixed] True if the table cannot be sorted by it.
+ */
+
+/**
+ * @param {Table} table
+ * @param {Column[]} columns
+ * @param {Choice} choice
+ * @param {string} things
+ */
+export function tableOf(table, columns, choice, things) {
+  const head = html("thead", {}, html("tr", {}, ...columns.map((column) => header(column, choice))));
+  const rows = table.rows.map((row) => html("tr", {}, ...columns.map((column) => cell(column, row[column.key]))));
+
+  let summary = `${count(table.rows.length)} of ${count(table.found)} ${things}`;
+  if (table.found === 0) summary = `No ${things}`;
+  if (choice.find !== "") summary += ` that match, of ${count(table.total)} in all`;
+  if (table.omitted > 0) summary += `. ${count(table.omitted)} less urgent ones are not listed`;
+  const longer = LENGTHS.find((length) => length > choice.rows);
+  const more = table.found > table.rows.length && longer !== undefined && html("button", { type: "button", "data-rows": longer }, "Show more");
+  return [
+    html("div", { class: "scroll" }, html("table", {}, head, html("tbody", {}, ...rows))),
+    html("p", { class: "summary quiet" }, html("span", {}, summary), more),
+  ];
+}
+
+/**
+ * @param {Column} column
+ * @param {Choice} choice
+ */
+function header({ key, title, number, isFixed }, choice) {
+  const direction = Boolean(number) === choice.reverse ? "ascending" : "descending";
+  const content = isFixed ? title : html("button", { type: "button", "data-sort": key }, title);
+  return html("th", { scope: "col", class: number ? "number" : null, "aria-sort": choice.sort === key && direction }, content);
+}
+
+/**
+ * @param {Column} column
+ * @param {Row[string]} value
+ */
+function cell(column, value) {
+  if (value === null) return html("td", { class: column.number ? "number zero" : "zero" }, "–");
+  if (typeof value === "string") return html("td", { title: value }, column.text?.(value) ?? value);
+  const classes = `number${value === 0 ? " zero" : ""}${column.isBad?.(value) ? " bad" : ""}`;
+  return html("td", { class: classes }, (column.number ?? String)(value));
+}

@@ -1,0 +1,139 @@
+// The views of the page: their charts, and the columns of their tables.
+
+import { html } from "./dom.js";
+import { bytes, bytesPerSecond, count, duration, millis, percent, rate } from "./format.js";
+
+/**
+ * @typedef {object} View
+ * @property {string} name Name in the address.
+ * @property {string} title
+ * @property {(keyof State["charts"])[]} charts
+ * @property {boolean} [hasMap]
+ * @property {{ name: string, title: string, hint: string, sort: string, columns: import("./table.js").Column[], isOneWay?: boolean }} [table]
+ */
+
+export const CHART_TITLES = {
+  tenants: "Messages/s by tenant",
+  drops: "Drops/s by tenant",
+  sessions: "Sessions by tenant",
+  agents: "Publishes/s by agent",
+  queues: "Backlog by queue",
+};
+
+/** @param {string} state */
+function badge(state) {
+  const level = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", full: "warning" }[state] ?? "critical";
+  return html("span", { class: `badge ${level}` }, state);
+}
+
+/** @param {string} tenant */
+const sessionsOf = (tenant) => html("a", { href: `#${new URLSearchParams({ view: "sessions", find: tenant })}` }, tenant);
+
+/** @param {string} text */
+const code = (text) => html("code", {}, text);
+
+/** @param {number} value */
+const isAny = (value) => value > 0;
+
+/** @type {View[]} */
+export const VIEWS = [
+  { name: "overview", title: "Overview", charts: ["tenants", "sessions", "queues"], hasMap: true },
+  {
+    name: "fabric",
+    title: "Fabric",
+    charts: [],
+    hasMap: true,
+    table: {
+      name: "edges",
+      title: "Edges",
+      hint: "Broker, edge, or a tenant's full id",
+      sort: "urgency",
+      columns: [
+        { key: "edge", title: "Edge" },
+        { key: "ends", title: "Between" },
+        { key: "state", title: "State", text: badge },
+        { key: "rtt", title: "Round trip", number: millis },
+        { key: "sent", title: "Sent", number: bytesPerSecond },
+        { key: "received", title: "Received", number: bytesPerSecond },
+        { key: "queued", title: "Queued", number: bytes },
+        { key: "tenants", title: "Tenants", number: count },
+        { key: "carries", title: "Carries", isFixed: true },
+      ],
+    },
+  },
+  {
+    name: "tenants",
+    title: "Tenants",
+    charts: ["tenants", "drops"],
+    table: {
+      name: "tenants",
+      title: "Tenants on this broker",
+      hint: "Tenant",
+      sort: "incoming",
+      columns: [
+        { key: "tenant", title: "Tenant", text: sessionsOf },
+        { key: "sessions", title: "Sessions", number: count },
+        { key: "incoming", title: "Messages/s", number: rate },
+        { key: "published", title: "Published/s", number: rate },
+        { key: "bytes", title: "Payload", number: bytesPerSecond },
+        { key: "delivered", title: "Delivered/s", number: rate },
+        { key: "dropped", title: "Dropped", number: count, isBad: isAny },
+        { key: "refused", title: "Refused", number: count, isBad: isAny },
+        { key: "memory", title: "Memory", number: bytes },
+        { key: "stored", title: "Stored", number: bytes },
+        { key: "quota", title: "Of quota", number: percent, isBad: (part) => part >= 0.9 },
+        { key: "backlog", title: "Backlog", number: count },
+      ],
+    },
+  },
+  {
+    name: "sessions",
+    title: "Sessions",
+    charts: ["agents", "sessions"],
+    table: {
+      name: "sessions",
+      title: "Sessions on this broker",
+      hint: "Tenant or agent",
+      sort: "messages",
+      isOneWay: true,
+      columns: [
+        { key: "session", title: "Id", number: String, isFixed: true },
+        { key: "tenant", title: "Tenant", isFixed: true },
+        { key: "agent", title: "Agent", isFixed: true },
+        { key: "remote", title: "Address", isFixed: true },
+        { key: "messages", title: "Publishes/s", number: rate },
+        { key: "bytes", title: "Payload", number: bytesPerSecond },
+        { key: "received", title: "Received/s", number: rate },
+        { key: "drops", title: "Drops/s", number: rate, isBad: isAny },
+        { key: "cpu", title: "CPU", number: (micros) => percent(micros / 1e6) },
+        { key: "memory", title: "Memory", number: bytes },
+        { key: "backlog", title: "Backlog", number: bytes },
+        { key: "subscriptions", title: "Subs", number: count },
+        { key: "filters", title: "Filters", text: code, isFixed: true },
+      ],
+    },
+  },
+  {
+    name: "queues",
+    title: "Queues",
+    charts: ["queues"],
+    table: {
+      name: "queues",
+      title: "Queues whose home is this broker",
+      hint: "Tenant, stream, consumer or state",
+      sort: "urgency",
+      columns: [
+        { key: "tenant", title: "Tenant", text: sessionsOf },
+        { key: "stream", title: "Stream" },
+        { key: "consumer", title: "Consumer" },
+        { key: "state", title: "State", text: badge },
+        { key: "pending", title: "Pending", number: count },
+        { key: "unacknowledged", title: "At workers", number: count },
+        { key: "dead", title: "Dead", number: count, isBad: isAny },
+        { key: "pulls", title: "Waiting pulls", number: count },
+        { key: "waiting", title: "No progress for", number: duration },
+      ],
+    },
+  },
+  { name: "trace", title: "Trace", charts: [] },
+];
