@@ -143,7 +143,11 @@ class Mesh:
             active = [broker for broker in self.cell if await broker.is_on("cell_active")]
             return len(active) == 1 and (active[0], next(broker for broker in self.cell if broker not in active))
 
-        return await until("one broker is active and the other stands by", roles)
+        try:
+            return await until("one broker is active and the other stands by", roles)
+        except Violation as violation:
+            pages = {broker.name: await broker.get("/readyz") for broker in self.brokers}
+            raise Violation(f"{violation}: {pages}") from None
 
     async def set_home(self, tenants, home):
         """Changes the home of the tenants that a pattern matches, and gives all brokers the bundle. Returns what the apply has printed."""
