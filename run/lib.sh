@@ -177,7 +177,7 @@ free_ports() (
 # plan_with_free_ports PLAN: the plan with other ports for every broker, on standard output.
 plan_with_free_ports() {
     local ports
-    ports=$(free_ports "$((6 * $(grep -c '^\[\[node\]\]' "$1")))" | tr '\n' ' ')
+    ports=$(free_ports "$((7 * $(grep -c '^\[\[node\]\]' "$1")))" | tr '\n' ' ')
     awk -v ports="$ports" '
         BEGIN { split(ports, port, " "); next_port = 1 }
         /^\[/ { in_node = ($0 ~ /^\[\[node\]\]/) }
@@ -188,14 +188,16 @@ plan_with_free_ports() {
             bridge = port[next_port + 2]
             nats = port[next_port + 4]
             nats_ws = port[next_port + 5]
-            next_port += 6
+            http = port[next_port + 6]
+            next_port += 7
             next
         }
         in_node && /^bridge_port *=/ { split($0, a, "[ =#]+"); moved[a[2]] = bridge; next }
         in_node && /^(broker_port|quic_port|ops_listen) *=/ { next }
-        # Listeners of NATS are only where the plan has them.
+        # Listeners of NATS and HTTP are only where the plan has them.
         in_node && /^nats_port *=/ { printf "nats_port = %d\n", nats; next }
         in_node && /^nats_ws_port *=/ { printf "nats_ws_port = %d\n", nats_ws; next }
+        in_node && /^http_port *=/ { printf "http_port = %d\n", http; next }
         !in_node && /^address *= *"/ {
             for (old in moved) { if (sub(":" old "\"", ":" moved[old] "\"")) break }
         }

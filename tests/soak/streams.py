@@ -221,11 +221,13 @@ class Tenant:
         return delivery
 
     async def finish(self, connection, message, n, end):
+        seen = self.deliveries[n], self.letters[n]
         is_valid, was_unknown = await connection.acknowledge(message, "ack", LEASE_S)
-        if not is_valid and was_unknown:
-            # The first attempt has counted, unless the message comes again.
+        # The first attempt has counted, unless the message has come again, or comes later.
+        is_presumed = was_unknown and not is_valid and seen == (self.deliveries[n], self.letters[n])
+        if is_presumed:
             self.presumed.add((n, end))
-        if is_valid or was_unknown:
+        if is_valid or is_presumed:
             self.ends[n] += 1
             self.counts[end] += 1
 
