@@ -151,7 +151,7 @@ if [ "$*" = --long ]; then python_check 'clients that stall lose their connectio
 FUZZED=$MESH_DIR/agents/fuzzed/fuzzed@region-a
 fuzzed() { as "$FUZZED" "$URL_A/v1/$1" "${@:2}"; }
 
-# It waits for no pull, and reads no endless subscription.
+# schemathesis OPTION…: it waits for no pull, and reads no endless subscription.
 schemathesis() (
     local path
     cd "$MESH_DIR"
@@ -166,12 +166,14 @@ schemathesis() (
     NO_PROXY='*' "$PYTHON/st" run openapi.json --url "$URL_A" --tls-verify "$ROOT" --request-cert "$FUZZED.pem" \
         --request-cert-key "$FUZZED.key" --request-timeout "$(patience 20)" --phases "$PHASES" --max-examples "$EXAMPLES" \
         --checks not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance \
-        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --no-color >schemathesis.log 2>&1 ||
+        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --no-color "$@" >schemathesis.log 2>&1 ||
         { tail -n 100 schemathesis.log && return 1; }
+    grep -E '^ +[0-9]+ generated' schemathesis.log >>schemathesis.totals
 )
 
-check 'schemathesis finds no answer outside the OpenAPI document' schemathesis
-grep -E '^ +[0-9]+ generated' "$MESH_DIR/schemathesis.log" || true
+check 'schemathesis finds no answer outside the OpenAPI document' schemathesis --exclude-method DELETE
+check 'nor for the deletions, which would have taken the examples away' schemathesis --include-method DELETE
+cat "$MESH_DIR/schemathesis.totals" || true
 
 # ── The ends of connections ───────────────────────────────────────────────────
 
