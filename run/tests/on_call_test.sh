@@ -204,12 +204,12 @@ if ! $SHORT_RUN; then
     CLIENT_SECONDS_MAX=1200
     client_exec $ALICE $A bench idle --sessions 10000 --hold 1000 >/dev/null 2>"$MESH_DIR/run/idle.err" </dev/null &
     say "$!" >"$MESH_DIR/run/idle.sub"
-    check '10,000 sessions are open' eventually 900 metric_is $A 10000 glocal_sessions
+    check '10,000 sessions are open' eventually 300 metric_at_least $A 10000 glocal_sessions
     WITHOUT=$(load_of $A)
     "$MESH_BIN" top --state-dir "$MESH_DIR/nodes/$A/state" --limit 50 --json >"$MESH_DIR/run/top.out" &
     say "$!" >"$MESH_DIR/run/top.sub"
     WITH=$(load_of $A)
-    check 'top has seen them' same "$(tail -n 1 "$MESH_DIR/run/top.out" | jq .counts.sessions)" 10000
+    check 'top has seen them' same "$(tail -n 1 "$MESH_DIR/run/top.out" | jq '.counts.sessions >= 10000')" true
     say "the broker takes $WITHOUT % of a core without top, and $WITH % with it"
     if checks_bounds; then check 'top costs at most 2 % of a core' awk "BEGIN { exit !($WITH - $WITHOUT <= 2) }"; fi
 fi

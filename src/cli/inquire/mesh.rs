@@ -147,8 +147,8 @@ fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     let answer: Value = serde_json::from_slice(payload).map_err(malformed)?;
     match answer.get("error") {
         Some(Value::String(text)) => Err(text.clone()),
-        // Such a broker passes the question to the tenant's home, which does not know it.
-        Some(_) => Err("the broker of this session is of an older release".to_owned()),
+        // Such a broker takes the question for a request about streams.
+        Some(_) => Err("it is of an older release".to_owned()),
         None => serde_json::from_value(answer).map_err(malformed),
     }
 }

@@ -16,6 +16,8 @@ use crate::cli::sessions::view::{self, List};
 const KEYS: &str = "Tab list   ←→ order   ↑↓ row   q quit";
 /// Maximum number of lines about brokers that do not answer.
 const WARNINGS_SHOWN: usize = 3;
+/// Number of lines that one text below the list may take.
+const WRAPPED_LINES: usize = 4;
 /// Number of columns with names. The others have figures, except for the filters of sessions.
 const NAME_COLUMNS: usize = 2;
 
@@ -83,8 +85,11 @@ impl Screen {
     }
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>, common: &Common) {
-        let mut below = self.warnings();
-        below.extend(self.rows().get(self.place()).into_iter().flat_map(|row| details(row, common)));
+        let width = frame.area().width;
+        let warnings = self.warnings();
+        let mut below: Vec<_> = warnings.iter().flat_map(|text| wrapped(text, width)).map(Line::yellow).collect();
+        let details = self.rows().get(self.place()).map(|row| details(row, common)).unwrap_or_default();
+        below.extend(details.iter().flat_map(|text| wrapped(text, width)));
         below.push(Line::from(KEYS).dim());
         let height = u16::try_from(below.len()).unwrap_or(u16::MAX);
         let [head, table, foot] =
@@ -130,7 +135,7 @@ impl Screen {
         frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(self.place()));
     }
 
-    fn warnings(&self) -> Vec<Line<'static>> {
+    fn warnings(&self) -> Vec<String> {
         let silent = &self.survey.silent;
         let mut texts: Vec<_> = self.error.iter().cloned().collect();
         texts.extend(
@@ -142,7 +147,7 @@ impl Screen {
         if self.survey.more_tenants > 0 {
             texts.push(format!("{} quieter tenants are not asked; name one with --tenant", self.survey.more_tenants));
         }
-        texts.iter().map(|text| Line::from(escape(text.as_bytes())).yellow()).collect()
+        texts
     }
 }
 
@@ -171,7 +176,7 @@ fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &str, width: u
 }
 
 /// Returns the lines about the chosen row.
-fn details(row: &Row, common: &Common) -> Vec<Line<'static>> {
+fn details(row: &Row, common: &Common) -> Vec<String> {
     let total = row.figures.total;
     let mut texts = vec![format!(
         "in all: {} published, {} refused, {} received, {} dropped; at {}",
@@ -192,7 +197,14 @@ fn details(row: &Row, common: &Common) -> Vec<Line<'static>> {
     }
     texts.extend(view::disconnect_command(row, common));
     texts.extend(view::revoke_command(row, common));
-    texts.iter().map(|text| Line::from(escape(text.as_bytes()))).collect()
+    texts
+}
+
+/// Escapes a text, and breaks it into a few lines. A command that was cut at the margin could name another session or agent.
+fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
+    let characters: Vec<char> = escape(text.as_bytes()).chars().collect();
+    let lines = characters.chunks(usize::from(width.max(1))).take(WRAPPED_LINES);
+    lines.map(|line| Line::from(String::from_iter(line))).collect()
 }
 
 /// Returns the item after or before `item`, in a circle.
