@@ -17,8 +17,8 @@ need_tool jq
 temporary_mesh on-call
 
 GLOBAL=global-broker-g
-A=region-a-broker-a
-B=region-b-broker-b
+A='region-a-broker-a'
+B='region-b-broker-b'
 # Alice, Bob and Vera are administrators.
 ALICE=tenantA/alice@region-a
 CARL=tenantA/carl@region-a
@@ -84,7 +84,7 @@ publisher() {
     say "$!" >"$MESH_DIR/run/$1.sub"
 }
 
-STOPS='[.steps[] | .node as $node | .stops[] | "\($node) \(.cause)"]'
+STOPS='[.steps[] | "\(.node) \(.stops[].cause)"]'
 TENANTS='[.tenants[], .agents[], .sessions[] | .tenant] | unique'
 # The character that reverses the direction of writing is allowed in names.
 REVERSE=$'\xe2\x80\xae'

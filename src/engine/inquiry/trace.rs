@@ -19,6 +19,7 @@ use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::sched::Backlog;
 use glocal_core::queue::session::Subscription;
+use glocal_core::seat::Seat;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -108,7 +109,7 @@ pub struct Onward {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stop {
-    /// `refused`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down` or `lane-full`.
+    /// `refused`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`, `no-home` or `lane-full`.
     pub cause: String,
     /// Explanation for people.
     pub text: String,
@@ -194,6 +195,11 @@ impl Tracer<'_> {
         let home = HomeCopy::of(self.shared, self.tenant, name, &found);
         // The copy of an inquiry would tell whether a broker of any name exists.
         let home = home.filter(|home| home.group == HomeGroup::Serves && !is_inquiry(name.as_str()));
+        let is_vacant = home.is_some() && self.is_vacant(&found);
+        if is_vacant {
+            step.stop("no-home", "no broker of the tenant's cell is active, so no stream can store it".to_owned());
+        }
+        let home = home.filter(|_| !is_vacant);
         let is_origin = probe.targets.is_none();
         let mut targets = probe.targets.as_ref().map_or_else(|| self.targets(&found), |names| self.indexes(names));
         let is_for_here = targets.remove(&self.shared.own) || is_origin;
@@ -225,6 +231,14 @@ impl Tracer<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the tenant's home is a cell without an active broker.
+    fn is_vacant(&self, found: &Match) -> bool {
+        let section = self.tenant.section();
+        let seat =
+            section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &self.shared.brokers(), &found.routes));
+        seat.is_some_and(|seat| seat.is_vacant())
     }
 
     /// Returns the other brokers that may get a copy. Those with members of a queue group all count.

@@ -112,3 +112,13 @@ fn a_pull_is_repeated_at_each_new_term_and_waits_while_there_is_none() {
         assert_eq!(line.at_cell(), [repeated.clone(), vec![]]);
     }
 }
+
+#[test]
+fn a_trace_names_the_active_broker_or_says_that_there_is_none() {
+    let (mut line, _port) = Line::with_cell();
+    let _alice = line.known_publisher();
+    assert_eq!(line.trace(A, "alice", "x.1").home.as_deref(), Some(NODES[B]));
+    line.tell_term(B, 2, 0, &[G, A, B]);
+    let step = line.trace(A, "alice", "x.1");
+    assert_eq!((step.home, step.stops[0].cause.as_str()), (None, "no-home"));
+}

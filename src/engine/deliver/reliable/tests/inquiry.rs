@@ -48,7 +48,7 @@ impl Line {
         keys.into_iter().flat_map(|key| std::iter::from_fn(move || inquiries.take(key))).collect()
     }
 
-    fn trace(&self, at: usize, agent: &str, subject: &str) -> Step {
+    pub(super) fn trace(&self, at: usize, agent: &str, subject: &str) -> Step {
         let node = &self.nodes[at];
         let tenant = node.tenant("tenantA");
         let asker = Asker::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();
