@@ -68,7 +68,7 @@ HOP_BIN=${HOP_BIN:-$TARGET_DIR/release/examples/hop}
 
 # prepare NEED…: sets up the machine, and makes the release build.
 prepare() {
-    set_up_machine cargo cc flock "$@"
+    set_up_machine cargo cc make flock "$@"
     if [ ${#MISSING[@]} -gt 0 ]; then
         say 'this machine lacks'
         name_missing

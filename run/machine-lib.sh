@@ -6,7 +6,7 @@ PATH=$PATH:/usr/sbin:/sbin
 
 # Debian's packages for each need. A need without a function 'has_<need>' is a command.
 declare -A PACKAGES=(
-    [cc]='gcc libc6-dev' [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
+    [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql
 )

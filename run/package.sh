@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds one static binary, and packs it as a Debian package and as a Python wheel. The results are in target/dist.
 #
-# Needs Linux with glibc 2.34 or newer, a C compiler, Python 3 with venv, dpkg, and cargo-deb ('cargo install cargo-deb').
-# The binary uses glibc, as all other builds do, so that measurements and the settings of its allocator apply to it.
+# Needs Linux with glibc 2.34 or newer, a C compiler, make, Python 3 with venv, dpkg, and cargo-deb ('cargo install cargo-deb').
+# The binary uses glibc, as all other builds do, so that measurements and its settings apply to it.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"

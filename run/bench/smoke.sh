@@ -50,7 +50,7 @@ trap 'rm -rf "$OUT"' EXIT
 count() {
     local binary=$1 name=$2 number=0 word case messages
     shift 2
-    # As in a broker (src/cli/run/glibc.rs). Counted byte by byte, large copies would weigh more than they cost.
+    # Freed memory is merged at once, and not in a later case. Counted byte by byte, large copies would weigh more than they cost.
     GLIBC_TUNABLES=glibc.malloc.mxfast=0:glibc.cpu.x86_rep_movsb_threshold=1073741824 \
         valgrind --tool=callgrind --callgrind-out-file="$OUT/$name.dump" --toggle-collect='steps::counted*' \
         --dump-after='steps::finished*' "$binary" "$@" >"$OUT/$name.cases" 2>"$OUT/$name.log" || {

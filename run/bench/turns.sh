@@ -20,7 +20,7 @@ SEED=${2:-$(date +%s)}
 INSTRUCTIONS_MAX=2000000
 
 need_tool valgrind
-# As in a broker (src/cli/run/glibc.rs).
+# Freed memory is merged at once, and not in a later turn.
 export GLIBC_TUNABLES=glibc.malloc.mxfast=0
 (cd "$REPO" && cargo build --release --locked --quiet -p glocal-sim --example turns)
 TURNS=$TARGET_DIR/release/examples/turns

@@ -16,7 +16,7 @@ use super::check::key_value;
 use super::failure;
 use signals::{Request, Signals};
 
-mod glibc;
+mod allocator;
 mod signals;
 
 /// Maximum time for writing the final error of a failed broker to standard error.
@@ -47,9 +47,7 @@ pub(crate) struct Args {
 
 /// Runs the command. A blocked standard error never prevents the broker from ending.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    // Errors of the configuration are reported after the restart.
-    let loaded = || Config::load(&args.config, &args.define, config::environment());
-    glibc::restart_with_tunables(|| loaded().is_ok_and(|loaded| loaded.config.needs_one_heap()));
+    allocator::restart_with_settings();
     let ended = serve(args);
     telemetry::finish();
     let Err(error) = ended else { return ended };

@@ -24,5 +24,3 @@ pub const SEALED_LANE_RESERVED_BYTES: usize = 9 * 1024;
 pub const STORE_CACHE_NODE_PARTS: usize = 16;
 /// Memory of an open store, as a multiple of its cache. The rest is for the memtable, a checkpoint, and running commits and reads.
 pub const STORE_CACHES: usize = 2;
-/// Memory limit up to which all threads of a broker always share one heap, in bytes. Such a broker has few busy threads.
-pub const ONE_HEAP_BYTES_MAX: usize = 1024 * 1024 * 1024;

@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use glocal_core::limits::{
-    MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, ONE_HEAP_BYTES_MAX, STORE_CACHE_BYTES, STORE_CACHE_NODE_PARTS,
-};
+use glocal_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, STORE_CACHE_BYTES, STORE_CACHE_NODE_PARTS};
 use glocal_core::quota::memory::MemoryBounds;
 
 use crate::config::Config;
@@ -21,19 +19,6 @@ pub(crate) fn bounds(config: &Config) -> MemoryBounds {
 /// Returns the size of the store's cache for a configuration.
 pub(crate) fn store_cache_bytes(config: &Config) -> usize {
     (bounds(config).node_bytes / STORE_CACHE_NODE_PARTS).min(STORE_CACHE_BYTES)
-}
-
-impl Config {
-    /// Returns true if all threads of the process must share one heap. Memory that is freed in the heap of one thread is of no
-    /// use to the others, so separate heaps can take three times the memory limit. But threads do not wait for each other in them.
-    #[must_use]
-    pub fn needs_one_heap(&self) -> bool {
-        needs_one_heap(bounds(self).node_bytes, machine_bytes())
-    }
-}
-
-fn needs_one_heap(node_bytes: usize, machine_bytes: Option<u64>) -> bool {
-    node_bytes <= ONE_HEAP_BYTES_MAX || machine_bytes.is_none_or(|bytes| bytes / 3 < node_bytes as u64)
 }
 
 /// Returns a quarter of the machine's memory.
@@ -61,14 +46,6 @@ fn mem_total(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_large_limit_with_much_room_beside_it_allows_separate_heaps() {
-        assert!(needs_one_heap(1 << 30, Some(64 << 30)));
-        assert!(needs_one_heap(8 << 30, Some(10 << 30)));
-        assert!(needs_one_heap(8 << 30, None));
-        assert!(!needs_one_heap(8 << 30, Some(24 << 30)));
-    }
 
     #[test]
     fn a_quarter_of_the_machine_is_for_sessions() {

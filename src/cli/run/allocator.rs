@@ -1,0 +1,74 @@
+//! Settings of jemalloc and of the GNU C library. Both read them from the environment at the start of a process, so the broker
+//! restarts itself in the same process. `docs/PERFORMANCE.md` compares allocators.
+//!
+//! - **Few arenas, and freed memory returns within a second.** Memory that is free in one arena is of no use to the others. Threads
+//!   have caches of their own, so they seldom meet in an arena.
+//! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
+//! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
+//! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
+//!   processor reports that it is fast. Zen does so, but takes 25 times as long if the destination is a few bytes above
+//!   the source, relative to a page (glibc bug 30994). This is the case for TLS records: a record begins five bytes into
+//!   a buffer, and its plaintext at the start of the next one.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
+const RETURN_SOON: &str =
+    "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:1000,muzzy_decay_ms:0";
+
+const GLIBC: &str = "GLIBC_TUNABLES";
+const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";
+/// Minimum size of copies with `rep movsb`, so large that it is never reached.
+const NEVER_BY_STRING: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
+
+/// Restarts this program with the necessary environment. Variables that the user has set stay as they are. Returns if no restart is
+/// needed, or if it fails. The broker then works, but it can exceed its memory limit.
+pub(crate) fn restart_with_settings() {
+    if !cfg!(target_os = "linux") {
+        return;
+    }
+    // The setting outlasts the restart. A kernel that refuses it may have no huge pages.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+
+    let is_set = |name| std::env::var_os(name).is_some();
+    if is_set(JEMALLOC) && is_set(GLIBC) {
+        return;
+    }
+    let Ok(program) = std::env::current_exe() else { return };
+    let mut arguments = std::env::args_os();
+    let mut again = Command::new(program);
+    if let Some(name) = arguments.next() {
+        again.arg0(name);
+    }
+    if !is_set(JEMALLOC) {
+        again.env(JEMALLOC, RETURN_SOON);
+    }
+    if !is_set(GLIBC) {
+        again.env(GLIBC, tunables(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
+    }
+    drop(again.args(arguments).exec());
+}
+
+/// Returns glibc's settings for the processors that `/proc/cpuinfo` lists.
+fn tunables(cpuinfo: &str) -> String {
+    let vendor = cpuinfo.lines().find(|line| line.starts_with("vendor_id"));
+    match vendor {
+        Some(line) if line.ends_with("AuthenticAMD") => format!("{ONE_MERGED_HEAP}:{NEVER_BY_STRING}"),
+        _ => ONE_MERGED_HEAP.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_by_string_are_disabled_on_processors_of_amd_only() {
+        let of = |cpuinfo| tunables(cpuinfo).contains("rep_movsb");
+        assert!(of("processor\t: 0\nvendor_id\t: AuthenticAMD\ncpu family\t: 25\n"));
+        assert!(!of("processor\t: 0\nvendor_id\t: GenuineIntel\nmodel name\t: not AuthenticAMD\n"));
+        assert!(!of(""));
+    }
+}
