@@ -93,7 +93,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq)
+    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq)
     $QUICK || others+=(node_20 nats_server chromium ip namespaces faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
@@ -170,6 +170,7 @@ scripts() {
         read -ra options <<<"${OPTIONS[$name]:-}"
         start_if_possible "${NEEDS[$name]:-}" "$script" "${options[@]}"
     done
+    start_if_possible 'python openssl postgres' run/tests/streams_soak.sh --short --cell
     start_if_possible 'python openssl postgres' run/tests/streams_differential_test.sh --cell --seeds 3
     finish_jobs
 }

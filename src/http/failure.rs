@@ -97,7 +97,10 @@ impl Failure {
     }
 
     fn unknown_outcome() -> Self {
-        Self::new(504, "no answer has come, so the outcome is unknown; repeat a publish with the same Nats-Msg-Id")
+        Self::new(
+            504,
+            "no answer has come, so the outcome is unknown; a publish with the same Nats-Msg-Id is safe to repeat",
+        )
     }
 
     fn not_sent() -> Self {

@@ -17,7 +17,11 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
     let mut headers = Headers::new();
     for (name, value) in request {
         let name = name.as_str();
-        if !(name.starts_with("nats-") || name == "glocal-acks" || name == CARRIER) {
+        let is_ours = name == "glocal-acks" || name == CARRIER;
+        if name.starts_with("glocal-") && !is_ours {
+            return Err(Failure::invalid(format!("the header '{name}' is unknown; known: Glocal-Acks, Glocal-Header")));
+        }
+        if !(is_ours || name.starts_with("nats-")) {
             continue;
         }
         let text = str::from_utf8(value.as_bytes()).map_err(|_| Failure::invalid(format!("'{name}' is not UTF-8")))?;
@@ -109,11 +113,13 @@ mod tests {
             ("Glocal-Acks", "a b"),
             ("Glocal-Header", "traceParent: 00:1"),
             ("Cookie", "secret"),
-            ("Glocal-Tenant", "other"),
         ];
         let block =
             "NATS/1.0\r\nNats-Msg-Id: 7\r\nNats-Schedule-TTL: 5s\r\nGlocal-Acks: a b\r\ntraceParent: 00:1\r\n\r\n";
         assert_eq!(of_request(&request(&given)).unwrap().encode(), block);
+        for name in ["Glocal-Ack", "Glocal-Tenant"] {
+            assert!(of_request(&request(&[(name, "x")])).is_err(), "{name}");
+        }
         for text in ["no colon", ": value", "a b: value"] {
             assert!(of_request(&request(&[(CARRIER, text)])).is_err(), "{text}");
         }

@@ -26,6 +26,7 @@ mod origin;
 mod pace;
 mod route;
 mod routes;
+mod settings;
 mod shapes;
 mod target;
 

@@ -7,6 +7,7 @@ mod ignored;
 mod stream;
 
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
+pub use ignored::find_mistake;
 pub(crate) use ignored::{name_ignored, unknown_settings};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};

@@ -120,7 +120,7 @@ class Http:
         return {"message": answer} if "data" in answer else answer
 
     async def publish(self, subject, payload, headers):
-        return await self.request("POST", f"/publish/{subject}", payload, headers)
+        return await self.request("POST", f"/publish/{subject}?timeout_ms=3000", payload, headers)
 
     async def pull(self, stream, count, _lease_s):
         jobs, _ = await self.request("POST", f"/streams/{stream}/consumers/workers/next?batch={count}&wait_ms=1000")

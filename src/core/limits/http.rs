@@ -24,7 +24,8 @@ pub const HTTP_IDLE_MS_MAX: u64 = 60_000;
 pub const HTTP_STALL_MS_MAX: u64 = 15_000;
 /// Part of a body that counts as progress, in bytes: one TLS record. The lowest speed is thus about 1 KB/s.
 pub const HTTP_PROGRESS_BYTES: usize = 16 * 1024;
-/// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone.
-pub const HTTP_HEARTBEAT_MS: u64 = 15_000;
+/// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone. Some
+/// libraries give up after 5 s.
+pub const HTTP_HEARTBEAT_MS: u64 = 4_000;
 /// Size of the messages that a subscription holds outside its session's lanes, in bytes.
 pub const HTTP_SUBSCRIPTION_BYTES: usize = 64 * 1024;

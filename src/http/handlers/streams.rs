@@ -2,12 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::answer::Outcome;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::names;
+use crate::settings;
 use crate::shapes::{Pause, Purge, Seek, time_text};
 use crate::target::{Kind, Parameter};
 
@@ -42,14 +43,14 @@ pub(crate) async fn list_streams(call: Call) -> Outcome {
 
 pub(crate) async fn create_stream(call: Call) -> Outcome {
     let name = call.stream()?;
-    let mut config: Map<String, Value> = call.read()?;
+    let mut config = settings::of_stream(call.read()?)?;
     config.entry("name").or_insert(json!(name));
     config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
     ask_stream(&call, "STREAM.CREATE", config.into()).await
 }
 
 pub(crate) async fn change_stream(call: Call) -> Outcome {
-    let patch: Map<String, Value> = call.read()?;
+    let patch = settings::of_stream(call.read()?)?;
     call.json(&call.streams().merge(&format!("STREAM.UPDATE.{}", call.stream()?), patch.into()).await?)
 }
 
@@ -80,7 +81,7 @@ pub(crate) async fn list_consumers(call: Call) -> Outcome {
 }
 
 pub(crate) async fn create_consumer(call: Call) -> Outcome {
-    let mut config: Map<String, Value> = call.read()?;
+    let mut config = settings::of_consumer(call.read()?)?;
     config.entry("durable_name").or_insert(json!(call.consumer()?));
     config.entry("ack_policy").or_insert(json!("explicit"));
     let body = json!({ "stream_name": call.stream()?, "action": "create", "config": Value::Object(config) });
@@ -89,7 +90,7 @@ pub(crate) async fn create_consumer(call: Call) -> Outcome {
 
 pub(crate) async fn change_consumer(call: Call) -> Outcome {
     let request = format!("CONSUMER.CREATE.{}.{}", call.stream()?, call.consumer()?);
-    let body = json!({ "config": call.read::<Map<String, Value>>()? });
+    let body = json!({ "config": settings::of_consumer(call.read()?)? });
     call.json(&call.streams().merge(&request, body).await?)
 }
 

@@ -41,6 +41,7 @@ impl ServerCertVerifier for DatabaseVerifier {
             Ok(()) => "it is not for this host; stream_store must name the host as a subjectAltName does",
             Err(Deny::CertUntrusted) => "no CA in stream_store_ca has issued it",
             Err(Deny::CertUsage) => "it is not for servers, or it is that of a CA; let the CA issue one with CA:FALSE",
+            Err(Deny::CertMalformed) => "it cannot be parsed; it must have X.509 version 3, with a subjectAltName",
             Err(reason) => glocal_pki::refusal_text(reason),
         };
         Err(Error::General(format!("the server's certificate is refused: {reason}")))

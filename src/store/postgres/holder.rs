@@ -40,7 +40,8 @@ pub struct CellStatus {
 impl fmt::Display for CellStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.role, &self.active) {
-            (Role::Active { .. }, _) => write!(f, "active"),
+            (Role::Active { .. }, _) if self.may_answer => write!(f, "active"),
+            (Role::Active { .. }, _) => write!(f, "not answering, and no successor is known"),
             _ if self.is_spare => write!(f, "standby, and no tenant names this broker as its home"),
             (_, Some(active)) => write!(f, "standby, {active} is active"),
             (_, None) => write!(f, "standby, no active broker is known"),
@@ -122,6 +123,8 @@ impl Postgres {
             if let Err(error) = result {
                 self.update(|state| {
                     state.lease.on_failure(now());
+                    // Without the database, a standby does not know who is active.
+                    state.active = None;
                     state.note(Some(&error));
                 });
             }

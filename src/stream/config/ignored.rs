@@ -48,6 +48,20 @@ pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<S
     unknown
 }
 
+/// Returns a text about the first setting that the configuration `T` does not have, or whose value it cannot read.
+#[must_use]
+pub fn find_mistake<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Option<String> {
+    let Value::Object(settings) = super::without_nulls(settings.clone().into()) else { return None };
+    for (key, value) in &settings {
+        // Only a known setting can have a wrong value, so the key is short.
+        if let Err(error) = T::deserialize(&Map::from_iter([(key.clone(), value.clone())])) {
+            return Some(format!("the setting '{key}' is wrong: {error}"));
+        }
+    }
+    let unknown = unknown_settings::<T>(&settings).into_iter().next()?;
+    Some(format!("the setting '{unknown}' is unknown or not supported"))
+}
+
 /// Adds names to the metadata of the configuration in the information about a stream or consumer.
 pub(crate) fn name_ignored(mut info: Value, names: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
     for name in names {

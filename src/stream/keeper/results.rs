@@ -27,13 +27,13 @@ pub(super) struct Results {
     stale: Option<String>,
     /// Size of the messages that are deleted with these jobs, by stream.
     freed_bytes: BTreeMap<StreamId, u64>,
-    is_asked: bool,
+    has_header: bool,
 }
 
 impl Results {
     /// Returns the headers to store. The subjects of acknowledgements mean nothing to later readers.
     pub(super) fn stored_headers(&self, block: &Bytes) -> Bytes {
-        if self.is_asked { rewrite(block, &[], &[ACKS_HEADER]) } else { without_status(block) }
+        if self.has_header { rewrite(block, &[], &[ACKS_HEADER]) } else { without_status(block) }
     }
 
     /// Returns true if the publish finishes no job.
@@ -46,8 +46,8 @@ impl Keeper {
     /// Checks the acknowledgements of a publish, and reads all rows that [`Self::finish_jobs`] needs. It changes nothing.
     pub(super) fn read_results(&mut self, headers: &Headers, operation: &Operation) -> Result<Results, StepError> {
         let subjects = subjects(headers)?;
-        let mut results = Results { is_asked: !subjects.is_empty(), ..Results::default() };
-        if results.is_asked && !operation.rights.is_own() {
+        let mut results = Results { has_header: headers.value(ACKS_HEADER).is_some(), ..Results::default() };
+        if !subjects.is_empty() && !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
         }
         for subject in subjects {

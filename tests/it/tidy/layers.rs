@@ -15,7 +15,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ("src/settings/", "glocal-settings", &["glocal-core"]),
     ("src/engine/", "glocal-engine", &["glocal-core", "glocal-wire"]),
     ("src/client/", "glocal-client", &["glocal-core", "glocal-wire", "glocal-pki"]),
-    ("src/http/", "glocal-http", &["glocal-core", "glocal-client"]),
+    ("src/http/", "glocal-http", &["glocal-core", "glocal-client", "glocal-stream"]),
     ("src/fabric/", "glocal-fabric", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings"]),
     ("src/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
     ("src/stream/", "glocal-stream", &["glocal-core"]),

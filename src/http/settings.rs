@@ -1,0 +1,90 @@
+//! Settings of streams and consumers, as people write them by hand.
+//!
+//! NATS clients may send settings of later servers, so the home only notes an unknown one. Over HTTP, it is a typing error.
+
+use glocal_stream::config::{ConsumerConfig, StreamConfig, find_mistake};
+use serde_json::{Map, Value};
+
+use crate::failure::Failure;
+
+type Settings = Map<String, Value>;
+
+/// Settings that are times in nanoseconds, or lists of them.
+const TIMES: [&str; 8] = [
+    "max_age",
+    "duplicate_window",
+    "subject_delete_marker_ttl",
+    "ack_wait",
+    "backoff",
+    "inactive_threshold",
+    "max_expires",
+    "idle_heartbeat",
+];
+/// A shorter time was meant in another unit.
+const TIME_NS_MIN: u64 = 1_000_000;
+
+/// Returns checked settings of a stream, or a patch of them.
+pub(crate) fn of_stream(mut settings: Settings) -> Result<Settings, Failure> {
+    read_times(&mut settings)?;
+    find_mistake::<StreamConfig>(&settings).map_or(Ok(settings), |text| Err(Failure::invalid(text)))
+}
+
+/// Returns checked settings of a consumer, or a patch of them.
+pub(crate) fn of_consumer(mut settings: Settings) -> Result<Settings, Failure> {
+    read_times(&mut settings)?;
+    find_mistake::<ConsumerConfig>(&settings).map_or(Ok(settings), |text| Err(Failure::invalid(text)))
+}
+
+fn read_times(settings: &mut Settings) -> Result<(), Failure> {
+    for key in TIMES {
+        let times = match settings.get_mut(key) {
+            None | Some(Value::Null) => continue,
+            Some(Value::Array(times)) => times.as_mut_slice(),
+            Some(time) => std::slice::from_mut(time),
+        };
+        for time in times {
+            let ns = whole_number(time).filter(|ns| *ns == 0 || *ns >= TIME_NS_MIN);
+            let advice = || format!("'{key}' is a number of nanoseconds, at least {TIME_NS_MIN}: 30 s are 30e9");
+            *time = ns.ok_or_else(|| Failure::invalid(advice()))?.into();
+        }
+    }
+    Ok(())
+}
+
+/// Also reads `30e9`, which JSON libraries take for a fraction.
+fn whole_number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| format!("{:.0}", value.as_f64()?).parse().ok().filter(|_| value.as_f64() >= Some(1.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn settings(value: Value) -> Settings {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn a_mistake_is_refused_by_the_name_of_its_setting() {
+        for (given, key) in [
+            (json!({ "ack_wait": 30 }), "'ack_wait' is a number of nanoseconds"),
+            (json!({ "ack_wait": 0.2 }), "'ack_wait' is a number of nanoseconds"),
+            (json!({ "backoff": [1e9, "5s"] }), "'backoff' is a number of nanoseconds"),
+            (json!({ "max_deliver": "3" }), "'max_deliver'"),
+            (json!({ "max_deliver": 3, "max_delivery": 3 }), "'max_delivery'"),
+        ] {
+            let failure = of_consumer(settings(given)).unwrap_err();
+            assert!(failure.code == 400 && failure.description.contains(key), "{failure}");
+        }
+        assert!(of_stream(settings(json!({ "retension": "workqueue" }))).is_err());
+    }
+
+    #[test]
+    fn patches_and_exponents_pass() {
+        let patch = json!({ "max_age": 30e9, "max_msgs": null, "metadata": { "old": null } });
+        let expected = json!({ "max_age": 30_000_000_000_u64, "max_msgs": null, "metadata": { "old": null } });
+        assert_eq!(of_stream(settings(patch)), Ok(settings(expected)));
+    }
+}
