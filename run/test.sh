@@ -154,7 +154,7 @@ declare -A NEEDS=(
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
-    [cell_commands_test]='openssl jq postgres'
+    [cell_commands_test]='openssl curl jq postgres'
     [page_test]='python node node_20 chromium openssl curl jq faketime postgres'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'

@@ -27,6 +27,7 @@ $(postgres_keys "$DB")
 [[node]]
 name = "r/b"
 role = "region"
+http_port = 0
 hosts = ["127.0.0.1"]
 $(postgres_keys "$DB")
 [[edge]]
@@ -45,6 +46,13 @@ tenant = "acme"
 END_OF_PLAN
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
+
+# http_status PATH OPTION…: the status of alice's request at r/b.
+http_status() {
+    local agents=$MESH_DIR/agents/acme
+    curl --silent --noproxy '*' --output /dev/null --write-out '%{http_code}' --cacert "$agents/root.pem" --cert "$agents/alice@r.pem" \
+        --key "$agents/alice@r.key" "https://127.0.0.1:$(node_key r-b http_port)/v1/$1" "${@:2}"
+}
 
 # glocal ARGUMENT…: also keeps the output, for the search for the password.
 glocal() { "$MESH_BIN" "$@" 2>&1 | tee -a "$MESH_DIR/printed"; }
@@ -118,10 +126,28 @@ check 'handover names the successor' says 'r/b has taken over' at r-a stream han
 check 'the successor answers' wait_for 20 metric_is r-b 1 glocal_cell_answers
 check 'the former one does not' metric_is r-a 0 glocal_cell_active
 check 'the successor has the rows' says '1 tenant: no damage' at r-b stream check
+
+# As during the restore of a dump.
+postgres_sql "$DB" 'ALTER TABLE glocal_rows DROP CONSTRAINT glocal_rows_pkey'
+check 'a database that is half restored is not used' wait_for 20 says 'a restore is running' readyz r-b
+check 'its lease ends' wait_for 20 metric_is r-b 0 glocal_cell_answers
+check 'a pull over HTTP does not take the queue for empty' says 503 http_status streams/jobs/consumers/workers/next -X POST
+postgres_sql "$DB" 'ALTER TABLE glocal_rows ADD PRIMARY KEY (key)'
+check 'afterwards the job is there' wait_for 20 says 200 http_status streams/jobs/consumers/workers/next -X POST
+
 stop_node r-a >/dev/null
 stop_node r-b >/dev/null
 check 'a stop leaves the database free' says t postgres_sql "$DB" 'SELECT broker IS NULL FROM glocal_owner'
 check 'the database has no clear text' refuses '' grep -rqaF -e 'secret coffee' -e jobs.new "$DB"
+
+start_node r-a
+# holds_for_other_cell: renews the lease as a broker of another cell would, and succeeds if r/a says so.
+holds_for_other_cell() {
+    postgres_sql "$DB" "UPDATE glocal_owner SET broker = 'other/cell', beat = beat + 1, term = term + 1"
+    says 'give each cell a database of its own' readyz r-a
+}
+check 'a database of another cell is reported' wait_for 20 holds_for_other_cell
+stop_node r-a >/dev/null
 
 postgres_sql "$DB" 'UPDATE glocal_owner SET version = 2'
 check 'a later layout is refused' refuses 'upgrade glocal' init r-a

@@ -62,6 +62,7 @@ pub struct Pull {
     replies: Replies,
     remaining: usize,
     is_served: bool,
+    is_unanswered: bool,
 }
 
 /// One delivery of a stored message.
@@ -180,7 +181,7 @@ impl Streams {
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
         let publish = control(format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}"), body.to_string());
         let replies = self.client.request_many(publish, batch, wait.saturating_add(self.timeout)).await?;
-        Ok(Pull { replies, remaining: batch, is_served: false })
+        Ok(Pull { replies, remaining: batch, is_served: false, is_unanswered: false })
     }
 
     /// Answers a delivery, and waits until the answer is stored.
@@ -230,6 +231,12 @@ impl Storing {
 }
 
 impl Pull {
+    /// Returns true if the client's own broker has ended the pull, because the home has not answered. Messages may be waiting.
+    #[must_use]
+    pub const fn is_unanswered(&self) -> bool {
+        self.is_unanswered
+    }
+
     /// Waits for the next message. Returns `None` at the end of the pull.
     ///
     /// # Errors
@@ -246,6 +253,7 @@ impl Pull {
             return Ok(Some(Pulled { message, seq, deliveries }));
         }
         self.remaining = 0;
+        self.is_unanswered = message.headers().value("Glocal-Unanswered").is_some();
         match message.status().ok_or(StreamError::Malformed)? {
             (404 | 408, _) => Ok(None),
             // Before the first message this status is an error: the next message would never fit a pull.

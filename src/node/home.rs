@@ -11,6 +11,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX, HOME_RETRY_MS};
 use glocal_core::quota::memory::Aside;
@@ -52,6 +53,8 @@ struct Task {
     withheld: Vec<Action>,
     /// Tenants whose home names this broker, but does not fit its store.
     unfit: Vec<TenantKey>,
+    /// List of brokers that names this one.
+    cell: Option<bundle::Home>,
     /// Ports for the refusals of tenants that are not served here.
     refusing: BTreeMap<TenantKey, Port>,
     ledger: Ledger,
@@ -148,6 +151,7 @@ impl Task {
             is_announcing_term: false,
             withheld: Vec::new(),
             unfit: Vec::new(),
+            cell: None,
             refusing: BTreeMap::new(),
             ledger: Ledger::default(),
             served: BTreeMap::new(),
@@ -254,7 +258,8 @@ impl Task {
             }
             Request::Refusals(done) => {
                 let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
-                _ = done.send(self.home.refusals().chain(self.mismatches()).filter_map(line).collect());
+                let tenants = self.home.refusals().chain(self.mismatches()).filter_map(line);
+                _ = done.send(tenants.chain(self.foreign_holder()).collect());
             }
         }
     }

@@ -27,6 +27,14 @@ pub(crate) const WAIT: Parameter = Parameter {
     doc: "Time to wait for the first message.",
 };
 
+/// Reason why a pull has ended.
+enum End {
+    Answered,
+    /// This broker has ended it for a home that is silent, or that has restarted.
+    Unanswered,
+    Leaving,
+}
+
 pub(crate) async fn next(call: Call) -> Outcome {
     let stream = call.stream()?;
     let consumer = call.consumer()?;
@@ -38,14 +46,16 @@ pub(crate) async fn next(call: Call) -> Outcome {
         biased;
         ended = pull(&call, stream, consumer, &mut deliveries) => ended,
         // The connection closes after this answer, which ends the pull.
-        () = call.link.host.leaving.cancelled() => Ok(()),
+        () = call.link.host.leaving.cancelled() => Ok(End::Leaving),
     };
     match ended {
         // These messages are leased, however the pull has ended.
         _ if !deliveries.is_empty() => call.json(&deliveries),
-        Ok(()) => Ok(answer::empty(StatusCode::NO_CONTENT)),
+        Ok(End::Answered) => Ok(answer::empty(StatusCode::NO_CONTENT)),
+        Ok(End::Leaving) => Err(Failure::leaving()),
+        Ok(End::Unanswered) => explain_silence(&call, stream, consumer).await,
         Err(StreamError::Status { code: 409, text }) if text == "Leadership Change" => {
-            Ok(answer::empty(StatusCode::NO_CONTENT))
+            explain_silence(&call, stream, consumer).await
         }
         Err(error) => {
             if may_be_missing(&error) {
@@ -56,7 +66,7 @@ pub(crate) async fn next(call: Call) -> Outcome {
     }
 }
 
-async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<Delivery>) -> Result<(), StreamError> {
+async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<Delivery>) -> Result<End, StreamError> {
     let batch = usize::try_from(call.target.number(&BATCH)).unwrap_or(1);
     let wait = Duration::from_millis(call.target.number(&WAIT));
     let mut pull = call.streams().pull(stream, consumer, batch, wait).await?;
@@ -70,7 +80,16 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
             ack: message.reply().unwrap_or_default().to_owned(),
         });
     }
-    Ok(())
+    Ok(if pull.is_unanswered() { End::Unanswered } else { End::Answered })
+}
+
+/// Answers a pull that the home has not ended. Status 204 needs the home's word, or a worker would take an outage for an empty queue.
+async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
+    let info = call.streams().api(&format!("CONSUMER.INFO.{stream}.{consumer}"), Value::Null).await?;
+    if ["num_pending", "num_ack_pending"].iter().all(|key| info.get(key).and_then(Value::as_u64) == Some(0)) {
+        return Ok(answer::empty(StatusCode::NO_CONTENT));
+    }
+    Err(Failure::new(503, "messages wait, but the home has restarted or the consumer has 'max_ack_pending' open ones"))
 }
 
 /// Returns true for the errors of a pull from a missing consumer. An absent home causes some of them, too.

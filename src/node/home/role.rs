@@ -95,25 +95,38 @@ impl Task {
         let shared = &self.context.shared;
         let has_database = self.role != Role::Embedded;
         let mut unfit = Vec::new();
-        let mut is_listed = false;
+        let mut cell = None;
         for tenant in shared.tenants().iter() {
             let section = tenant.section();
             let Some(terms) = section.streams.as_ref().filter(|terms| terms.home.contains(&shared.node)) else {
                 continue;
             };
-            is_listed |= terms.home.is_cell();
+            if cell.is_none() && terms.home.is_cell() {
+                cell = Some(terms.home.clone());
+            }
             if !terms.home.is_served_by(&shared.node, has_database) {
                 unfit.push(tenant.key());
             }
         }
         // A broker that no list names would hold the database, and get no messages.
-        self.context.streams.store().set_candidate(is_listed);
+        self.context.streams.store().set_candidate(cell.is_some());
+        self.cell = cell;
         if unfit != self.unfit
             && let Some(first) = unfit.first().and_then(|tenant| self.id(*tenant))
         {
             tracing::warn!(tenants = unfit.len(), "streams of '{first}': {}", cell_mismatch(has_database));
         }
         self.unfit = unfit;
+    }
+
+    /// Returns a line for operators if a broker outside this one's cell holds the database. Nobody serves this cell's tenants then.
+    pub(super) fn foreign_holder(&self) -> Option<String> {
+        let cell = self.cell.as_ref()?;
+        let active = self.context.streams.store().cell_status()?.active?;
+        let is_foreign = cell.brokers().iter().all(|broker| broker.to_string() != active);
+        is_foreign.then(|| {
+            format!("'{active}' holds the database, but is not in {cell}; give each cell a database of its own")
+        })
     }
 
     /// Returns the tenants whose home names this broker but does not fit its store, with the reason.

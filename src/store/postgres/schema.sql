@@ -22,11 +22,14 @@ CREATE TABLE glocal_rows (key bytea PRIMARY KEY, value bytea NOT NULL)
 ALTER TABLE glocal_log ALTER value SET STORAGE EXTERNAL;
 ALTER TABLE glocal_rows ALTER value SET STORAGE EXTERNAL;
 
--- Returns the owner row.
+-- Returns the owner row. A restore of a dump creates the primary keys after the rows, and until then no broker may use the database.
 CREATE FUNCTION glocal_look() RETURNS glocal_owner LANGUAGE plpgsql STABLE AS $$
 DECLARE
   owner glocal_owner;
 BEGIN
+  IF num_nulls(to_regclass('glocal_owner_pkey'), to_regclass('glocal_log_pkey'), to_regclass('glocal_rows_pkey')) > 0 THEN
+    RAISE 'a table lacks its primary key, so a restore is running or was not completed';
+  END IF;
   SELECT * INTO STRICT owner FROM glocal_owner ORDER BY beat DESC LIMIT 1;
   RETURN owner;
 END $$;

@@ -497,7 +497,7 @@ def shutdown():
     until("the pull waits", lambda: alice.ok("GET", consumer)["num_waiting"] == 1)
     os.kill(ready(ANNA)["pid"], signal.SIGTERM)
     answer = worker.answer()
-    assert (answer.status, answer.headers["Connection"]) == (204, "close"), answer
+    assert (answer.status, answer.headers["Connection"]) == (503, "close"), answer
     assert b"shutting down" in events.read()
     assert uploader.answer().status == 503
     has_left_nothing()

@@ -94,9 +94,8 @@ impl Status {
 pub(crate) fn timeout(unfilled: Amount) -> String {
     let Amount { messages, bytes } = unfilled;
     let bytes = bytes.unwrap_or(0);
-    format!(
-        "{FIRST_LINE} 408 Request Timeout\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}\r\n\r\n"
-    )
+    let pending = format!("Nats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}");
+    format!("{FIRST_LINE} 408 Request Timeout\r\n{pending}\r\nGlocal-Unanswered: true\r\n\r\n")
 }
 
 #[cfg(test)]
