@@ -108,6 +108,10 @@ check 'a wrong class' prints 'STOP wrong-class: .* in bulk, but not in live' ask
 check 'a rule' gives "$STOPS" '["region-a/broker-a rule"]' asks $CARL $A trace orders.secret
 check 'an administrator sees the rule of another agent' prints "rule 'deny write orders.secret by carl'" \
     asks $ALICE $A trace orders.secret --as region-a/carl
+check 'an agent without a session gets a caution' prints 'CAUTION: region-a/karl has no session' \
+    asks $ALICE $A trace orders.new --as region-a/karl
+check 'one with a session gets none, also by its full name' gives '[.has_receiver, .steps[0].notes]' '[true,[]]' \
+    asks $ALICE $A trace orders.new --as tenantA/region-a/alice
 check 'an edge without the tenant' prints "STOP edge-tenant: the edge global-region-b .* does not carry 'tenantB'" \
     asks $BOB $A trace invoices.new
 check 'a stream is made' eventually 10 client $ALICE $A stream create jobs --subject 'jobs.>'
@@ -145,6 +149,23 @@ check 'the socket shows all tenants of its broker' gives "$TENANTS" '["tenantA",
 check 'names are escaped' prints 'odd.\\u\{202e\}' operator $B sessions --sort subscriptions
 check 'top prints without a terminal' same "$(operator $B top --count 2 --interval 1 --json | jq .counts.tenants | xargs)" '3 3'
 
+say '# proposals'
+proposes_nothing() {
+    local printed
+    printed=$("$@") || return
+    say "$printed"
+    grep -q '^nothing is proposed' <<<"$printed" && ! grep -qE 'glocal (revoke|disconnect)' <<<"$printed"
+}
+check 'nothing is proposed in a quiet tenant' proposes_nothing asks $ALICE $A sessions
+check 'nor against a subscriber without drops' proposes_nothing operator $B sessions --sort drops --tenant tenantA
+check 'its questions do not put the asker first' gives '[.agents[].agent, .sessions[].agent]' '["region-b/anna","region-b/anna"]' \
+    asks $ALICE $A sessions --limit 1
+publisher own $ALICE $A noise x --rate 300
+check 'nothing is proposed against an asker that floods' eventually 20 prints 'first agent: it has your own name' asks $ALICE $A sessions
+stop_subscriber own
+check 'a pipe gets headers' prints '^SESSION.AGENT' operator $B sessions
+check 'a directory and a context exclude each other' prints 'only one of them' operator $B sessions --dir "$MESH_DIR" --context any
+
 say '# disconnect'
 session_of() { operator $B sessions --json --limit 100 | jq --arg filter "$1" '.sessions[].session | select(.filters[0] == $filter).id'; }
 sessions_at_b() { operator $B sessions --json --limit 100 | jq -c '[.sessions[].session.id] | sort'; }
@@ -153,7 +174,12 @@ BEFORE=$(sessions_at_b)
 check 'an agent cannot disconnect' fails_with 'administrators and superusers' asks $CARL $A disconnect "region-b/broker-b:$TWIN"
 check 'nor can the administrator of another tenant' fails_with "no session $TWIN" asks $VERA $A disconnect "region-b/broker-b:$TWIN"
 check 'the socket of another broker refuses' prints 'the broker of this machine is region-a' operator $A disconnect "region-b/broker-b:$TWIN"
-check 'the administrator disconnects it from another region' asks $ALICE $A disconnect "region-b/broker-b:$TWIN"
+check 'a broker without the tenant is named' fails_with 'reaches no broker region-b' asks $BOB $A disconnect "region-b/broker-b:$TWIN"
+client $BOB $A request "\$JS.API.GLOCAL.ASK.region-b.broker-b" '{}' --timeout 1 || true
+no_route_lost() { metric_at_least $A 1 glocal_published_total tenant=tenantB class=ctrl && ! metric_at_least $A 1 glocal_dropped_total tenant=tenantB class=ctrl; }
+check 'a question for it is no lost message' no_route_lost
+RUN=$(operator $B sessions --json | jq -r '.sessions[0].session.run')
+check 'the administrator disconnects it from another region' asks $ALICE $A disconnect "region-b/broker-b:$TWIN.$RUN"
 check 'the client learns why' wait_for 10 grep -q 'disconnected by an administrator' "$MESH_DIR/run/twin.err"
 stop_subscriber twin
 check 'exactly this session has ended' eventually 10 gives '[.sessions[].session.id] | sort' "$(jq -c ". - [$TWIN]" <<<"$BEFORE")" \
@@ -176,6 +202,8 @@ read -ra REVOKE <<<"$(sed -n 's/^to revoke the first agent: *glocal //p' <<<"$FO
 check 'one command finds the flooder in the other region' same "${REVOKE[*]}" 'revoke --agent tenantA/region-b/flooder'
 check 'its second command revokes the flooder' client $ALICE $A "${REVOKE[@]}"
 check 'the flooder is gone' eventually 20 gives '[.sessions[].agent | select(test("flooder"))]' '[]' operator $B sessions
+check 'a trace for it stops' gives '[.has_receiver, .steps[0].stops[0].cause]' '[false,"revoked"]' \
+    asks $ALICE $A trace orders.new --as region-b/flooder
 check 'it cannot come back' fails_with revoked client $FLOODER $B pub noise x
 stop_subscriber flood
 stop_subscriber calm
@@ -184,6 +212,12 @@ say '# an edge is down'
 stop_node $B >/dev/null
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
 check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
+
+say '# a restart'
+start_node $B GLOCAL_LAME_DUCK_MS=0
+await_node $B
+subscriber later $ANNA $B later
+check 'a name from before the restart ends no session' fails_with 'another run' operator $B disconnect "region-b/broker-b:$(session_of later).$RUN"
 
 # Prints the processor time of a broker in a minute, in percent of a core. A minute has a whole number of the sessions' pings.
 load_of() {

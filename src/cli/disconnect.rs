@@ -4,17 +4,20 @@ use std::process::ExitCode;
 
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::usage::Row;
 
 use super::connect::block_on;
+use super::failure::with_hint;
 use super::inquire::{Common, Prefer, Way};
+use super::sessions::remedy::Own;
 use super::sessions::view::{agent_name, revoke_command, session_name};
 use super::{output, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal disconnect plant/b1:17                    a session that 'glocal sessions' has listed
-  glocal disconnect plant/b1:17 --context admin    from anywhere, as an administrator of its tenant
+  glocal disconnect plant/b1:17.3fa9c2                    a session that 'glocal sessions' has listed
+  glocal disconnect plant/b1:17.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
 
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
@@ -22,7 +25,8 @@ The client may connect again. 'glocal revoke --agent' keeps it out.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER. A number alone is a session of the nearest broker.
+    /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart of the broker.
+    /// A number alone is a session of the nearest broker.
     #[arg(value_parser = session)]
     session: Session,
     #[command(flatten)]
@@ -33,13 +37,15 @@ pub(crate) struct Args {
 struct Session {
     node: Option<String>,
     number: u64,
+    run: Option<String>,
 }
 
 fn session(text: &str) -> Result<Session, String> {
     let (node, number) = text.rsplit_once(':').map_or((None, text), |(node, number)| (Some(node), number));
+    let (number, run) = number.split_once('.').map_or((number, None), |(number, run)| (number, Some(run.to_owned())));
     match number.parse() {
         Ok(number) if node.is_none_or(|node| NodeId::parse(node).is_ok()) => {
-            Ok(Session { node: node.map(str::to_owned), number })
+            Ok(Session { node: node.map(str::to_owned), number, run })
         }
         _ => Err("a session such as plant/b1:17 is needed; 'glocal sessions' lists them".to_owned()),
     }
@@ -48,11 +54,15 @@ fn session(text: &str) -> Result<Session, String> {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { session, common } = args;
-    let row = block_on(async {
+    let (row, own) = block_on(async {
         let way = common.open(Prefer::Socket, false).await?;
         let ended = end(&way, common.tenant.as_deref(), &session).await;
+        let own = match &way {
+            Way::Mesh(mesh) => Some(Own::of(&mesh.client.whoami())),
+            Way::Socket(_) => None,
+        };
         way.close().await;
-        ended
+        Ok((ended?, own))
     })?;
     let answer = serde_json::json!({
         "disconnected": session_name(&row),
@@ -62,15 +72,27 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     output::print(common.json, &answer, |out| {
         out.line(&format!("disconnected {} of {}", session_name(&row).unwrap_or_default(), agent_name(&row)))?;
         out.lines(
-            revoke_command(&row, &common).map(|command| format!("it may connect again; to keep it out: {command}")),
+            revoke_command(&row, &common, own.as_ref())
+                .map(|command| format!("it may connect again; to keep it out: {command}")),
         )
     })
 }
 
 async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
-    let question = Question::Disconnect { session: session.number };
+    let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match way {
-        Way::Mesh(mesh) => mesh.desk(tenant).await?.ask(session.node.as_deref(), question).await,
+        Way::Mesh(mesh) => {
+            let mut desk = mesh.desk(tenant).await?;
+            let Reach { brokers, .. } = desk.ask(None, Question::Brokers).await?;
+            if let Some(node) = session.node.as_ref().filter(|node| !brokers.contains(node)) {
+                let error = anyhow::anyhow!("'{}' reaches no broker {node}", desk.tenant);
+                return Err(with_hint(
+                    error,
+                    "'glocal sessions' lists its sessions, and the brokers that are out of reach",
+                ));
+            }
+            desk.ask(session.node.as_deref(), question).await
+        }
         Way::Socket(socket) => {
             // This broker may have another session with the same number.
             let own = socket.node()?;

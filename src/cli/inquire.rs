@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use super::connect::ConnectArgs;
 use super::failure::with_hint;
 use super::output::complain;
-use super::site::default_directory;
+use super::site::{controller_flag, default_directory};
 use super::status::Broker;
 use super::units::seconds;
 use super::usage;
@@ -74,17 +74,35 @@ impl Common {
     }
 
     fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
+        // A flag wins against the environment, but not against another flag.
+        let has_context_flag = !self.connect.context_flag().is_empty() && std::env::var_os("GLOCAL_CONTEXT").is_none();
+        if self.broker.is_named() && has_context_flag {
+            return Err(usage(
+                "--context asks the fabric, but --dir and --socket ask one broker of this machine",
+                "pass only one of them",
+            ));
+        }
         if self.broker.is_named() || self.connect.names_agent() || self.connect.names_server() {
             return Ok(self.broker.is_named());
         }
-        let has_socket = self.broker.clone().socket().is_ok_and(|socket| socket.exists());
+        let socket = self.broker.clone().socket().ok();
+        let has_socket = socket.as_ref().is_some_and(|socket| socket.exists());
         match (has_socket, self.connect.options().is_ok()) {
             (false, false) => Err(usage(
                 "no broker runs on this machine, and there is no current context",
                 "name a broker here with --state-dir, or an agent with --context",
             )),
             (true, true) => Ok(prefer == Prefer::Socket),
-            (has_socket, _) => Ok(has_socket),
+            (true, false) => Ok(true),
+            (false, true) => {
+                if socket.is_some() && prefer == Prefer::Socket {
+                    complain(
+                        "warning",
+                        "the broker of this machine does not run, so the current context asks the fabric",
+                    );
+                }
+                Ok(false)
+            }
         }
     }
 
@@ -102,9 +120,15 @@ impl Common {
         }
     }
 
-    /// Returns the command that revokes an agent.
-    pub(super) fn revoke_command(&self, tenant: &str, agent: &str) -> String {
-        format!("glocal revoke --agent {}{}", shell_word(format!("{tenant}/{agent}")), self.connect.context_flag())
+    /// Returns the command that revokes an agent. `is_operator` is true if the socket was asked.
+    pub(super) fn revoke_command(&self, tenant: &str, agent: &str, is_operator: bool) -> String {
+        let place = if is_operator {
+            let socket = self.broker.clone().socket().unwrap_or_default();
+            socket.parent().and_then(controller_flag).unwrap_or_else(|| "  # on the controller's machine".to_owned())
+        } else {
+            self.connect.context_flag()
+        };
+        format!("glocal revoke --agent {}{place}", shell_word(format!("{tenant}/{agent}")))
     }
 }
 

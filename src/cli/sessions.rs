@@ -1,5 +1,6 @@
 //! `glocal sessions`: lists the busiest tenants, agents and sessions.
 
+pub(super) mod remedy;
 pub(super) mod survey;
 pub(super) mod view;
 
@@ -7,11 +8,11 @@ use std::process::ExitCode;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use glocal_core::limits::USAGE_ROWS_MAX;
-use glocal_engine::inquiry::usage::{Query, Sort};
+use glocal_engine::inquiry::usage::{Query, Row, Sort};
 
 use super::connect::block_on;
 use super::inquire::{Common, Prefer, warn_of};
-use super::output::{self, Out, complain};
+use super::output::{self, Out, complain, stdout_is_terminal};
 use super::status::further_table;
 use survey::{Survey, Surveyor};
 use view::List;
@@ -80,14 +81,36 @@ pub(super) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode
 fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     out.line(&view::summary(survey))?;
     for list in List::ALL {
-        let rows: Vec<_> = list.rows(&survey.report).iter().map(|row| list.cells(row)).collect();
+        let mut rows: Vec<_> = list.rows(&survey.report).iter().map(|row| list.cells(row)).collect();
+        // Three tables of figures cannot be read without headers, even in a pipe.
+        if !rows.is_empty() && !stdout_is_terminal() {
+            rows.insert(0, list.header().into_iter().map(str::to_owned).collect());
+        }
         further_table(out, &list.header(), &rows)?;
     }
-    let revoke = survey.report.agents.first().and_then(|row| view::revoke_command(row, common));
-    let disconnect = survey.report.sessions.first().and_then(|row| view::disconnect_command(row, common));
-    if revoke.is_some() || disconnect.is_some() {
-        out.line("")?;
+    out.line("")?;
+    out.lines(advice(survey, common))
+}
+
+/// Returns the lines below the tables.
+fn advice(survey: &Survey, common: &Common) -> Vec<String> {
+    let own = survey.own.as_ref();
+    let objection = |row: &Row| remedy::objection(row, survey.sort, own);
+    let (agent, session) = (survey.report.agents.first(), survey.report.sessions.first());
+    let disconnect =
+        session.filter(|row| objection(row).is_none()).and_then(|row| view::disconnect_command(row, common));
+    let revoke = agent.filter(|row| objection(row).is_none()).and_then(|row| view::revoke_command(row, common, own));
+
+    let mut lines = Vec::new();
+    lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
+    lines.extend(revoke.map(|command| format!("to revoke the first agent:  {command}")));
+    if lines.is_empty() {
+        lines
+            .extend(agent.and_then(objection).map(|why| format!("nothing is proposed against the first agent: {why}")));
+        if let Some(row) = agent.filter(|row| survey.sort == Sort::Drops && row.figures.total.dropped > 0) {
+            lines.push(format!("{} has lost {} messages in all", view::agent_name(row), row.figures.total.dropped));
+        }
+        lines.push("these are the last seconds; the broker's log has refusals (DENY), and sessions that ended with drops (dropped=)".to_owned());
     }
-    out.lines(disconnect.map(|command| format!("to end the first session:   {command}")))?;
-    out.lines(revoke.map(|command| format!("to revoke the first agent:  {command}")))
+    lines
 }

@@ -75,6 +75,12 @@ pub(crate) fn default_directory() -> Option<PathBuf> {
         .or_else(|| Some(var("HOME")?.join(".local/share/glocal")))
 }
 
+/// Returns the flag that names the controller in this directory, or `None` if it has none.
+pub(crate) fn controller_flag(dir: &Path) -> Option<String> {
+    let site = Site { dir: std::path::absolute(dir).ok()?, is_service: false };
+    site.directory().exists().then(|| site.flag())
+}
+
 impl Site {
     /// Returns the files of a controller in this directory. They need not exist.
     pub(crate) fn directory(&self) -> Directory {

@@ -62,17 +62,18 @@ struct Trace {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { subject, class, agent, common } = args;
-    let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent, targets: None };
+    let probe = Probe { subject, class: Some(class.as_str().to_owned()), agent: agent.clone(), targets: None };
     // Without a tenant, the command traces the message that 'glocal pub' would send.
     let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
-    let (trace, is_local) = block_on(async {
+    let (mut trace, is_local) = block_on(async {
         let way = common.open(prefer, false).await?;
         let is_local = matches!(way, Way::Socket(_));
         let trace = trace(&way, common.tenant.as_deref(), probe).await;
         way.close().await;
         Ok((trace?, is_local))
     })?;
-    output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, is_local))?;
+    trace.has_receiver &= !trace.steps.iter().flat_map(|step| &step.stops).any(|stop| stop.cause == "revoked");
+    output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, agent.as_deref(), is_local))?;
     warn_of(&trace.silent);
     Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -147,9 +148,12 @@ async fn stream_of(mesh: &Mesh, subject: &str) -> Option<String> {
     names.pointer("/streams/0")?.as_str().map(str::to_owned)
 }
 
-fn show(out: &mut Out, trace: &Trace, is_local: bool) -> anyhow::Result<()> {
+fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> anyhow::Result<()> {
     let mut lines = Vec::new();
-    lines.extend(trace.steps.first().map(|step| format!("{} in {}, class {}", step.subject, step.tenant, step.class)));
+    let from = agent.map(|agent| format!(", from {agent}")).unwrap_or_default();
+    lines.extend(
+        trace.steps.first().map(|step| format!("{} in {}, class {}{from}", step.subject, step.tenant, step.class)),
+    );
     for step in &trace.steps {
         lines.push(String::new());
         lines.push(step.node.clone());
@@ -183,6 +187,7 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
     }
     lines.extend(step.onward.iter().map(onward_line));
     lines.extend(step.stops.iter().map(|stop| format!("STOP {}: {}", stop.cause, stop.text)));
+    lines.extend(step.notes.iter().map(|note| format!("CAUTION: {note}")));
     if !step.similar.is_empty() {
         lines.push(format!("did you mean {}?", step.similar.join(" or ")));
     }

@@ -25,6 +25,8 @@ pub enum Question {
     Disconnect {
         /// Number of the session.
         session: u64,
+        /// The [`usage::Session::run`] that the asker has seen. The broker refuses another one than its own.
+        run: Option<String>,
     },
     /// The next step of a message. The answer is a [`trace::Step`].
     Trace(trace::Probe),

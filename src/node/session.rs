@@ -148,10 +148,10 @@ where
     };
     drop(presence);
     if session.context.logs_connection(&principal) {
-        let why = end.to_string();
+        let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
         let why = Escaped(why.as_bytes());
-        let agent = principal.agent().map(tracing::field::display);
-        tracing::info!(session = id, %remote, tenant = %principal.tenant(), agent, "session ended: {why}");
+        let dropped = session.reported_losses.filter(|lost| *lost > 0);
+        tracing::info!(session = id, %remote, tenant = %principal.tenant(), agent, dropped, "session ended: {why}");
     }
 }
 

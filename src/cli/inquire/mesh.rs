@@ -109,8 +109,12 @@ impl Desk {
                 *slot = Some(answer);
             }
         }
-        let late =
-            || Err(format!("it has not answered within {:?}; a full lane can hold the question up", self.timeout));
+        let cause = if self.client.is_connected() {
+            "a full lane can hold the question up"
+        } else {
+            "this command has lost the connection to its broker"
+        };
+        let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout));
         answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
     }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
-use glocal_engine::inquiry::usage::{Query, Report};
+use glocal_engine::inquiry::usage::{Query, Report, Sort};
 use serde::Serialize;
 
+use super::remedy::Own;
 use crate::cli::inquire::{Desk, Mesh, Silent, Way};
 
 /// Joined reports.
@@ -20,6 +21,12 @@ pub(in crate::cli) struct Survey {
     pub(in crate::cli) silent: Vec<Silent>,
     /// Number of tenants about which a superuser has not asked.
     pub(in crate::cli) more_tenants: usize,
+    /// Order of the lists.
+    #[serde(skip)]
+    pub(in crate::cli) sort: Sort,
+    /// Session that has asked; `None` for the local socket.
+    #[serde(skip)]
+    pub(in crate::cli) own: Option<Own>,
 }
 
 /// Source of surveys. It keeps its subscriptions from one survey to the next.
@@ -42,7 +49,7 @@ impl Surveyor {
             Way::Mesh(mesh) => mesh,
             Way::Socket(socket) => {
                 let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
-                return Ok(Survey { report, ..Survey::default() });
+                return Ok(Survey { report, sort: query.sort, ..Survey::default() });
             }
         };
         let first = self.tenant.clone().unwrap_or_else(|| mesh.client.whoami().tenant.clone());
@@ -56,11 +63,19 @@ impl Surveyor {
 
         let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
         let entry = mesh.client.whoami().node.clone();
+        // The asker may take one row.
+        let longer = Query { limit: query.limit + 1, ..query };
         let asked = self.desks.values_mut().map(|desk| {
             let known = known(desk);
-            ask_brokers(desk, &entry, known, query)
+            ask_brokers(desk, &entry, known, longer)
         });
-        Ok(Survey { more_tenants, ..joined(join_all(asked).await.concat(), query) })
+        let mut survey = joined(join_all(asked).await.concat(), longer);
+        let own = Own::of(&mesh.client.whoami());
+        own.step_back(&mut survey.report, query.sort);
+        for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
+            rows.truncate(query.limit);
+        }
+        Ok(Survey { more_tenants, sort: query.sort, own: Some(own), ..survey })
     }
 
     pub(in crate::cli) async fn close(self) {

@@ -3,6 +3,7 @@
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{Report, Row, Sort};
 
+use super::remedy::Own;
 use super::survey::Survey;
 use crate::cli::inquire::Common;
 use crate::cli::output::counted;
@@ -87,9 +88,10 @@ pub(in crate::cli) fn agent_name(row: &Row) -> String {
     format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"))
 }
 
-/// Returns `<region>/<broker>:<number>`, if the row is that of a session.
+/// Returns `<region>/<broker>:<number>.<run>`, if the row is that of a session.
 pub(in crate::cli) fn session_name(row: &Row) -> Option<String> {
-    Some(format!("{}:{}", row.nodes.first()?, row.session.as_ref()?.id))
+    let session = row.session.as_ref()?;
+    Some(format!("{}:{}.{}", row.nodes.first()?, session.id, session.run))
 }
 
 pub(in crate::cli) fn summary(survey: &Survey) -> String {
@@ -101,8 +103,9 @@ pub(in crate::cli) fn summary(survey: &Survey) -> String {
     }
 }
 
-pub(in crate::cli) fn revoke_command(row: &Row, common: &Common) -> Option<String> {
-    Some(common.revoke_command(&row.tenant, row.agent.as_ref()?))
+pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {
+    let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
+    Some(common.revoke_command(&row.tenant, agent, own.is_none()))
 }
 
 pub(in crate::cli) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {

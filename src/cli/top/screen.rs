@@ -10,10 +10,11 @@ use ratatui::widgets::{self, Paragraph, Table, TableState};
 
 use crate::cli::inquire::Common;
 use crate::cli::output::escape;
+use crate::cli::sessions::remedy::objection;
 use crate::cli::sessions::survey::Survey;
 use crate::cli::sessions::view::{self, List};
 
-const KEYS: &str = "Tab list   ←→ order   ↑↓ row   q quit";
+const KEYS: &str = "Tab list   ←→ order, and hidden columns   ↑↓ row   q quit";
 /// Maximum number of lines about brokers that do not answer.
 const WARNINGS_SHOWN: usize = 3;
 /// Number of lines that one text below the list may take.
@@ -88,7 +89,7 @@ impl Screen {
         let width = frame.area().width;
         let warnings = self.warnings();
         let mut below: Vec<_> = warnings.iter().flat_map(|text| wrapped(text, width)).map(Line::yellow).collect();
-        let details = self.rows().get(self.place()).map(|row| details(row, common)).unwrap_or_default();
+        let details = self.rows().get(self.place()).map(|row| details(row, &self.survey, common)).unwrap_or_default();
         below.extend(details.iter().flat_map(|text| wrapped(text, width)));
         below.push(Line::from(KEYS).dim());
         let height = u16::try_from(below.len()).unwrap_or(u16::MAX);
@@ -176,7 +177,7 @@ fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &str, width: u
 }
 
 /// Returns the lines about the chosen row.
-fn details(row: &Row, common: &Common) -> Vec<String> {
+fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     let total = row.figures.total;
     let mut texts = vec![format!(
         "in all: {} published, {} refused, {} received, {} dropped; at {}",
@@ -195,8 +196,10 @@ fn details(row: &Row, common: &Common) -> Vec<String> {
             session.filters.join(" ")
         ));
     }
-    texts.extend(view::disconnect_command(row, common));
-    texts.extend(view::revoke_command(row, common));
+    if objection(row, survey.sort, survey.own.as_ref()).is_none() {
+        texts.extend(view::disconnect_command(row, common));
+        texts.extend(view::revoke_command(row, common, survey.own.as_ref()));
+    }
     texts
 }
 
@@ -217,7 +220,7 @@ fn neighbour<T: Copy + PartialEq>(items: &[T], item: T, is_forward: bool) -> T {
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, FromArgMatches as _};
-    use glocal_engine::inquiry::usage::Session;
+    use glocal_engine::inquiry::usage::{Counts, Figures, Session};
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
 
@@ -228,8 +231,13 @@ mod tests {
             tenant: "acme".to_owned(),
             agent: Some("plant/press".to_owned()),
             nodes: vec!["plant/b1".to_owned()],
-            session: Some(Session { id, filters: vec!["a\u{1b}[2J\u{202e}".to_owned()], ..Session::default() }),
-            ..Row::default()
+            session: Some(Session {
+                id,
+                run: "a1".to_owned(),
+                filters: vec!["a\u{1b}[2J\u{202e}".to_owned()],
+                ..Session::default()
+            }),
+            figures: Figures { per_s: Counts { messages: 500, ..Counts::default() }, ..Figures::default() },
         };
         let mut survey = Survey::default();
         survey.report.sessions = ids.map(row).to_vec();
@@ -251,7 +259,7 @@ mod tests {
         screen.on_key(KeyCode::Down.into());
         screen.update(Ok(survey([2, 1])));
         let shown = text(&screen, 160);
-        assert!(shown.contains("glocal disconnect plant/b1:2 --tenant acme"), "{shown}");
+        assert!(shown.contains("glocal disconnect plant/b1:2.a1 --tenant acme"), "{shown}");
         assert!(shown.contains("a\\u{1b}[2J\\u{202e}"), "{shown}");
     }
 

@@ -246,6 +246,10 @@ fn publish_to_home(
         return Ok(());
     }
     if routes.hop(home.broker).is_none() {
+        // The asker chooses the broker, and learns that nobody took the question. Its typo must not raise the alert for lost messages.
+        if is_inquiry(destination.raw().as_str()) {
+            return Ok(());
+        }
         count_without_route(&copy, 1);
         progress.reached.wanted = true;
         return Ok(());

@@ -9,6 +9,7 @@ mod similar;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use glocal_core::access::bundle::Bundle;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
@@ -71,6 +72,8 @@ pub struct Step {
     pub stops: Vec<Stop>,
     /// Filters that resemble the subject, if nothing matches.
     pub similar: Vec<String>,
+    /// Reasons to doubt the result, for people.
+    pub notes: Vec<String>,
 }
 
 /// Subscription that matches.
@@ -109,7 +112,7 @@ pub struct Onward {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stop {
-    /// `refused`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`, `no-home` or `lane-full`.
+    /// `refused`, `revoked`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`, `no-home` or `lane-full`.
     pub cause: String,
     /// Explanation for people.
     pub text: String,
@@ -160,12 +163,37 @@ impl Tracer<'_> {
             let text = format!("the broker refuses the publish: {} ({reason})", reason.text(self.tenant.id().as_str()));
             step.stop("refused", text);
         }
+        if probe.targets.is_none() && probe.subject.split('.').any(|token| matches!(token, "*" | ">")) {
+            step.notes.push("in a publish, '*' and '>' are no wildcards; trace one subject".to_owned());
+        }
         Ok(step)
+    }
+
+    /// Says so in the first step if the probe names an agent without a session here. Rules apply to any name, even a mistyped one.
+    pub fn doubt_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
+        let is_asked = probe.agent.is_some() && probe.targets.is_none();
+        let Some(publisher) = self.publisher(probe).ok().filter(|_| is_asked) else { return };
+        let Some((region, agent)) = publisher.named() else { return };
+        if self.shared.roster.has_session(self.tenant.key(), |other| other.named() == publisher.named()) {
+            return;
+        }
+        if bundle.revoked_before(self.tenant.id(), region, agent, false).is_some() {
+            let text = format!(
+                "{region}/{agent} was revoked, and has no session here; the way holds only if it has joined again"
+            );
+            step.stop("revoked", text);
+        } else {
+            step.notes.push(format!(
+                "{region}/{agent} has no session at this broker, and may not exist; compare the name with 'glocal sessions'"
+            ));
+        }
     }
 
     fn publisher(&self, probe: &Probe) -> Result<Arc<Principal>, String> {
         let Some(agent) = &probe.agent else { return Ok(Arc::clone(&self.asker.principal)) };
-        let name = NodeId::parse(agent).map_err(|_| "an agent is written <region>/<agent>")?;
+        let without_tenant = agent.strip_prefix(&format!("{}/", self.tenant.id())).filter(|rest| rest.contains('/'));
+        let name = NodeId::parse(without_tenant.unwrap_or(agent))
+            .map_err(|_| format!("an agent is written <region>/<agent> or {}/<region>/<agent>", self.tenant.id()))?;
         let (region, agent) = (name.region().clone(), name.agent().clone());
         Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
     }

@@ -163,6 +163,8 @@ pub struct Row {
 pub struct Session {
     /// Number at its broker.
     pub id: u64,
+    /// Mark of the broker's run. Numbers repeat after a restart, but the mark changes.
+    pub run: String,
     /// `native`, `nats` or `http`.
     pub protocol: String,
     /// Address of the client.
@@ -229,6 +231,7 @@ impl Row {
     pub fn of_session(shared: &Shared, handle: &SessionHandle, since: Time, now: Time) -> Self {
         let session = Session {
             id: handle.id(),
+            run: run_mark(shared),
             protocol: handle.protocol().to_owned(),
             remote: handle.remote().map(|remote| remote.to_string()),
             uid: handle.principal().uid(),
@@ -237,6 +240,12 @@ impl Row {
         };
         Self { session: Some(session), ..Self::of(shared, handle.principal()) }
     }
+}
+
+/// Returns the mark of this broker's run: the last digits of its incarnation, which counts milliseconds.
+#[must_use]
+pub fn run_mark(shared: &Shared) -> String {
+    format!("{:06x}", shared.incarnation() & 0xff_ffff)
 }
 
 /// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge replies. So are

@@ -166,6 +166,12 @@ impl Roster {
         members.lock().open.get(&session).map(|entry| (Arc::clone(&entry.handle), entry.since))
     }
 
+    /// Returns true if a tenant has an open session whose principal is wanted.
+    pub(crate) fn has_session(&self, tenant: TenantKey, is_wanted: impl Fn(&Principal) -> bool) -> bool {
+        self.members(tenant)
+            .is_some_and(|members| members.lock().open.values().any(|entry| is_wanted(entry.handle.principal())))
+    }
+
     /// Returns `one` tenant, or all that have sessions.
     #[must_use]
     pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {

@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::reach::{Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
-use glocal_engine::inquiry::usage::{Query, Report, Row, shown_filter};
+use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
 use glocal_engine::inquiry::{Asker, Question};
 use glocal_engine::shared::roster::{Roster, Samples};
 use serde_json::{Value, json};
@@ -36,7 +36,9 @@ pub(crate) async fn answer_operator(
     let tenant = permit.tenant();
     Ok(match (parse(question.as_bytes())?, tenant) {
         (Question::Usage(query), _) => json!(usage(context, tenant, query).await?),
-        (Question::Disconnect { session }, _) => json!(disconnect(context, tenant, session, "the operator")?),
+        (Question::Disconnect { session, run }, _) => {
+            json!(disconnect(context, tenant, session, run.as_deref(), "the operator")?)
+        }
         (Question::Trace(probe), Some(tenant)) => json!(trace_as_operator(context, tenant, probe).await?),
         (Question::Brokers, Some(tenant)) => json!(Job::free(context).brokers(tenant, false).await?),
         (Question::Trace(_) | Question::Brokers, None) => return Err("this question needs a tenant".to_owned()),
@@ -73,7 +75,18 @@ fn parse(question: &[u8]) -> Result<Question, String> {
 }
 
 /// Ends a session of one tenant, or of any. `by` names the asker in the log.
-fn disconnect(context: &Context, tenant: Option<&Arc<Tenant>>, session: u64, by: &str) -> Result<Row, String> {
+fn disconnect(
+    context: &Context,
+    tenant: Option<&Arc<Tenant>>,
+    session: u64,
+    run: Option<&str>,
+    by: &str,
+) -> Result<Row, String> {
+    if run.is_some_and(|run| run != run_mark(&context.shared)) {
+        return Err(format!(
+            "session {session} is of another run of the broker; 'glocal sessions' lists those of this run"
+        ));
+    }
     let roster = &context.shared.roster;
     let tenants = roster.tenants(tenant.map(|tenant| tenant.key()));
     // The answer is the same for a session of another tenant.
@@ -152,7 +165,10 @@ impl<'j> Job<'j> {
             let edges = Edges { head: trust.bundle().head(), up: &up };
             let role = trust.role_of(tenant.id());
             let now = context.clock.now();
-            Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now }.step(&probe)
+            let tracer = Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now };
+            let mut step = tracer.step(&probe)?;
+            tracer.doubt_publisher(&probe, trust.bundle(), &mut step);
+            Ok(step)
         })
         .await?
     }

@@ -66,8 +66,8 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
     let answer = match question {
         Question::Usage(query) => return Ok(fitted(context, job.usage(Some(tenant), query).await?)),
         Question::Trace(probe) => json!(job.trace(tenant, asker, probe).await?),
-        Question::Disconnect { session } => {
-            json!(disconnect(context, Some(tenant), session, &inquiry.sender.to_string())?)
+        Question::Disconnect { session, run } => {
+            json!(disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
         }
         Question::Brokers => {
             // The names of other tenants must cross no edge.

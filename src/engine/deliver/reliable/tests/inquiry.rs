@@ -132,7 +132,7 @@ fn an_agent_may_only_trace_its_own_messages() {
         Question::Trace(as_other),
         Question::Brokers,
         Question::Usage(Query::default()),
-        Question::Disconnect { session: 1 },
+        Question::Disconnect { session: 1, run: None },
     ];
     let allowed = |agent| {
         let asker = Asker::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();

@@ -52,7 +52,7 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
         }
         Source::Denied(reason) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
-            (title, reason.doc().trim(), scene.command(&format!("sessions --tenant {tenant}")))
+            (title, reason.doc().trim(), format!("journalctl -u glocal --grep 'DENY .*tenant={tenant},'"))
         }
         Source::Certificate(reason) => {
             let title = format!("{} refused ({})", count("handshake"), reason.code());
@@ -60,7 +60,7 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
         }
         Source::Connections => {
             let cause = "The broker has reached its limit for sessions or for unfinished handshakes.";
-            (format!("{} refused", count("connection")), cause, scene.command("top"))
+            (format!("{} refused", count("connection")), cause, scene.command("top --sort memory"))
         }
         Source::BridgeFaults => {
             let cause = "A neighbour broke the protocol, or sent messages of a tenant that its edge does not allow.";
@@ -82,18 +82,19 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
 const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
     use DropReason as R;
     match reason {
-        R::LaneFull | R::Aged | R::Congested => {
-            ("A subscriber or an edge is too slow, and its queue is full.", "sessions --sort drops")
-        }
+        R::LaneFull | R::Aged | R::Congested => (
+            "A subscriber or an edge is too slow, and its queue is full. The log names subscribers that have left.",
+            "sessions --sort drops",
+        ),
         R::Memory => ("Slow subscribers have used up the tenant's memory.", "sessions --sort backlog"),
         R::Rate => ("A publisher exceeds a rate limit.", "top"),
-        R::TooLarge => ("A message is larger than max_payload.", "sessions --sort bytes"),
+        R::TooLarge => ("A message is larger than max_payload. Its publisher got an error.", "status"),
         R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
         R::NoRoute | R::TargetGone | R::OriginGone => {
             ("A broker on the way was out of reach, or has restarted.", "routes")
         }
         R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
-        R::NoMember => ("The last member of a queue group has left.", "sessions"),
+        R::NoMember => ("The last member of a queue group has left.", "status"),
         R::NoKey | R::Unsealed | R::BadSeal | R::Replayed | R::SealedElsewhere => {
             ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
         }
@@ -124,7 +125,7 @@ fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
             Level::Warning,
             "The broker has nearly all sessions that it can have",
             cause,
-            scene.command("top"),
+            scene.command("top --sort memory"),
         ));
     }
 
@@ -140,6 +141,11 @@ fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
     attention.add_first(full, |tenant| {
         let title = format!("{} has as many sessions as it may have", tenant.id());
         let cause = "New ones are refused. Disconnect some, or raise its sessions_max in the plan.";
-        Problem::new(Level::Warning, title, cause, scene.command(&format!("sessions --tenant {}", tenant.id())))
+        Problem::new(
+            Level::Warning,
+            title,
+            cause,
+            scene.command(&format!("sessions --sort memory --tenant {}", tenant.id())),
+        )
     });
 }

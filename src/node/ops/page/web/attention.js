@@ -3,11 +3,23 @@
 import { html } from "./dom.js";
 import { bytes, count, counted, duration } from "./format.js";
 
-/** @param {State["attention"]} attention */
-export function problemList({ problems, omitted }) {
+/** Seconds for which the broker remembers drops and refusals. */
+const HISTORY_S = 15 * 60;
+/** Seconds after a start in which a stuck queue may not show yet. */
+const EARLY_S = 120;
+
+/**
+ * @param {State["attention"]} attention
+ * @param {number} uptime Seconds since the broker's start.
+ */
+export function problemList({ problems, omitted }, uptime) {
   if (problems.length === 0) {
-    const checked = "Edges, queues, quotas and certificates are in order. Nothing was dropped or refused in the last 15 minutes.";
-    return html("section", { id: "attention", class: "card calm" }, html("h2", {}, "✓ Nothing needs attention"), html("p", {}, checked));
+    const isEarly = uptime < EARLY_S;
+    const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
+    const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, quotas and certificates are in order.";
+    const checked = `${state} Nothing was dropped or refused ${span}.`;
+    const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
+    return html("section", { id: "attention", class: "card calm" }, html("h2", {}, title), html("p", {}, checked));
   }
   const more = omitted > 0 && html("span", { class: "quiet" }, `The largest of each kind. ${count(omitted)} more are not listed.`);
   return html(

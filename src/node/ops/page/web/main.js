@@ -98,7 +98,7 @@ function render() {
   const charts = view.charts.map((name) => chartCard(CHART_TITLES[name], state.charts[name], frame));
   show(
     byId("view"),
-    view === VIEWS[0] && problemList(state.attention),
+    view === VIEWS[0] && problemList(state.attention, state.broker.uptime_s),
     view === VIEWS[0] && figures(state.broker),
     charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
     state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),

@@ -8,6 +8,7 @@ import { bytes, count, counted } from "./format.js";
 export function way(step) {
   const unnamed = step.subscriber_count - step.subscribers.length;
   const branches = [
+    ...step.notes.map((text) => branch("warning", "caution", text)),
     ...step.stops.map(({ cause, text }) => branch("critical", cause, text)),
     ...step.subscribers.map(({ agent, session, filter, queue, backlog_bytes }) => {
       const details = [queue !== null && `group ${queue}`, backlog_bytes > 0 && `${bytes(backlog_bytes)} wait`].filter(Boolean);

@@ -89,4 +89,5 @@ interface Step {
   onward: { edge: string; to: string; is_relay: boolean; targets: string[]; queued_bytes: number }[];
   stops: { cause: string; text: string }[];
   similar: string[];
+  notes: string[];
 }
