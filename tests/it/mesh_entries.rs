@@ -89,6 +89,7 @@ const FRAMES: &[(u8, Place)] = &[
     (0x34, Place::Stream),
     (0x35, Place::Stream),
     (0x36, Place::Stream),
+    (0x37, Place::Stream),
     (0x38, Place::Lane),
     (0x39, Place::Lane),
     (0x3a, Place::Letter),
