@@ -107,7 +107,7 @@ const OPERATIONS: &[(&str, &[&str])] = &[
 ];
 
 /// Requests on the operators' socket. [`operators`] tries each for another tenant.
-const REQUESTS: &[&str] = &["status", "edges", "routes", "reload"];
+const REQUESTS: &[&str] = &["status", "edges", "routes", "page", "reload"];
 
 /// Pages of the operators' HTTP listener. It shows all tenants, and is not accessible to tenants.
 const PAGES: &[&str] = &["/metrics", "/healthz", "/readyz"];
