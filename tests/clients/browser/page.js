@@ -103,7 +103,9 @@ await check("it lists the edge that is down first, then drops, refusals, the ful
 
 await check("the commands for this broker run as they are, and can be copied", async () => {
   const commands = await page.locator("#attention code", { hasText: "--dir" }).allTextContents();
-  ok(commands.length >= 3, commands.join());
+  ok(commands.length >= 2, commands.join());
+  // The third problem is a refusal, whose agent only the log remembers.
+  await text(page, "#attention code", /^journalctl -u glocal --grep 'DENY .*tenant=tenant/);
   const env = { ...process.env, PATH: `${dirname(binary)}:${process.env.PATH}` };
   await Promise.all(commands.map((command) => promisify(exec)(command.replace(/^glocal top/, "$& --count 1"), { env })));
   await page.locator("#attention button").first().press("Enter");
