@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::answer::{self, Outcome};
 use crate::failure::Failure;
+use crate::inflow::Gate;
 use crate::memory::Memory;
 use crate::names;
 use crate::pace::Input;
@@ -43,6 +44,7 @@ pub(crate) struct Link {
     pub(crate) client: Client,
     pub(crate) host: Host,
     pub(crate) memory: Memory,
+    pub(crate) gate: Gate,
     /// Key-value bucket of the last request, with its name and that request's timeout. Opening one takes a round trip.
     pub(crate) last_bucket: Mutex<Option<(String, Duration, KeyValue)>>,
 }

@@ -22,6 +22,7 @@ use crate::answer;
 use crate::call::{Host, Link};
 use crate::dispatch::respond;
 use crate::failure::Failure;
+use crate::inflow::{Gate, Inflow};
 use crate::memory::Memory;
 use crate::pace::Watched;
 
@@ -33,9 +34,12 @@ const LINGER: Duration = Duration::from_secs(1);
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: DuplexStream, host: Host) {
     let memory = Memory::new(Arc::clone(&host.memory));
     let mut stream = Watched::new(stream, memory.clone());
+    let gate = Gate::default();
+    let (from_session, to_session) = tokio::io::split(pipe);
+    let pipe = tokio::io::join(Inflow::new(from_session, gate.clone()), to_session);
     match Client::attach(options(&host), pipe).await {
         Ok((client, client_work)) => {
-            let link = Arc::new(Link { client, host, memory, last_bucket: Mutex::default() });
+            let link = Arc::new(Link { client, host, memory, gate, last_bucket: Mutex::default() });
             let requests = async {
                 // The client is dropped with the last request. This ends the session, and with it a waiting pull.
                 serve_requests(&mut stream, link).await;

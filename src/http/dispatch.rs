@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use glocal_core::limits::HTTP_JSON_OBJECT_VALUES;
 use glocal_core::quota::memory::Reserved;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -12,12 +13,12 @@ use hyper::{Method, Request, StatusCode};
 use crate::answer::{self, Answer};
 use crate::call::{Call, Link};
 use crate::failure::Failure;
-use crate::memory::{BODY_COPIES, reserve};
-use crate::origin;
+use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, reserve};
 use crate::pace::Input;
 use crate::route::{TIMEOUT, Takes};
 use crate::routes::{find, methods};
 use crate::target::Target;
+use crate::{json, origin};
 
 /// Answers one request.
 pub(crate) async fn respond(link: Arc<Link>, request: Request<Incoming>) -> Answer {
@@ -67,6 +68,7 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
         if route.takes == Takes::Nothing && !matches!(body.trim_ascii(), b"" | b"{}") {
             return Err(Failure::invalid("this route takes no body; its options are parameters of the URL"));
         }
+        reserve_for_json(&body, route.takes, &mut reserved)?;
         let timeout = Duration::from_millis(target.number(&TIMEOUT));
         let call = Call { link: Arc::clone(link), target, headers: head.headers, body, contents, timeout, reserved };
         link.host.admission.begin();
@@ -93,11 +95,7 @@ async fn read(
         }
         if bytes > body.capacity() {
             let capacity = bytes.max(2 * body.capacity()).min(bytes_max);
-            match reserve(reserved, capacity * BODY_COPIES) {
-                // Acknowledgements free memory, so a shortage must not stop them.
-                Err(_) if takes == Takes::Acknowledgements => reserved.force(capacity * BODY_COPIES),
-                result => result?,
-            }
+            reserve(reserved, capacity * BODY_COPIES)?;
             body.reserve_exact(capacity - body.len());
         }
         Ok(())
@@ -110,6 +108,20 @@ async fn read(
         body.extend_from_slice(&part);
     }
     Ok(body.into())
+}
+
+/// Reserves the memory that a body takes when it is parsed, if it is JSON.
+fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reserved) -> Result<(), Failure> {
+    let Some(values_max) = takes.values_max() else { return Ok(()) };
+    let values = json::count_values(body);
+    if values > values_max {
+        let counting = format!("an object counts as {HTTP_JSON_OBJECT_VALUES}");
+        return Err(Failure::new(
+            413,
+            format!("the JSON has more than {values_max} values ({counting}); send less at once"),
+        ));
+    }
+    reserve(reserved, BODY_COPIES * (body.len() + values * JSON_VALUE_BYTES))
 }
 
 /// Answers a request without a route.

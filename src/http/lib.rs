@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `failure`, `names`, `headers`, `origin`, `target`, `shapes` | translation between HTTP and the mesh, without I/O |
 //! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
-//! | `memory`, `pace` | bounds on the memory and the time that a client can take |
+//! | `memory`, `json`, `inflow`, `pace` | bounds on the memory and the time that a client can take |
 //! | `call`, `answer`, `handlers` | one request |
 //! | `dispatch`, `connection` | one connection |
 
@@ -19,6 +19,8 @@ mod dispatch;
 mod failure;
 mod handlers;
 mod headers;
+mod inflow;
+mod json;
 mod memory;
 mod names;
 mod openapi;

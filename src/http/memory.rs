@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use glocal_core::limits::HTTP_FREE_BYTES;
-use glocal_core::quota::memory::{Account, Charge, Reserved};
+use glocal_core::quota::memory::{Account, Charge, Reading, Reserved};
 
 use crate::failure::Failure;
 
@@ -16,6 +16,8 @@ use crate::failure::Failure;
 pub(crate) const BODY_COPIES: usize = 3;
 /// Estimated memory of one item of a list while it waits for its answer, in bytes.
 pub(crate) const OPEN_REQUEST_BYTES: usize = 2 * 1024;
+/// Estimated memory of one parsed JSON value beside its text, in bytes.
+pub(crate) const JSON_VALUE_BYTES: usize = 64;
 /// Estimated memory of one parsed header beside its text, in bytes.
 pub(crate) const HEADER_BYTES: usize = 128;
 
@@ -42,6 +44,11 @@ impl Memory {
     /// Returns an empty reservation.
     pub(crate) fn reservation(&self) -> Reserved {
         Reserved::new(Arc::clone(&self.account))
+    }
+
+    /// Returns an empty charge for large messages.
+    pub(crate) fn reading(&self) -> Reading {
+        Reading::new(Arc::clone(&self.account))
     }
 
     /// Charges a part of an answer for as long as it exists.

@@ -1,7 +1,10 @@
 //! Description of a route. The same value dispatches requests, checks them, and makes the OpenAPI document.
 
 use futures_util::future::BoxFuture;
-use glocal_core::limits::{HTTP_ANSWER_MS_DEFAULT, HTTP_FREE_BYTES, HTTP_JSON_BYTES_MAX, HTTP_WAIT_MS_MAX};
+use glocal_core::limits::{
+    HTTP_ANSWER_MS_DEFAULT, HTTP_FREE_BYTES, HTTP_JSON_BYTES_MAX, HTTP_JSON_VALUES_MAX, HTTP_LIST_VALUES_MAX,
+    HTTP_WAIT_MS_MAX,
+};
 
 use crate::answer::Outcome;
 use crate::call::Call;
@@ -66,6 +69,15 @@ impl Takes {
             Self::Payload => payload_bytes_max,
             // The largest message fits in base64, with its headers.
             Self::Messages => payload_bytes_max / 3 * 4 + HTTP_JSON_BYTES_MAX,
+        }
+    }
+
+    /// Returns the maximum number of values, if the body is JSON.
+    pub(crate) const fn values_max(self) -> Option<usize> {
+        match self {
+            Self::Nothing | Self::Contents | Self::Payload => None,
+            Self::Settings(_) | Self::Acknowledgements => Some(HTTP_JSON_VALUES_MAX),
+            Self::Messages => Some(HTTP_LIST_VALUES_MAX),
         }
     }
 }

@@ -12,6 +12,12 @@ pub const HTTP_FREE_BYTES: usize = 16 * 1024;
 pub const HTTP_RESERVED_BYTES: usize = HTTP_HEAD_BYTES_MAX + 4 * HTTP_PIPE_BYTES + HTTP_FREE_BYTES;
 /// Largest body with settings or acknowledgements, in bytes.
 pub const HTTP_JSON_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of JSON values in such a body. Parsed, they take about 1 MiB.
+pub const HTTP_JSON_VALUES_MAX: usize = 16_384;
+/// The same for a list of messages: 1,024 of them can have 40 headers each.
+pub const HTTP_LIST_VALUES_MAX: usize = 65_536;
+/// Number of values as which a JSON object counts, because its smallest form has room for as many.
+pub const HTTP_JSON_OBJECT_VALUES: usize = 10;
 /// Maximum number of messages or acknowledgements in one request or answer.
 pub const HTTP_BATCH_MAX: usize = 1_024;
 /// Default time to wait for each answer of the home or of a service, in milliseconds.

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use crate::answer::{self, BYTES, EVENTS, Outcome};
 use crate::call::{Call, Link};
 use crate::failure::Failure;
+use crate::inflow::GateInUse;
 use crate::memory::reserve;
 use crate::shapes::{Event, Refusal, base64};
 use crate::target::{Kind, Parameter};
@@ -60,9 +61,10 @@ pub(crate) async fn subscribe(mut call: Call) -> Outcome {
         queue: call.target.text(QUEUE.name).map(str::to_owned),
         buffering: Some(buffering),
     };
+    let gate = call.link.gate.meter(call.link.memory.reading());
     let subscription = call.link.client.subscribe_with(subscribe).await?;
     let link = Arc::clone(&call.link);
-    let events = Events { subscription, link, reported_drops: 0, has_ended: false, _reserved: call.reserved };
+    let events = Events { subscription, gate, link, reported_drops: 0, has_ended: false, _reserved: call.reserved };
     let events = unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     let parts = once(ready(": subscribed\n\n".to_owned())).chain(events).map(|text| Ok(Bytes::from(text)));
     Ok(answer::streamed(&call.link.memory, EVENTS, parts))
@@ -71,6 +73,7 @@ pub(crate) async fn subscribe(mut call: Call) -> Outcome {
 /// Events of one subscription.
 struct Events {
     subscription: Subscription,
+    gate: GateInUse,
     link: Arc<Link>,
     reported_drops: u64,
     has_ended: bool,
@@ -96,11 +99,17 @@ impl Events {
                 (None, Some(denied)) => denied.into(),
                 (None, None) => Failure::new(503, "the session has ended; subscribe again"),
             },
-            () = sleep(Duration::from_millis(HTTP_HEARTBEAT_MS)) => return Some(":\n\n".to_owned()),
+            () = idle(&self.gate) => return Some(":\n\n".to_owned()),
         };
         self.has_ended = true;
         Some(format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error })))
     }
+}
+
+/// Lets the next large message come, and waits for the time of a heartbeat.
+async fn idle(gate: &GateInUse) {
+    gate.on_idle();
+    sleep(Duration::from_millis(HTTP_HEARTBEAT_MS)).await;
 }
 
 fn event(message: &Message) -> String {

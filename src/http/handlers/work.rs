@@ -12,7 +12,7 @@ use crate::answer::{self, Outcome};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::headers;
-use crate::memory::{BODY_COPIES, OPEN_REQUEST_BYTES};
+use crate::memory::{BODY_COPIES, OPEN_REQUEST_BYTES, reserve};
 use crate::shapes::{Ack, AckResult, Delivery, base64};
 use crate::target::{Kind, Parameter};
 
@@ -105,8 +105,7 @@ pub(crate) async fn acknowledge(mut call: Call) -> Outcome {
     if acks.len() > HTTP_BATCH_MAX {
         return Err(Failure::new(413, format!("a list has at most {HTTP_BATCH_MAX} acknowledgements")));
     }
-    // Acknowledgements free memory, so a shortage must not stop them.
-    call.reserved.force(BODY_COPIES * call.body.len() + OPEN_REQUEST_BYTES * acks.len());
+    reserve(&mut call.reserved, BODY_COPIES * call.body.len() + OPEN_REQUEST_BYTES * acks.len())?;
     let checked = acks.iter().map(Ack::checked).collect::<Result<Vec<_>, _>>()?;
     let streams = call.streams();
     // All are sent at once, so that they share a commit.

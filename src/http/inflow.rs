@@ -1,0 +1,205 @@
+//! The pipe from the session, with a gate for the large messages of a subscription.
+//!
+//! In the lanes of sessions, all subscribers share one copy of a message. Behind the pipe, each makes copies of its own. So a
+//! subscription takes one large message at a time, and only when its tenant has memory for it. Until then the message stays
+//! in the lanes, where the rules of its class apply.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use glocal_core::limits::HTTP_PIPE_BYTES;
+use glocal_core::quota::memory::{Reading, Room};
+use glocal_core::time::Time;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// Number of copies of a message while its event is made: as read, in base64, and as JSON.
+const EVENT_COPIES: usize = 4;
+/// Time between two requests for memory.
+const ASK_AGAIN: Duration = Duration::from_millis(20);
+
+/// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it has the beginning of at most one larger frame.
+#[derive(Debug)]
+pub(crate) struct Inflow<R> {
+    pipe: R,
+    gate: Gate,
+    frames: Frames,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+/// State that the pipe shares with a subscription.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Gate(Arc<Mutex<Option<Metered>>>);
+
+/// Keeps the gate in use, for as long as a subscription exists.
+#[derive(Debug)]
+pub(crate) struct GateInUse(Gate);
+
+#[derive(Debug)]
+struct Metered {
+    memory: Reading,
+    /// Size of the large frame that waits at the gate.
+    waiting: Option<usize>,
+    /// True while a frame that has passed the gate is not read to its end.
+    is_passing: bool,
+    reader: Option<Waker>,
+}
+
+/// Position in a stream of frames, each of which begins with its length.
+#[derive(Debug, Default)]
+struct Frames {
+    length: Vec<u8>,
+    /// Bytes of the current frame that are still to come.
+    left: usize,
+}
+
+impl Gate {
+    /// Charges large frames to `memory`, until the result is dropped.
+    pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
+        *self.0.lock() = Some(Metered { memory, waiting: None, is_passing: false, reader: None });
+        GateInUse(self.clone())
+    }
+}
+
+impl GateInUse {
+    /// Frees the memory of the last large message. The subscription calls this when it has made all its events.
+    pub(crate) fn on_idle(&self) {
+        if let Some(metered) = self.0.0.lock().as_mut().filter(|metered| !metered.is_passing) {
+            metered.memory.keep(0);
+            metered.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl Drop for GateInUse {
+    fn drop(&mut self) {
+        let metered = self.0.0.lock().take();
+        metered.and_then(|metered| metered.reader).into_iter().for_each(Waker::wake);
+    }
+}
+
+impl<R> Inflow<R> {
+    pub(crate) fn new(pipe: R, gate: Gate) -> Self {
+        Self { pipe, gate, frames: Frames::default(), pause: None }
+    }
+
+    /// Waits until a large frame that has begun may go on.
+    fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut metered = self.gate.0.lock();
+        let Some(metered) = metered.as_mut() else { return Poll::Ready(()) };
+        let Some(bytes) = metered.waiting else { return Poll::Ready(()) };
+        if metered.memory.held() > 0 {
+            metered.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        // Waiting costs nothing, so the time stands still, and the answer is never final.
+        while metered.memory.ask(EVENT_COPIES * bytes, Time(0)) != Room::Given {
+            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
+            self.pause = None;
+        }
+        metered.waiting = None;
+        metered.is_passing = true;
+        Poll::Ready(())
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_gate(cx));
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.pipe).poll_read(cx, buf))?;
+        let read = buf.filled().get(before..).unwrap_or_default();
+        let has_ended = read.len() >= self.frames.left;
+        let last_begun = self.frames.pass(read);
+        if let Some(metered) = self.gate.0.lock().as_mut() {
+            metered.is_passing &= !has_ended;
+            metered.waiting = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Frames {
+    /// Moves the position over `bytes`. Returns the size of the last frame whose length ends in them.
+    fn pass(&mut self, mut bytes: &[u8]) -> Option<usize> {
+        let mut begun = None;
+        loop {
+            let skipped = self.left.min(bytes.len());
+            self.left -= skipped;
+            let Some((byte, rest)) = bytes.get(skipped..).and_then(<[u8]>::split_first) else { return begun };
+            bytes = rest;
+            self.length.push(*byte);
+            if let Ok(length) = self.length.as_slice().try_into() {
+                self.left = u32::from_le_bytes(length) as usize;
+                self.length.clear();
+                begun = Some(self.left);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::quota::memory::{Account, MemoryBounds, Pool};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const LARGE: usize = 1 << 20;
+
+    /// Returns a subscription that is sent frames of these sizes.
+    fn subscription(account: &Arc<Account>, sizes: &'static [usize]) -> (Inflow<DuplexStream>, GateInUse) {
+        let (near, mut far) = tokio::io::duplex(HTTP_PIPE_BYTES);
+        tokio::spawn(async move {
+            for size in sizes {
+                far.write_u32_le(u32::try_from(*size).unwrap()).await.unwrap();
+                far.write_all(&vec![7; *size]).await.unwrap();
+            }
+        });
+        let gate = Gate::default();
+        let in_use = gate.meter(Reading::new(Arc::clone(account)));
+        (Inflow::new(near, gate), in_use)
+    }
+
+    /// Returns the number of whole large frames among the bytes that can be read now.
+    async fn read_large(inflow: &mut Inflow<DuplexStream>, read: &mut Vec<u8>) -> usize {
+        let _ = timeout(Duration::from_secs(60), inflow.read_to_end(read)).await;
+        read.len() / LARGE
+    }
+
+    fn account() -> Arc<Account> {
+        Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(16 * LARGE)))))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_waits_until_the_event_of_the_last_one_is_made() {
+        let account = account();
+        let (mut inflow, gate) = subscription(&account, &[10, LARGE, 0, 300, LARGE, LARGE]);
+        let mut read = Vec::new();
+        assert_eq!(read_large(&mut inflow, &mut read).await, 1);
+        assert_eq!(account.used(), EVENT_COPIES * LARGE);
+        gate.on_idle();
+        assert_eq!(account.used(), 0);
+        assert_eq!(read_large(&mut inflow, &mut read).await, 2);
+        drop(gate);
+        assert_eq!(read_large(&mut inflow, &mut read).await, 3);
+        assert_eq!(account.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn subscriptions_of_a_tenant_without_memory_take_turns() {
+        let account = account();
+        let (mut first, first_gate) = subscription(&account, &[LARGE]);
+        let (mut second, _second_gate) = subscription(&account, &[LARGE]);
+        let mut read = Vec::new();
+        assert_eq!(read_large(&mut first, &mut Vec::new()).await, 1);
+        assert_eq!(read_large(&mut second, &mut read).await, 0);
+        first_gate.on_idle();
+        assert_eq!(read_large(&mut second, &mut read).await, 1);
+    }
+}
