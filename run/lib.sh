@@ -174,6 +174,17 @@ free_ports() (
     say "$position" >"$file"
 )
 
+# python_with_aioquic: prints the path of a Python with the packages of tests/insider, after it has installed them if necessary.
+python_with_aioquic() {
+    local wanted=$REPO/tests/insider/requirements.txt venv=$REPO/tests/insider/.venv
+    if ! cmp -s "$wanted" "$venv/installed"; then
+        python3 -m venv --clear "$venv" >&2 &&
+            "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$wanted" >&2 &&
+            cp "$wanted" "$venv/installed" || return 1
+    fi
+    say "$venv/bin/python"
+}
+
 # plan_with_free_ports PLAN: the plan with other ports for every broker, on standard output.
 plan_with_free_ports() {
     local ports

@@ -166,18 +166,8 @@ fi
 
 # ── A broker's key is stolen ──────────────────────────────────────────────────
 
-install_aioquic() {
-    cmp -s "$INSIDER/requirements.txt" "$INSIDER/.venv/installed" && return
-    rm -rf "$INSIDER/.venv"
-    python3 -m venv "$INSIDER/.venv"
-    "$INSIDER/.venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$INSIDER/requirements.txt"
-    cp "$INSIDER/requirements.txt" "$INSIDER/.venv/installed"
-}
-
-THIEF=("${LOW[@]}" "$INSIDER/.venv/bin/python" "$INSIDER/stolen_key.py")
-
 if wanted h1 || wanted h2; then
-    install_aioquic
+    THIEF=("${LOW[@]}" "$(python_with_aioquic)" "$INSIDER/stolen_key.py")
     stop_node "$A" >/dev/null
     RUNNING=("$GLOBAL" "$B")
     EDGES=(global-region-b)

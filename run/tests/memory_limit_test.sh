@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The memory of a broker has a limit. Clients of two tenants take all that they can get, in several ways, one after the other and at
 # the same time. The warm process grows by at most 1.15 times memory_bytes, new sessions of these tenants are refused with the reason,
-# and another tenant goes on. Ends with totals; the exit code is the number of failures.
+# and another tenant goes on. After each flood, its memory returns to the system. Ends with totals; the exit code is the number of failures.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -12,7 +12,7 @@ usage: run/tests/memory_limit_test.sh [--short] [--threads N] [FLOOD[+FLOOD…]�
 
   --short      the refusals and one flood with little memory, without the bound on the process's memory
   --threads N  only this number of threads, instead of 2 and then 16
-  FLOOD        only these floods of tests/insider/memory.py; those joined by + run at the same time
+  FLOOD        only these floods of tests/insider/memory*.py; those joined by + run at the same time
 
 MEMORY_MIB sets memory_bytes (default 128), and FLOOD_S the seconds for which a flood sends (default 4).
 END
@@ -21,6 +21,8 @@ END
 MEMORY_MIB=${MEMORY_MIB:-128}
 # Growth of the process, in percent of memory_bytes (docs/LIMITS.md).
 PERCENT_MAX=115
+# The part of it that may stay after a flood. Half of this is set aside for the store.
+KEPT_PERCENT_MAX=25
 THREADS=(2 16)
 FLOOD_S=${FLOOD_S:-4}
 FLOODS=()
@@ -33,13 +35,17 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-# One broker gets all floods, so each one also finds the memory that the allocator has kept from those before it.
+# One broker gets all floods, so memory that does not return adds up.
 [ ${#FLOODS[@]} -gt 0 ] || FLOODS=(
-    idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs singles handshakes
-    pages workers streams backlogs+handshakes workers+handshakes pages+publishers+handshakes
+    idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs rounded bursts singles handshakes
+    pages workers streams configs backlogs+handshakes rounded+handshakes workers+handshakes pages+publishers+handshakes
+    http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
+    quic_readers quic_closers quic_handshakes+rounded
     beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
 )
 need_binary
+PYTHON=python3
+[[ ${FLOODS[*]} != *quic_* ]] || PYTHON=$(python_with_aioquic)
 # One subscriber stays through all floods.
 CLIENT_SECONDS_MAX=3600
 
@@ -57,7 +63,7 @@ RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
 {
-    sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080/' "$REPO/mesh-configs/single.fabric.toml"
+    sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml"
     printf '[[tenant]]\nid = "tenantC"\nregions = ["region-a"]\n'
     printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "tenantC"\n'
 } >"$MESH_DIR/plan.toml"
@@ -102,7 +108,7 @@ has_printed() { grep -qx "$1" "$2" || ! kill -0 "$3"; }
 
 # start_floods FLOOD…: each flood connects for both hostile tenants. They divide the sessions, and the last one takes the rest.
 start_floods() {
-    local flood agent most output
+    local flood agent most output program
     HOSTILE=() OUTPUTS=()
     for agent in $ALICE $CAROL; do
         for flood in "$@"; do
@@ -111,7 +117,9 @@ start_floods() {
             [ $# -le 3 ] || [ "$agent" = $ALICE ] || most=$((most / 2))
             output=$MESH_DIR/run/flood.$flood.${agent%%/*}
             : >"$output"
-            python3 "$REPO/tests/insider/memory.py" "$flood" "$FLOOD_S" --node $NODE --agent "$agent" --after "$RUNNING" \
+            program=memory.py
+            [[ $flood != *_* ]] || program=memory_${flood%%_*}.py
+            "$PYTHON" "$REPO/tests/insider/$program" "$flood" "$FLOOD_S" --node $NODE --agent "$agent" --after "$RUNNING" \
                 --sessions $most >"$output" 2>&1 &
             HOSTILE+=("$!") OUTPUTS+=("$output")
             poll_for 300 has_printed connected "$output" "$!" || return 1
@@ -135,11 +143,17 @@ refused_with_reason() {
 # has_connected FLOODS SESSIONS: floods of sessions have got nearly all that their tenants may have.
 has_connected() {
     case $1 in
-        subscriptions* | pages | handshakes) [ "$2" -ge 1 ] ;;
-        backlogs*) [ "$2" -gt 32 ] ;;
+        subscriptions* | configs | quic_closers | pages | handshakes) [ "$2" -ge 1 ] ;;
+        backlogs* | rounded* | bursts | quic_handshakes+rounded) [ "$2" -gt 32 ] ;;
+        # These sessions reserve five times as much.
+        http_* | quic_*) [ "$2" -ge $((SESSIONS / 5)) ] ;;
         *) [ "$2" -ge "$SESSIONS" ] ;;
     esac
 }
+
+kept_kib() { say $(($(memory_kib VmRSS) - WARM_KIB)); }
+
+has_returned() { [ $(($(kept_kib) * 100)) -le $(((MEMORY_MIB << 10) * KEPT_PERCENT_MAX)) ]; }
 
 # beside THREADS FLOOD[+FLOOD…]: the floods at the same time, and the other tenant beside them.
 beside() {
@@ -164,8 +178,9 @@ beside() {
 
     grown_kib=$(($(memory_kib VmHWM) - WARM_KIB))
     if checks_bounds && [ $((grown_kib * 100)) -gt $(((MEMORY_MIB << 10) * PERCENT_MAX)) ]; then problems+=('too much memory'); fi
+    if checks_bounds && ! wait_for 10 has_returned; then problems+=('the memory does not return'); fi
     name+=": $sessions sessions, $charged_mib MiB charged; grows by $((grown_kib >> 10)) of $((MEMORY_MIB * PERCENT_MAX / 100)) MiB"
-    name+=", and keeps $((($(memory_kib VmRSS) - WARM_KIB) >> 10))"
+    name+=", and keeps $(($(kept_kib) >> 10))"
     if [ ${#problems[@]} -eq 0 ]; then pass "$name"; else fail "$name" "$(printf '%s\n' "${problems[@]}" && tail -qn 1 "${OUTPUTS[@]}")"; fi
 }
 

@@ -320,6 +320,8 @@ pub const BRIDGE_DATAGRAM_BYTES_MAX: u16 = 6400;
 pub const BRIDGE_IDLE_MS_MAX: u64 = 10_000;
 /// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
 pub const INCOMING_BYTES_MAX: u64 = 64 * 1024;
+/// The same for all unaccepted connections of a port. Clients send packets again that find no room.
+pub const INCOMING_TOTAL_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// Longest signature of a leaf over a link key, in bytes: RSA of 4096 bits.
 pub const LEAF_SIGNATURE_BYTES_MAX: usize = 512;

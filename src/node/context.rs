@@ -10,6 +10,7 @@ pub mod enrolment;
 pub mod later_incarnation;
 pub mod page_keys;
 pub(crate) mod polling;
+pub(crate) mod quic_port;
 pub mod reloader;
 pub mod streams;
 pub(crate) mod turns;

@@ -1,8 +1,9 @@
 //! Settings of jemalloc and of the GNU C library. Both read them from the environment at the start of a process, so the broker
 //! restarts itself in the same process. `docs/PERFORMANCE.md` compares allocators.
 //!
-//! - **Few arenas, and freed memory returns within a second.** Memory that is free in one arena is of no use to the others. Threads
-//!   have caches of their own, so they seldom meet in an arena.
+//! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
+//!   others. Threads have caches of their own, so they seldom meet in an arena.
+//! - **Only small sizes in these caches.** With larger ones, each thread keeps megabytes, also while it is idle.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
 //! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
@@ -15,7 +16,7 @@ use std::process::Command;
 
 const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
 const RETURN_SOON: &str =
-    "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:1000,muzzy_decay_ms:0";
+    "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,tcache_max:4096";
 
 const GLIBC: &str = "GLIBC_TUNABLES";
 const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";

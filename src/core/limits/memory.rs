@@ -5,8 +5,14 @@
 pub const SESSION_BUFFER_BYTES: usize = 40 * 1024;
 /// Divisor of a node's memory: messages always have that part, however much is reserved and set aside.
 pub const MESSAGES_NODE_PARTS: usize = 8;
+/// Divisor of the free memory: messages leave that part to the allocator, which rounds each size up by as much as a quarter.
+pub const ROUNDING_PARTS: usize = 5;
 /// Divisor of a node's memory: tenants that use little of it may together take that part more when it is used up.
 pub const LIGHT_NODE_PARTS: usize = 16;
+/// Divisor of the memory for messages: that part is kept for the bursts of sessions that read.
+pub const BURSTS_KEPT_PARTS: usize = 16;
+/// Divisor of the memory for messages: a queue may grow to that part while only the memory for bursts is left.
+pub const BURST_PARTS: usize = 64;
 /// Divisor of the memory for messages. When they take more than that part, queued frames are copied, so that none keeps a larger
 /// buffer in memory.
 pub const TIGHT_PARTS: usize = 8;
@@ -14,6 +20,8 @@ pub const TIGHT_PARTS: usize = 8;
 pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
 /// The same over QUIC, which adds the state of a connection and its buffers.
 pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
+/// Memory of a closed QUIC connection until quinn frees it, in bytes.
+pub const QUIC_CLOSED_BYTES: usize = 48 * 1024;
 /// Divisor of a node's memory: the handshakes of a listener may take that part even if no memory is free.
 pub const HANDSHAKES_NODE_PARTS: usize = 32;
 /// Number of unfinished handshakes that a listener allows with any memory.

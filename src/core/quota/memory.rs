@@ -8,12 +8,12 @@
 //!
 //! When a tenant holds more than its limit, the lanes of its largest holders, those above an equal part, count as full.
 //! Each class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the
-//! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. When the pool is used
-//! up, every holder is limited to one step, unless its tenant is *light*: it uses little of the pool.
+//! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. Its last sixteenth is for
+//! short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it uses little of the pool.
 //!
 //! Guarantees:
 //! - Charged memory is returned with the lanes.
-//! - A tenant below its part is not limited before the pool is used up. For messages that it reads the limit is half of
+//! - A tenant below its part is not limited before that last sixteenth. For messages that it reads the limit is half of
 //!   that part.
 //! - Use beyond the pool is bounded: one step for every holder, room that was granted before, one message for each
 //!   otherwise empty lane and flow, one message for each tenant that is being read, and a part for all light tenants.
@@ -31,7 +31,9 @@ use hashbrown::HashMap;
 use parking_lot::RwLock;
 
 use crate::keys::TenantKey;
-use crate::limits::{LIGHT_NODE_PARTS, MEMORY_BYTES_DEFAULT, MEMORY_STEP_BYTES, TIGHT_PARTS};
+use crate::limits::{
+    BURST_PARTS, BURSTS_KEPT_PARTS, LIGHT_NODE_PARTS, MEMORY_BYTES_DEFAULT, MEMORY_STEP_BYTES, TIGHT_PARTS,
+};
 
 mod aside;
 mod reading;
@@ -152,8 +154,14 @@ impl Pool {
         if used <= node_bytes / 8 * 7 {
             return tenant_bytes;
         }
-        tenant_bytes.min(node_bytes / self.usage.holders.load(Ordering::Relaxed).max(1))
+        tenant_bytes.min(shared_out(node_bytes) / self.usage.holders.load(Ordering::Relaxed).max(1))
     }
+}
+
+/// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all up, and leave
+/// no room for the bursts of sessions that read.
+const fn shared_out(pool_bytes: usize) -> usize {
+    pool_bytes - pool_bytes / BURSTS_KEPT_PARTS
 }
 
 /// Memory in use by the holders of one tenant.
@@ -193,8 +201,14 @@ impl Account {
     /// shortage.
     pub fn room(&self) -> usize {
         let in_all = self.pool.used();
-        let is_used_up = in_all >= self.pool.unreserved() && self.used() >= self.pool.light_bytes();
-        if is_used_up { MEMORY_STEP_BYTES } else { self.part(in_all) }
+        let pool_bytes = self.pool.unreserved();
+        if in_all <= shared_out(pool_bytes) || self.used() < self.pool.light_bytes() {
+            self.part(in_all)
+        } else if in_all < pool_bytes {
+            self.part(in_all).min(pool_bytes / BURST_PARTS).max(MEMORY_STEP_BYTES)
+        } else {
+            MEMORY_STEP_BYTES
+        }
     }
 
     /// Returns true if the tenant's queued frames must take no more memory than is charged for them.

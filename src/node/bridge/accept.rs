@@ -11,42 +11,58 @@ use super::control_stream::{ControlStream, not_a_hello};
 use super::ended::{Ended, close};
 use super::{Candidate, dedicated, note, run};
 use crate::context::Context;
-use crate::context::accept::accepted_quic;
 use crate::context::edge_status::Failure;
+use crate::context::quic_port::{Arrival, QuicPort, Remains};
 use crate::net::handshakes::{Handshakes, Place};
 use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep
 /// brokers out.
-pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint) {
+pub(crate) async fn serve(context: Context, port: QuicPort) {
     let handshakes = Handshakes::new(context.clock);
-    let next = || accepted_quic(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
-    while let Some((incoming, place)) = next().await {
-        context.tasks.spawn(shake_hands(context.clone(), incoming, place));
+    let next = || port.accepted(&context, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
+    while let Some((arrival, place, remains)) = next().await {
+        context.tasks.spawn(carry(context.clone(), arrival, place, remains));
     }
 }
 
-async fn shake_hands(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
+async fn carry(context: Context, arrival: Arrival, place: Box<Place>, remains: Remains) {
+    if let Some((connection, chain, principal)) = shake_hands(&context, arrival, &place).await {
+        // The closed connections of a broker hold no places. It dials again at once, perhaps for a thousand tenants.
+        return Box::pin(take(&context, connection, chain, principal, place)).await;
+    }
+    drop(place);
+    remains.outlast(&context).await;
+}
+
+/// Returns the connection of an identified broker. Counts and logs a failure.
+async fn shake_hands(
+    context: &Context,
+    arrival: Arrival,
+    place: &Place,
+) -> Option<(quinn::Connection, PeerChain, Principal)> {
     let remote = place.remote();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let failed = |why: &dyn std::fmt::Display| {
         context.counters.handshakes_failed.add(1);
         tracing::debug!(%remote, "bridge handshake failed: {why}");
+        None
     };
-    let connection = match place.step(timeout, async { incoming.await }).await {
+    let connection = match place.step(timeout, arrival.accept()).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&error),
         Err(unfinished) => return failed(&unfinished),
     };
     let chain = PeerChain::of_quic(&connection);
     match context.trust().identify_dialler(chain.certificates(), unix_now()) {
-        Ok(principal) => Box::pin(take(&context, connection, chain, principal, place)).await,
+        Ok(principal) => Some((connection, chain, principal)),
         Err(reason) => {
             context.counters.handshakes_failed.add(1);
             if context.logs_unknown_peer() {
                 tracing::warn!(%remote, reason = reason.code(), "bridge refused: {}", reason.template());
             }
             connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
+            None
         }
     }
 }

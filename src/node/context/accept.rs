@@ -1,14 +1,12 @@
-//! Accepts connections for the listeners of clients, bridges and operators.
+//! Accepts TCP connections for the listeners of clients and operators.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use glocal_core::limits::QUIC_HANDSHAKE_BYTES;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
-use crate::net::handshakes::{Handshakes, Place};
 
 /// Pause after the system refused a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -36,36 +34,7 @@ pub async fn accepted(
     }
 }
 
-/// Returns the next QUIC connection, with one of at most `max` places. Returns `None` when `until` is cancelled.
-pub(crate) async fn accepted_quic(
-    context: &Context,
-    endpoint: &quinn::Endpoint,
-    handshakes: &Handshakes,
-    max: usize,
-    until: &CancellationToken,
-) -> Option<(quinn::Incoming, Box<Place>)> {
-    let handshakes = handshakes.charged_to(context.shared.tenants().memory(), QUIC_HANDSHAKE_BYTES);
-    loop {
-        let incoming = tokio::select! {
-            incoming = endpoint.accept() => incoming?,
-            () = until.cancelled() => return None,
-        };
-        if handshakes.held() >= handshakes.places(max) / 2 && !incoming.remote_address_validated() {
-            // Packets with forged source addresses must not use up the places.
-            drop(incoming.retry());
-            continue;
-        }
-        if let Some(place) = handshakes.enter(canonical(incoming.remote_address()), max).await {
-            // The first packet has arrived.
-            place.on_data();
-            return Some((incoming, place));
-        }
-        context.counters.connections_refused.add(1);
-        incoming.refuse();
-    }
-}
-
 /// Converts an IPv4-mapped IPv6 address to the IPv4 address.
-fn canonical(remote: SocketAddr) -> SocketAddr {
+pub(super) fn canonical(remote: SocketAddr) -> SocketAddr {
     SocketAddr::new(remote.ip().to_canonical(), remote.port())
 }

@@ -307,7 +307,12 @@ impl NodeCollector {
         let reserved = one(tenants.memory().reserved() as u64);
         gauges(e, "memory_reserved_bytes", "Memory of sessions, subscriptions and remote interest", reserved)?;
         let aside = one(tenants.memory().aside() as u64);
-        gauges(e, "memory_aside_bytes", "Memory set aside for buffers of sessions, handshakes and the store", aside)?;
+        gauges(
+            e,
+            "memory_aside_bytes",
+            "Memory set aside for buffers of sessions, handshakes, the store and the allocator",
+            aside,
+        )?;
         let of_tenant = one(bounds.tenant_bytes as u64);
         gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
         let tenants: Vec<_> = tenants.iter().collect();

@@ -22,7 +22,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::context::Context;
-use crate::context::accept::{accepted, accepted_quic};
+use crate::context::accept::accepted;
+use crate::context::quic_port::{Arrival, QuicPort};
 use crate::net::handshakes::{Handshakes, Place, Unfinished};
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
@@ -154,17 +155,22 @@ fn native(context: &Context, principal: Arc<Principal>, place: &Place) -> Native
 }
 
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
-pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
-    let next = || accepted_quic(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
-    while let Some((incoming, place)) = next().await {
-        context.tasks.spawn(context.turns.run(handshake_quic(context.clone(), incoming, place)));
+pub(crate) async fn serve_quic(context: Context, port: QuicPort, handshakes: Handshakes) {
+    let next = || port.accepted(&context, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
+    while let Some((arrival, place, remains)) = next().await {
+        let session = Box::pin(context.turns.run(handshake_quic(context.clone(), arrival, place)));
+        let own = context.clone();
+        context.tasks.spawn(async move {
+            session.await;
+            remains.outlast(&own).await;
+        });
     }
 }
 
-async fn handshake_quic(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
+async fn handshake_quic(context: Context, arrival: Arrival, place: Box<Place>) {
     let began = context.clock.now();
     let opened = async {
-        let connection = incoming.await?;
+        let connection = arrival.accept().await?;
         let stream = connection.accept_bi().await?;
         Ok::<_, quinn::ConnectionError>((connection, stream))
     };

@@ -16,8 +16,9 @@ use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
-    BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, KEEP_ALIVE_MS, NATIVE_SEND_WINDOW_BYTES_MIN,
-    NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_INITIAL, SESSION_PING_MS, SESSION_PINGS_MAX,
+    BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
+    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SEND_WINDOW_BYTES_INITIAL,
+    SESSION_PING_MS, SESSION_PINGS_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -239,7 +240,7 @@ fn quic_server_config(
         .migration(migration)
         .max_incoming(HANDSHAKES_MAX)
         .incoming_buffer_size(INCOMING_BYTES_MAX)
-        .incoming_buffer_size_total(INCOMING_BYTES_MAX * HANDSHAKES_MAX as u64);
+        .incoming_buffer_size_total(INCOMING_TOTAL_BYTES_MAX);
     Ok(config)
 }
 

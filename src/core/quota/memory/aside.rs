@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Pool;
-use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS};
+use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS, ROUNDING_PARTS};
 
 /// Memory that one owner has set aside. It is given back on drop.
 #[derive(Debug)]
@@ -24,17 +24,21 @@ impl Pool {
         Aside { pool: Arc::clone(self), bytes }
     }
 
-    /// Returns the number of bytes that are set aside.
+    /// Returns the number of bytes that are set aside, including those for the allocator's rounding of the queued messages.
     pub fn aside(&self) -> usize {
-        self.aside.load(Ordering::Relaxed)
+        self.aside.load(Ordering::Relaxed) + self.used() / (ROUNDING_PARTS - 1)
+    }
+
+    /// Returns the number of bytes that are used, reserved or set aside.
+    pub fn taken(&self) -> usize {
+        self.used() + self.reserved() + self.aside()
     }
 
     /// Returns the maximum number of unfinished handshakes for a listener that has `held` of them, and has set `bytes` aside
     /// for each. Handshakes must leave twice their memory free, but a few are always possible.
     pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
         let node_bytes = self.bounds().node_bytes;
-        let taken = self.used() + self.reserved() + self.aside();
-        let free = node_bytes.saturating_sub(taken.saturating_sub(held * bytes));
+        let free = node_bytes.saturating_sub(self.taken().saturating_sub(held * bytes));
         let most_bytes = (free / 3).max(node_bytes / HANDSHAKES_NODE_PARTS);
         (most_bytes / bytes).max(HANDSHAKES_MIN)
     }
@@ -53,18 +57,18 @@ mod tests {
     use crate::quota::memory::tests::{account, charge, pool};
 
     #[test]
-    fn messages_have_the_rest_of_the_memory_and_at_least_an_eighth() {
+    fn messages_have_four_fifths_of_the_rest_of_the_memory_and_at_least_an_eighth() {
         let pool = pool(800, 800);
         let account = account(&pool);
         let _queued = charge(&account, 300 * STEP);
         let store = pool.set_aside(400 * STEP);
         assert_eq!(account.keep(), usize::MAX);
         let sessions = pool.set_aside(200 * STEP);
-        assert_eq!(account.keep(), 200 * STEP);
+        assert_eq!(account.keep(), 150 * STEP);
         let more = pool.set_aside(900 * STEP);
-        assert_eq!(account.keep(), 100 * STEP);
+        assert_eq!(pool.unreserved(), 100 * STEP);
         drop((store, sessions, more));
-        assert_eq!((pool.aside(), account.keep()), (0, usize::MAX));
+        assert_eq!((pool.aside(), account.keep()), (75 * STEP, usize::MAX));
     }
 
     #[test]
@@ -76,7 +80,7 @@ mod tests {
         }
         assert_eq!(handshakes.len(), 1_000);
         handshakes.clear();
-        let mut queued = charge(&account(&pool), 2_400 * STEP);
+        let mut queued = charge(&account(&pool), 1_920 * STEP);
         assert_eq!(pool.handshakes_max(0, STEP), 200);
         queued.set_held(4_000 * STEP);
         assert_eq!(pool.handshakes_max(0, STEP), 3_000 / HANDSHAKES_NODE_PARTS);

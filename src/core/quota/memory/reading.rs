@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn tenants_that_stop_within_messages_leave_the_most_of_a_node_and_one_message_to_each_other_one() {
-        let pool = pool(1_000, 500);
+        let pool = pool(1_250, 500);
         let mut stopped: Vec<_> = (0..10).map(|_| sessions(&pool, 100)).collect();
         let begun: usize = stopped.iter_mut().map(|(_, sessions)| begin(sessions, 10)).sum();
         assert_eq!(begun, 25 + 9, "a quarter, most of it of the first, and one of each other one");

@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering;
 
 use super::{Account, Pool};
 use crate::limits::{
-    LIGHT_NODE_PARTS, MEMORY_STEP_BYTES, MESSAGES_NODE_PARTS, SPARE_RESERVED_PARTS, TENANT_RESERVED_BYTES_MIN,
+    LIGHT_NODE_PARTS, MEMORY_STEP_BYTES, MESSAGES_NODE_PARTS, ROUNDING_PARTS, SPARE_RESERVED_PARTS,
+    TENANT_RESERVED_BYTES_MIN,
 };
 
 impl Pool {
@@ -20,11 +21,12 @@ impl Pool {
         self.usage.reserved.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory for messages, in bytes: the part that is neither reserved nor set aside, but at least an eighth.
+    /// Returns the memory for messages, in bytes: four fifths of what is neither reserved nor set aside, but at least an eighth of all.
     pub fn unreserved(&self) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let rest = node_bytes - self.reserved().min(node_bytes / 2);
-        rest.saturating_sub(self.aside()).max(node_bytes / MESSAGES_NODE_PARTS)
+        let free = rest.saturating_sub(self.aside.load(Ordering::Relaxed));
+        (free - free / ROUNDING_PARTS).max(node_bytes / MESSAGES_NODE_PARTS)
     }
 
     /// Returns true if messages exceed their memory by more than light tenants may add.
@@ -156,7 +158,7 @@ mod tests {
         let (pool, accounts) = accounts(1024 * MIB, 12);
         let taken: Vec<_> = accounts.iter().map(|account| take_all(account)).collect();
         assert_eq!(taken[..4], [256, 128, 64, 32]);
-        assert!(pool.reserved() <= 512 * MIB && pool.unreserved() >= 512 * MIB);
+        assert!(pool.reserved() <= 512 * MIB && pool.unreserved() >= 512 * MIB / 5 * 4);
         let last = accounts.last().unwrap();
         last.release(last.reserved());
         assert!(last.reserve(TENANT_RESERVED_BYTES_MIN), "something is free for everybody");
@@ -183,8 +185,8 @@ mod tests {
         let (pool, accounts) = accounts(128 * MIB, 2);
         let [greedy, other] = accounts.as_slice() else { panic!() };
         let mut messages = Charge::new(Arc::clone(greedy));
-        messages.set_held(120 * MIB);
-        assert_eq!(take_all(greedy), 17, "the free memory, and a sixteenth of all");
+        messages.set_held(96 * MIB);
+        assert_eq!(take_all(greedy), 19, "the free memory, and a sixteenth of all");
         assert_eq!(take_all(other), 8);
         messages.set_held(pool.unreserved());
         assert!(other.reserve(MIB), "the queues have made room");

@@ -54,18 +54,33 @@ fn a_tenant_that_holds_too_much_leaves_its_sessions_their_parts() {
 
 #[test]
 fn the_largest_account_of_a_scarce_pool_gives_way_first() {
-    let pool = pool(80, 60);
+    let pool = pool(100, 60);
     let noisy = account(&pool);
     let calm = account(&pool);
     let mut hog = charge(&noisy, 60 * STEP);
     let _calm = charge(&calm, 10 * STEP);
     assert_eq!((noisy.room(), calm.room()), (ALL, ALL), "seven eighths are not scarce");
     hog.set_held(61 * STEP);
-    assert_eq!(noisy.room(), 40 * STEP, "its part of two, although it might have sixty");
+    assert_eq!(noisy.room(), 75 * STEP / 2, "its part of two, although it might have sixty");
     assert_eq!(calm.room(), ALL, "below its part nothing is limited");
     hog.set_held(70 * STEP);
     assert_eq!((noisy.room(), calm.room()), (STEP, STEP), "what is used up is used up");
-    assert_eq!((noisy.keep(), calm.keep()), (40 * STEP, ALL), "but only one of them gives up what it has");
+    assert_eq!((noisy.keep(), calm.keep()), (75 * STEP / 2, ALL), "but only one of them gives up what it has");
+}
+
+#[test]
+fn stalled_sessions_leave_room_for_the_bursts_of_one_that_reads() {
+    let pool = pool(800, 400);
+    let early = account(&pool);
+    let late = account(&pool);
+    let _early: Vec<_> = (0..4).map(|_| charge(&early, 100 * STEP)).collect();
+    let mut stalled = charge(&late, STEP);
+    while late.used() < late.room() {
+        stalled.set_held(late.used() + STEP);
+    }
+    assert_eq!(pool.used(), 601 * STEP, "of 640");
+    assert_eq!((early.room(), late.room()), (10 * STEP, 10 * STEP));
+    assert_eq!((early.keep(), late.keep()), (75 * STEP, ALL), "the larger tenant makes room");
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             "edges_up": samples.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count(),
             "tenants": samples.tenant_count,
             "sessions": context.counters.sessions.value(),
-            "memory_bytes": all.memory().used() + all.memory().reserved() + all.memory().aside(),
+            "memory_bytes": all.memory().taken(),
             "memory_bytes_max": all.memory().bounds().node_bytes,
             "stored_bytes": samples.survey.tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
         },
