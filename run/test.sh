@@ -156,7 +156,7 @@ declare -A NEEDS=(
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [cell_commands_test]='openssl curl jq postgres'
     [page_test]='python node node_20 chromium openssl curl jq faketime postgres'
-    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]=jq
+    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq'
 )

@@ -42,6 +42,7 @@ plan() {
         /^id = "tenantB"/ { print "administrators = [\"region-a/bob\"]" }'
     printf '%s\n' '[[tenant]]' 'id = "vault"' 'regions = ["region-a", "region-b"]' 'administrators = ["region-a/vera"]' \
         'sealed_at = ["region-a/broker-a", "region-b/broker-b"]' \
+        '[[grant]]' 'name = "w"' 'from = "tenantA"' 'to = "tenantB"' 'access = "read"' 'filter = "weather.>"' \
         '[[rule]]' 'tenant = "tenantA"' 'agent = "carl"' 'effect = "deny"' 'access = "write"' 'filter = "orders.secret"' \
         '[[rule]]' 'tenant = "tenantA"' 'agent = "carl"' 'effect = "deny"' 'access = "read"' 'filter = "wages.>"'
     for who in $CARL $FLOODER $VERA $VIC; do
@@ -112,6 +113,11 @@ check 'an agent without a session gets a caution' prints 'CAUTION: region-a/karl
     asks $ALICE $A trace orders.new --as region-a/karl
 check 'one with a session gets none, also by its full name' gives '[.has_receiver, .steps[0].notes]' '[true,[]]' \
     asks $ALICE $A trace orders.new --as tenantA/region-a/alice
+check 'the trace for an agent of another region begins at its broker' gives '.steps[0] | [.node, .notes]' '["region-b/broker-b",[]]' \
+    asks $ALICE $A trace orders.new --as region-b/anna
+check 'a request is not stored' prints 'global/broker-g, answers it' asks $CARL $A trace "\$JS.API.INFO"
+check 'an administrator learns of its grants' prints "the grant 'w' lets tenantB read" asks $ALICE $A trace weather.now
+check 'an agent does not' gives '.steps[0].notes' '[]' asks $CARL $A trace weather.now
 check 'an edge without the tenant' prints "STOP edge-tenant: the edge global-region-b .* does not carry 'tenantB'" \
     asks $BOB $A trace invoices.new
 check 'a stream is made' eventually 10 client $ALICE $A stream create jobs --subject 'jobs.>'
@@ -124,6 +130,7 @@ check 'a sealed tenant is traced past its relay' gives '[.steps[].node, .steps[0
 publisher tele $CARL $A orders.tele "$(printf '%01000d' 0)" --class tele --rate 200
 check 'a full lane' eventually 20 prints 'STOP lane-full: the edge global-region-a .* lane tele' \
     asks $CARL $A trace orders.tele --class tele
+check 'the cap is named' prints 'caps the tenant at 8192 bytes' asks $CARL $A trace orders.tele --class tele
 check 'the other classes are not full' gives "$STOPS" '[]' asks $CARL $A trace orders.new
 stop_subscriber tele
 
@@ -138,7 +145,8 @@ check 'no suggestion is of another tenant' gives '.steps[0].similar' '[]' asks $
 check 'an administrator cannot ask about another tenant' fails_with cross-tenant asks $BOB $A sessions --tenant tenantA
 check 'nor trace its names' gives "$STOPS | first" '"region-a/broker-a refused"' asks $BOB $A trace T.tenantA.live.orders.new
 check 'nobody can subscribe to questions' fails_with reserved client $CARL $A sub "\$JS.API.GLOCAL.ASK.>" --count 1
-check 'an administrator sees its tenant at all brokers' gives "[($TENANTS), (.brokers | length)]" '[["tenantA"],3]' asks $ALICE $A sessions
+check 'an administrator sees its tenant at all brokers' gives "[($TENANTS), .counts.tenants, (.brokers | length)]" '[["tenantA"],1,3]' \
+    asks $ALICE $A sessions
 check 'a report crosses no edge without the tenant' gives "[($TENANTS), .silent[].node]" '[["tenantB"],"region-b/broker-b"]' \
     asks $BOB $A sessions
 check 'the members of a sealed tenant answer' gives '[.brokers, .silent]' '[["region-a/broker-a","region-b/broker-b"],[]]' \
@@ -173,6 +181,8 @@ TWIN=$(session_of twin)
 BEFORE=$(sessions_at_b)
 check 'an agent cannot disconnect' fails_with 'administrators and superusers' asks $CARL $A disconnect "region-b/broker-b:$TWIN"
 check 'nor can the administrator of another tenant' fails_with "no session $TWIN" asks $VERA $A disconnect "region-b/broker-b:$TWIN"
+check 'a number alone ends nothing over the mesh' prints 'a number alone' asks $ALICE $A disconnect "$TWIN"
+check 'a superuser is told of --tenant' fails_with 'pass --tenant' asks $ROOT $GLOBAL disconnect "region-b/broker-b:$TWIN"
 check 'the socket of another broker refuses' prints 'the broker of this machine is region-a' operator $A disconnect "region-b/broker-b:$TWIN"
 check 'a broker without the tenant is named' fails_with 'reaches no broker region-b' asks $BOB $A disconnect "region-b/broker-b:$TWIN"
 client $BOB $A request "\$JS.API.GLOCAL.ASK.region-b.broker-b" '{}' --timeout 1 || true
@@ -200,6 +210,7 @@ check 'the flood has begun' wait_for 20 metric_at_least $B 100 glocal_published_
 FOUND=$(asks $ALICE $A sessions) || true
 read -ra REVOKE <<<"$(sed -n 's/^to revoke the first agent: *glocal //p' <<<"$FOUND")"
 check 'one command finds the flooder in the other region' same "${REVOKE[*]}" 'revoke --agent tenantA/region-b/flooder'
+check 'a superuser is sent to the controller' prints "flooder  # on the controller's machine" asks $ROOT $GLOBAL sessions
 check 'its second command revokes the flooder' client $ALICE $A "${REVOKE[@]}"
 check 'the flooder is gone' eventually 20 gives '[.sessions[].agent | select(test("flooder"))]' '[]' operator $B sessions
 check 'a trace for it stops' gives '[.has_receiver, .steps[0].stops[0].cause]' '[false,"revoked"]' \
@@ -209,15 +220,29 @@ stop_subscriber flood
 stop_subscriber calm
 
 say '# an edge is down'
+"$MESH_BIN" top --state-dir "$MESH_DIR/nodes/$B/state" --json --interval 1 >"$MESH_DIR/run/record.out" 2>&1 &
+say "$!" >"$MESH_DIR/run/record.sub"
+wait_for 10 grep -q counts "$MESH_DIR/run/record.out"
 stop_node $B >/dev/null
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
+check 'and blames no class' gives '[.steps[].stops[].cause] | index("wrong-class")' null asks $CARL $A trace orders.new
+check 'disconnect names the edge' fails_with 'the edge global-region-b' asks $ALICE $A disconnect region-b/broker-b:1
 check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
 
 say '# a restart'
 start_node $B GLOCAL_LAME_DUCK_MS=0
 await_node $B
 subscriber later $ANNA $B later
+check 'a recording outlasts it' wait_for 20 grep -q '"filters":\["later"' "$MESH_DIR/run/record.out"
+stop_subscriber record
 check 'a name from before the restart ends no session' fails_with 'another run' operator $B disconnect "region-b/broker-b:$(session_of later).$RUN"
+
+say '# an administrator revokes itself'
+printf '#!/bin/sh\nexec python3 -c "import pty, sys; pty.spawn(sys.argv[1:])" "%s" "$@"\n' "$MESH_BIN" >"$MESH_DIR/at-terminal"
+chmod +x "$MESH_DIR/at-terminal"
+says_no() { MESH_BIN=$MESH_DIR/at-terminal client "$@" <<<n; }
+check 'at a terminal, it is asked' prints 'nothing was revoked' says_no $ALICE $A revoke --agent tenantA/region-a/alice
+check 'a script is warned' prints 'your own name' client $ALICE $A revoke --agent tenantA/region-a/alice
 
 # Prints the processor time of a broker in a minute, in percent of a core. A minute has a whole number of the sessions' pings.
 load_of() {
@@ -236,7 +261,7 @@ if ! $SHORT_RUN; then
     start_node $A GLOCAL_MEMORY_BYTES=4GiB GLOCAL_LAME_DUCK_MS=0
     await_node $A
     CLIENT_SECONDS_MAX=1200
-    client_exec $ALICE $A bench idle --sessions 10000 --hold 1000 >/dev/null 2>"$MESH_DIR/run/idle.err" </dev/null &
+    client_exec $CARL $A bench idle --sessions 10000 --hold 1000 >/dev/null 2>"$MESH_DIR/run/idle.err" </dev/null &
     say "$!" >"$MESH_DIR/run/idle.sub"
     check '10,000 sessions are open' eventually 300 metric_at_least $A 10000 glocal_sessions
     WITHOUT=$(load_of $A)

@@ -12,12 +12,13 @@ use super::failure::with_hint;
 use super::inquire::{Common, Prefer, Way};
 use super::sessions::remedy::Own;
 use super::sessions::view::{agent_name, revoke_command, session_name};
-use super::{output, usage};
+use super::{WithHint as _, output, usage};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal disconnect plant/b1:17.3fa9c2                    a session that 'glocal sessions' has listed
   glocal disconnect plant/b1:17.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
+  glocal disconnect plant/b1:17.3fa9c2 --tenant acme --context root    as a superuser
 
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
@@ -26,7 +27,7 @@ The client may connect again. 'glocal revoke --agent' keeps it out.";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart of the broker.
-    /// A number alone is a session of the nearest broker.
+    /// A number alone is a session of this machine's broker.
     #[arg(value_parser = session)]
     session: Session,
     #[command(flatten)]
@@ -82,16 +83,29 @@ async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Resu
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match way {
         Way::Mesh(mesh) => {
+            // The broker of the context may have another session with the same number.
+            let Some(node) = &session.node else {
+                return Err(usage(
+                    "a number alone does not say which broker is meant",
+                    "name the session as 'glocal sessions' does",
+                ));
+            };
             let mut desk = mesh.desk(tenant).await?;
-            let Reach { brokers, .. } = desk.ask(None, Question::Brokers).await?;
-            if let Some(node) = session.node.as_ref().filter(|node| !brokers.contains(node)) {
-                let error = anyhow::anyhow!("'{}' reaches no broker {node}", desk.tenant);
+            let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
+            if !brokers.contains(node) {
+                let cut = cuts.iter().find(|cut| cut.behind.contains(node));
+                let why = cut.map(|cut| format!(": {}", cut.text)).unwrap_or_default();
+                let error = anyhow::anyhow!("'{}' reaches no broker {node}{why}", desk.tenant);
                 return Err(with_hint(
                     error,
                     "'glocal sessions' lists its sessions, and the brokers that are out of reach",
                 ));
             }
-            desk.ask(session.node.as_deref(), question).await
+            let ended = desk.ask(Some(node), question).await;
+            if tenant.is_none() && mesh.client.whoami().role == "SUPERUSER" {
+                return ended.hint("for a session of another tenant, pass --tenant");
+            }
+            ended
         }
         Way::Socket(socket) => {
             // This broker may have another session with the same number.

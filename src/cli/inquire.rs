@@ -2,6 +2,9 @@
 
 mod mesh;
 
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::Duration;
 
 use glocal_core::name::TenantId;
@@ -86,7 +89,7 @@ impl Common {
             return Ok(self.broker.is_named());
         }
         let socket = self.broker.clone().socket().ok();
-        let has_socket = socket.as_ref().is_some_and(|socket| socket.exists());
+        let has_socket = socket.as_deref().is_some_and(is_served);
         match (has_socket, self.connect.options().is_ok()) {
             (false, false) => Err(usage(
                 "no broker runs on this machine, and there is no current context",
@@ -120,16 +123,16 @@ impl Common {
         }
     }
 
-    /// Returns the command that revokes an agent. `is_operator` is true if the socket was asked.
-    pub(super) fn revoke_command(&self, tenant: &str, agent: &str, is_operator: bool) -> String {
-        let place = if is_operator {
-            let socket = self.broker.clone().socket().unwrap_or_default();
-            socket.parent().and_then(controller_flag).unwrap_or_else(|| "  # on the controller's machine".to_owned())
-        } else {
-            self.connect.context_flag()
-        };
-        format!("glocal revoke --agent {}{place}", shell_word(format!("{tenant}/{agent}")))
+    /// Returns the flag that names the controller, if the broker of the socket is the controller.
+    pub(super) fn controller_flag(&self) -> Option<String> {
+        controller_flag(self.broker.clone().socket().ok()?.parent()?)
     }
+}
+
+/// Returns false if there is no socket, or only one that a crashed broker has left.
+fn is_served(socket: &Path) -> bool {
+    let is_dead = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    socket.exists() && !UnixStream::connect(socket).is_err_and(is_dead)
 }
 
 impl Way {

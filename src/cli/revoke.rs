@@ -7,9 +7,11 @@ use anyhow::Context as _;
 use glocal_controller::directory::{Change, reports, tokens};
 use glocal_controller::names::Holder;
 use glocal_core::access::bundle::Revocation;
+use glocal_core::access::identity::LeafName;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
+use glocal_enroll::Chain;
 use glocal_enroll::api::TokenInfo;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::Revocations;
@@ -19,6 +21,7 @@ use serde_json::json;
 
 use super::control::{Control, advised, tenant_id, with_tenant_id};
 use super::failure::with_hint;
+use super::input::{agrees, is_interactive};
 use super::output::{self, complain, counted};
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
@@ -49,7 +52,7 @@ pub(crate) struct Args {
     /// Revokes the certificates in this CRL, in PEM or DER.
     #[arg(long, value_name = "FILE", requires = "tenant")]
     crl: Option<PathBuf>,
-    /// Revokes an agent even if its name looks like a misspelt one.
+    /// Revokes an agent even if its name looks like a misspelt one, and does not ask if it is your own.
     #[arg(long, requires = "agent")]
     force: bool,
     #[command(flatten)]
@@ -127,6 +130,9 @@ fn as_administrator(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let (tenant, place) = parse_agent(agent)?;
+    if let Ok(chain) = Chain::of(options) {
+        check_target(chain.name(), &tenant, &place, force)?;
+    }
     // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
     let tokens = token::list(&Actor::Administrator(Box::new(options.clone()))).ok();
     if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
@@ -138,6 +144,25 @@ fn as_administrator(
         out.lines(lines(agent, &enrolled))?;
         out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))
     })
+}
+
+/// Refuses an agent of another tenant. Asks an administrator at a terminal before it locks itself out.
+fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) -> anyhow::Result<()> {
+    if own.tenant != *tenant {
+        let error = anyhow::anyhow!("you can revoke only agents of '{}'", own.tenant);
+        return Err(with_hint(
+            error,
+            format!("ask an administrator of '{tenant}', or run this on the controller's machine"),
+        ));
+    }
+    if own.region.as_ref() != Some(place.region()) || own.agent.as_ref() != Some(place.agent()) {
+        return Ok(());
+    }
+    complain("warning", "this is your own name; only another administrator or the operator can let you join again");
+    if force || !is_interactive() || agrees("Revoke yourself?")? {
+        return Ok(());
+    }
+    anyhow::bail!("nothing was revoked")
 }
 
 /// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script would believe that this one is revoked.

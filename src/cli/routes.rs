@@ -11,7 +11,7 @@ Examples:
   glocal routes --state-dir state --tenant acme
   glocal routes --state-dir state --json | jq '.edges[] | select(.cost == null) | .name'
 
-Every tenant has routes of its own, over the edges that are up and allow it.
+Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to brokers outside its part of the fabric.
 
 Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 
@@ -28,6 +28,7 @@ pub(crate) fn show(out: &mut Out, answer: &Value) -> anyhow::Result<()> {
     if !behind.is_empty() {
         let names: Vec<_> = behind.iter().map(|tenant| text(tenant, "tenant")).collect();
         out.line(&format!("not in sync yet: {}", names.join(", ")))?;
+        out.line("  this is normal for a tenant without publishers here, whose subscribers the broker need not know")?;
     }
     Ok(())
 }

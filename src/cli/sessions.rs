@@ -80,16 +80,41 @@ pub(super) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode
 
 fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     out.line(&view::summary(survey))?;
+    let terminal = ratatui::crossterm::terminal::size().ok().filter(|(width, _)| *width > 0 && stdout_is_terminal());
+    let mut hides_columns = false;
     for list in List::ALL {
+        let mut header = list.header();
         let mut rows: Vec<_> = list.rows(&survey.report).iter().map(|row| list.cells(row)).collect();
+        if let Some((width, _)) = terminal {
+            hides_columns |= narrow(&mut header, &mut rows, survey.sort, width);
+        }
         // Three tables of figures cannot be read without headers, even in a pipe.
         if !rows.is_empty() && !stdout_is_terminal() {
-            rows.insert(0, list.header().into_iter().map(str::to_owned).collect());
+            rows.insert(0, header.iter().map(ToString::to_string).collect());
         }
-        further_table(out, &list.header(), &rows)?;
+        further_table(out, &header, &rows)?;
     }
     out.line("")?;
+    if hides_columns {
+        out.line("the terminal is too narrow for all columns; --sort shows one, and --json all")?;
+    }
     out.lines(advice(survey, common))
+}
+
+/// Cuts a table to the width of the terminal, because wrapped rows cannot be read. Returns true if figures are left out.
+fn narrow(header: &mut Vec<&str>, rows: &mut [Vec<String>], sort: Sort, width: u16) -> bool {
+    let columns = view::fitting_columns(header, rows, view::title(sort), width);
+    let cut = |row: &[String], (column, width): (usize, u16)| {
+        let cell = row.get(column)?;
+        let fits = cell.chars().count() <= usize::from(width);
+        Some(if fits { cell.clone() } else { cell.chars().take(usize::from(width) - 1).chain(['…']).collect() })
+    };
+    for row in rows.iter_mut() {
+        *row = columns.iter().filter_map(|column| cut(row, *column)).collect();
+    }
+    let hides_columns = !rows.is_empty() && columns.len() < header.len();
+    *header = columns.iter().filter_map(|(column, _)| header.get(*column).copied()).collect();
+    hides_columns
 }
 
 /// Returns the lines below the tables.
@@ -111,6 +136,9 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
             lines.push(format!("{} has lost {} messages in all", view::agent_name(row), row.figures.total.dropped));
         }
         lines.push("these are the last seconds; the broker's log has refusals (DENY), and sessions that ended with drops (dropped=)".to_owned());
+        lines.push(
+            "queues of edges are not in these lists; 'glocal trace SUBJECT' and 'glocal edges' show them".to_owned(),
+        );
     }
     lines
 }

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::connect::{block_on, interrupted};
 use super::inquire::{Common, Prefer};
-use super::output::{Out, stdout_is_terminal};
+use super::output::{Out, complain, stdout_is_terminal};
 use super::sessions::survey::{Survey, Surveyor};
 use super::sessions::{self, Order};
 use screen::{Outcome, Screen};
@@ -28,7 +28,7 @@ Examples:
   glocal top --json --count 30 > load.jsonl    one line for each report
 
 Keys: Tab changes the list, Left and Right the order, Up and Down the row; q ends.
-Without a terminal, or with --json or --count, it prints one report after the other.";
+Without a terminal, or with --json or --count, it prints one report after the other. It outlasts restarts of brokers.";
 
 /// Arguments of `glocal top`.
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2", value_parser = interval)]
     interval: Duration,
     /// Ends after this many reports.
-    #[arg(long, value_name = "REPORTS", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "REPORTS", value_parser = count)]
     count: Option<u64>,
     #[command(flatten)]
     common: Common,
@@ -52,6 +52,10 @@ fn interval(text: &str) -> Result<Duration, String> {
         return Err("brokers read their counters at most once a second".to_owned());
     }
     Ok(interval)
+}
+
+fn count(text: &str) -> Result<u64, &'static str> {
+    text.parse().ok().filter(|count| *count > 0).ok_or("a number of at least 1 is needed")
 }
 
 /// Runs the command.
@@ -79,7 +83,12 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
             out.line("")?;
             out.flush()?;
         }
-        sessions::print(&surveyor.survey(args.order.query(None)).await?, &args.common)?;
+        match surveyor.survey(args.order.query(None)).await {
+            Ok(survey) => drop(sessions::print(&survey, &args.common)?),
+            // A recording must not end with the incident that it is for.
+            Err(error) if number > 0 => complain("warning", &format!("no report this time: {error:#}")),
+            Err(error) => return Err(error),
+        }
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use glocal_client::Class;
 use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
 use serde::Serialize;
 use serde_json::json;
@@ -40,11 +41,16 @@ pub(crate) struct Args {
     /// Class of the message: live, tele, ctrl or bulk.
     #[arg(long, value_name = "CLASS", value_parser = message::class, default_value = "live")]
     class: Class,
-    /// Applies the rules for this agent of the tenant.
-    #[arg(long = "as", value_name = "REGION/AGENT")]
+    /// Traces the message of this agent of the tenant, from its broker and with its rules.
+    #[arg(long = "as", value_name = "REGION/AGENT", value_parser = agent)]
     agent: Option<String>,
     #[command(flatten)]
     common: Common,
+}
+
+/// Accepts a name with or without its tenant. The broker checks the parts.
+fn agent(text: &str) -> Result<String, &'static str> {
+    text.contains('/').then(|| text.to_owned()).ok_or("a name with its region is needed, such as plant/press-7")
 }
 
 /// The whole way.
@@ -89,12 +95,30 @@ async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<
         }
     };
     let mut desk = mesh.desk(tenant).await?;
-    let first: Step = desk.ask(None, Question::Trace(probe.clone())).await?;
+    let mut first: Step = desk.ask(None, Question::Trace(probe.clone())).await?;
+    if first.lacks_publisher {
+        first = at_publisher(&mut desk, &probe, first).await?;
+    }
     let mut trace = follow(&mut desk, &probe, first).await;
-    if trace.steps.iter().any(|step| step.home.is_some()) && desk.tenant == mesh.client.whoami().tenant {
+    if trace.steps.iter().any(|step| step.home.is_some() && !step.is_request)
+        && desk.tenant == mesh.client.whoami().tenant
+    {
         trace.stream = stream_of(mesh, &probe.subject).await;
     }
     Ok(trace)
+}
+
+/// Returns the first step at the broker of the publisher's region that has its session, or else at any broker there. `nearest` is
+/// the step at the asker's broker.
+async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::Result<Step> {
+    let region = probe.agent.as_deref().and_then(|agent| agent.rsplit('/').nth(1));
+    let is_in_region = |node: &str| node.split('/').next() == region;
+    let Reach { brokers, .. } = desk.ask(None, Question::Brokers).await?;
+    let others = brokers.into_iter().filter(|node| is_in_region(node) && *node != nearest.node);
+    let questions = others.map(|node| (node, Question::Trace(probe.clone()))).collect();
+    let steps = desk.ask_all::<Step>(questions).await.into_iter().flatten();
+    let rank = |step: &Step| (step.lacks_publisher, !is_in_region(&step.node));
+    Ok(steps.fold(nearest, |best, step| if rank(&step) < rank(&best) { step } else { best }))
 }
 
 /// Asks the brokers after the first one, each at most once.
@@ -169,18 +193,22 @@ fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> an
 
 fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
     let mut lines: Vec<_> = step.subscribers.iter().map(subscriber_line).collect();
-    let unnamed = step.subscriber_count.saturating_sub(step.subscribers.len());
-    if unnamed > 0 {
-        lines.push(format!(
-            "delivers to {}",
-            counted(unnamed, if lines.is_empty() { "subscriber" } else { "other subscriber" })
-        ));
+    let named_members = step.subscribers.iter().filter(|subscriber| subscriber.queue.is_some()).count();
+    let members = step.member_count.saturating_sub(named_members);
+    let plain = step.subscriber_count.saturating_sub(step.subscribers.len() + members);
+    let other = if lines.is_empty() { "" } else { "other " };
+    if plain > 0 {
+        lines.push(format!("delivers to {}", counted(plain, &format!("{other}subscriber"))));
+    }
+    if members > 0 {
+        lines.push(format!("may deliver to {} of queue groups", counted(members, &format!("{other}member"))));
     }
     if step.observer_count > 0 {
         lines.push(format!("delivers to {} of other tenants", counted(step.observer_count, "observer")));
     }
     let stream = stream.map_or_else(|| "a stream".to_owned(), |name| format!("the stream {name}"));
     match &step.home {
+        Some(home) if step.is_request => lines.push(format!("the home of the tenant's streams, {home}, answers it")),
         Some(home) if *home == step.node => lines.push(format!("stores it in {stream}")),
         Some(home) => lines.push(format!("{stream} at {home} wants it")),
         None => {}
@@ -195,7 +223,7 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
 }
 
 fn subscriber_line(subscriber: &Subscriber) -> String {
-    let Subscriber { agent, session, filter, queue, .. } = subscriber;
+    let Subscriber { agent, session_name: session, filter, queue, .. } = subscriber;
     let agent = agent.as_deref().unwrap_or("a client without a name");
     match queue {
         Some(queue) => format!("may deliver to {agent}, session {session}, for {filter} in the queue group {queue}"),

@@ -24,6 +24,7 @@ use crate::name::{
     flat_inbox, qualified_rest,
 };
 use crate::tenant::{Tenant, Tenants};
+use crate::time::Time;
 
 /// Rule that allowed an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -526,6 +527,21 @@ pub struct DenyLine<'a> {
     pub principal: &'a Principal,
     /// Reason for refusing.
     pub reason: Deny,
+}
+
+impl DenyLine<'_> {
+    /// Returns the line, unless the tenant has caused too many. The tenant remembers it for the operators' page.
+    #[must_use]
+    pub fn within_limit(&self, tenant: &Tenant, now: Time) -> Option<String> {
+        if !tenant.lines().denials.allow(now) {
+            return None;
+        }
+        let agent = self.principal.named().map(|(region, agent)| format!("{region}/{agent}"));
+        let agent = agent.as_deref().unwrap_or("a client without a name");
+        let note = format!("{} '{}' by {agent}", self.access.as_str(), Escaped(self.destination));
+        tenant.lines().note_refusal(self.reason, note);
+        Some(self.to_string())
+    }
 }
 
 impl fmt::Display for DenyLine<'_> {

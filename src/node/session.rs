@@ -122,6 +122,7 @@ where
     let mut greeting = BytesMut::new();
     session.machine.greet(&mut greeting);
     session.pump.write(greeting.freeze());
+    let mut dropped = None;
     let end = match presence {
         Ok(ref presence) => {
             // The session now has a place of its own, so another handshake may begin.
@@ -132,6 +133,7 @@ where
             let account = Account::new(Arc::clone(&session.context.shared), Arc::clone(&presence.tenant));
             session.pump.count_in(account, Arc::clone(presence.tenant.memory()));
             let end = session.serve(began).await;
+            dropped = session.machine.handle().map(|handle| handle.dropped()).filter(|dropped| *dropped > 0);
             session.close(&end).await;
             while session.machine.forget(&mut Work::default()) {
                 turns::pause().await;
@@ -150,7 +152,6 @@ where
     if session.context.logs_connection(&principal) {
         let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
         let why = Escaped(why.as_bytes());
-        let dropped = session.reported_losses.filter(|lost| *lost > 0);
         tracing::info!(session = id, %remote, tenant = %principal.tenant(), agent, dropped, "session ended: {why}");
     }
 }

@@ -163,6 +163,12 @@ groups:
         annotations:
           summary: "{{ $value }} consumers of {{ $labels.tenant }} have a backlog and finish no message"
           description: "'glocal page' at {{ $labels.instance }} names them, with the cause."
+      - alert: GlocalDeadLetters
+        expr: increase(glocal_stream_dead_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Queues at {{ $labels.instance }} have given messages up"
+          description: "'glocal page' names the queues, and 'glocal stream dead' lists the messages."
       - alert: GlocalStorageNearlyFull
         expr: glocal_tenant_stream_bytes / glocal_tenant_stream_quota_bytes > 0.9
         for: 5m

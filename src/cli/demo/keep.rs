@@ -19,7 +19,7 @@ const CONFIG_DIR: &str = "GLOCAL_CONFIG_DIR";
 /// Script that stops the brokers, waits for their end and removes a temporary folder. It stops a process only if its
 /// command line contains this folder, because process ids are reused.
 const STOP: &str = r#"#!/bin/sh
-ours() { tr '\0' ' ' <"/proc/$1/cmdline" 2>/dev/null | grep -qF "$dir"; }
+ours() { tr '\0' ' ' 2>/dev/null <"/proc/$1/cmdline" | grep -qF "$dir"; }
 for pid in $pids; do ours "$pid" && kill "$pid"; done
 for pid in $pids; do while ours "$pid"; do sleep 0.1; done; done
 "#;

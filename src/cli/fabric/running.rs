@@ -1,6 +1,5 @@
 //! The commands of `glocal fabric` that change a running fabric, on its controller's machine.
 
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -20,7 +19,8 @@ use serde_json::{Value, json};
 
 use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::cli::failure::with_hint;
-use crate::cli::output::{self, Out, complain, note};
+use crate::cli::input::{agrees, is_interactive};
+use crate::cli::output::{Out, complain, note};
 use crate::cli::{WithHint as _, input, usage};
 
 /// Flags of all these commands.
@@ -254,22 +254,13 @@ fn tell_remains(plan: &Plan, kind: &str, name: &str) {
     }
 }
 
-fn is_interactive() -> bool {
-    std::io::stdin().is_terminal() && output::stderr_is_terminal()
-}
-
 /// Lists removals, and returns an error unless the user agrees on a terminal.
 fn confirm(lost: &[String]) -> anyhow::Result<()> {
     for what in lost {
         note(&format!("would remove {what}"));
     }
-    if is_interactive() {
-        note("Go on? [y/N]");
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer)?;
-        if matches!(answer.trim(), "y" | "yes") {
-            return Ok(());
-        }
+    if is_interactive() && agrees("Go on?")? {
+        return Ok(());
     }
     Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to go on"))
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use glocal_client::{Class, Client, Message, Publish, Published, Subscription};
+use glocal_client::{Class, Client, Message, Publish, Published, SubscribeError, Subscription};
+use glocal_core::deny::Deny;
 use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::Question;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::cli::WithHint as _;
 use crate::cli::failure::with_hint;
 
 /// Session of an agent.
@@ -45,12 +45,24 @@ impl Mesh {
         let tenant = tenant.unwrap_or(&session.tenant).to_owned();
         let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
         let inbox = format!("{}{:032x}.", session.inbox, random()?);
-        let hint = if prefix.is_empty() {
-            "answers need a reply subject; an administrator can allow '_INBOX.>', or trace for you with --as"
-        } else {
-            "only superusers may ask about another tenant, at a broker that serves it"
+        let replies = match self.client.subscribe(&format!("{prefix}{inbox}*"), None).await {
+            Ok(replies) => replies,
+            Err(SubscribeError::Denied(denied)) => {
+                let hint = match (prefix.is_empty(), session.role.as_str()) {
+                    (true, _) => {
+                        "answers need a reply subject; an administrator can allow '_INBOX.>', or trace for you with --as"
+                    }
+                    (false, _) if denied.code == Deny::SealedElsewhere.code() => {
+                        "connect to one of its members, which the plan lists as its 'sealed_at'"
+                    }
+                    (false, "SUPERUSER") => "check the tenant's name, and connect to a broker that serves it",
+                    (false, _) => "only superusers may ask about another tenant",
+                };
+                let error = anyhow::anyhow!("you cannot ask about '{tenant}': {} ({})", denied.text, denied.code);
+                return Err(with_hint(error, hint));
+            }
+            Err(error) => return Err(error.into()),
         };
-        let replies = self.client.subscribe(&format!("{prefix}{inbox}*"), None).await.hint(hint)?;
         Ok(Desk { client: self.client.clone(), timeout: self.timeout, tenant, prefix, inbox, replies, asked: 0 })
     }
 

@@ -9,7 +9,7 @@ use glocal_engine::inquiry::usage::{Report, Row, Sort};
 /// The command's own session.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct Own {
-    tenant: String,
+    pub(super) tenant: String,
     agent: Option<String>,
     node: String,
     session: u64,

@@ -70,6 +70,9 @@ impl Surveyor {
             ask_brokers(desk, &entry, known, longer)
         });
         let mut survey = joined(join_all(asked).await.concat(), longer);
+        if let Some(Silent { node, reason }) = survey.silent.first().filter(|_| survey.brokers.is_empty()) {
+            anyhow::bail!("no broker has answered; {node}: {reason}");
+        }
         let own = Own::of(&mesh.client.whoami());
         own.step_back(&mut survey.report, query.sort);
         for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {

@@ -2,12 +2,16 @@
 
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{Report, Row, Sort};
+use ratatui::text::Line;
 
 use super::remedy::Own;
 use super::survey::Survey;
 use crate::cli::inquire::Common;
 use crate::cli::output::counted;
 use crate::cli::stream::units::show_size;
+
+/// Number of columns with names. The others have figures, except for the filters of sessions.
+const NAME_COLUMNS: usize = 2;
 
 /// One of the three lists of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +87,35 @@ pub(in crate::cli) const fn title(sort: Sort) -> &'static str {
     }
 }
 
+/// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the filters get the
+/// rest.
+pub(in crate::cli) fn fitting_columns(
+    header: &[&str],
+    rows: &[Vec<String>],
+    sorted: &str,
+    width: u16,
+) -> Vec<(usize, u16)> {
+    let needed = |column: usize, title: &str| {
+        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| Line::from(cell.as_str()).width());
+        u16::try_from(cells.fold(title.len(), usize::max)).unwrap_or(u16::MAX)
+    };
+    let mut order: Vec<_> = header.iter().copied().enumerate().collect();
+    order.sort_by_key(|(column, title)| *column >= NAME_COLUMNS && *title != sorted);
+
+    let mut left = width;
+    let mut columns = Vec::new();
+    for (column, title) in order {
+        let wanted = if title == "FILTERS" { needed(column, title).min(left) } else { needed(column, title) };
+        let must_stay = column < NAME_COLUMNS || title == sorted;
+        if must_stay || (wanted <= left && usize::from(wanted) >= title.len()) {
+            columns.push((column, wanted));
+            left = left.saturating_sub(wanted.saturating_add(2));
+        }
+    }
+    columns.sort_unstable();
+    columns
+}
+
 /// Returns `<tenant>/<region>/<agent>`.
 pub(in crate::cli) fn agent_name(row: &Row) -> String {
     format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"))
@@ -90,8 +123,7 @@ pub(in crate::cli) fn agent_name(row: &Row) -> String {
 
 /// Returns `<region>/<broker>:<number>.<run>`, if the row is that of a session.
 pub(in crate::cli) fn session_name(row: &Row) -> Option<String> {
-    let session = row.session.as_ref()?;
-    Some(format!("{}:{}.{}", row.nodes.first()?, session.id, session.run))
+    row.session.as_ref().map(|session| session.name.clone())
 }
 
 pub(in crate::cli) fn summary(survey: &Survey) -> String {
@@ -105,7 +137,13 @@ pub(in crate::cli) fn summary(survey: &Survey) -> String {
 
 pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {
     let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
-    Some(common.revoke_command(&row.tenant, agent, own.is_none()))
+    let place = match own {
+        None => common.controller_flag(),
+        // Only its own administrators revoke the agents of a tenant, so a superuser needs the operator.
+        Some(own) => (own.tenant == row.tenant).then(|| common.flags()),
+    };
+    let place = place.unwrap_or_else(|| "  # on the controller's machine".to_owned());
+    Some(format!("glocal revoke --agent {}{place}", shell_word(format!("{}/{agent}", row.tenant))))
 }
 
 pub(in crate::cli) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {

@@ -1,12 +1,12 @@
 //! `glocal stream purge` and `delete`. On a terminal, both ask first.
 
-use std::io::{IsTerminal as _, stdin};
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
 use super::home::{Home, name, number};
-use crate::cli::output::{counted, note, stderr_is_terminal};
+use crate::cli::input::{agrees, is_interactive};
+use crate::cli::output::counted;
 
 /// Arguments of `glocal stream purge`.
 #[derive(Debug, clap::Args)]
@@ -82,12 +82,10 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
 
 /// Asks on a terminal before `object` is deleted.
 pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
-    if is_confirmed || !stdin().is_terminal() || !stderr_is_terminal() {
+    if is_confirmed || !is_interactive() {
         return Ok(());
     }
-    note(&format!("Delete {object} in tenant {}? [y/N]", home.client.whoami().tenant.escape_debug()));
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    anyhow::ensure!(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()), "nothing was deleted");
+    let question = format!("Delete {object} in tenant {}?", home.client.whoami().tenant.escape_debug());
+    anyhow::ensure!(agrees(&question)?, "nothing was deleted");
     Ok(())
 }

@@ -12,15 +12,13 @@ use crate::cli::inquire::Common;
 use crate::cli::output::escape;
 use crate::cli::sessions::remedy::objection;
 use crate::cli::sessions::survey::Survey;
-use crate::cli::sessions::view::{self, List};
+use crate::cli::sessions::view::{self, List, fitting_columns};
 
 const KEYS: &str = "Tab list   ←→ order, and hidden columns   ↑↓ row   q quit";
 /// Maximum number of lines about brokers that do not answer.
 const WARNINGS_SHOWN: usize = 3;
 /// Number of lines that one text below the list may take.
 const WRAPPED_LINES: usize = 4;
-/// Number of columns with names. The others have figures, except for the filters of sessions.
-const NAME_COLUMNS: usize = 2;
 
 /// Result of a key.
 pub(super) enum Outcome {
@@ -152,30 +150,6 @@ impl Screen {
     }
 }
 
-/// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the filters get the
-/// rest.
-fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &str, width: u16) -> Vec<(usize, u16)> {
-    let needed = |column: usize, title: &str| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| Line::from(cell.as_str()).width());
-        u16::try_from(cells.fold(title.len(), usize::max)).unwrap_or(u16::MAX)
-    };
-    let mut order: Vec<_> = header.iter().copied().enumerate().collect();
-    order.sort_by_key(|(column, title)| *column >= NAME_COLUMNS && *title != sorted);
-
-    let mut left = width;
-    let mut columns = Vec::new();
-    for (column, title) in order {
-        let wanted = if title == "FILTERS" { needed(column, title).min(left) } else { needed(column, title) };
-        let must_stay = column < NAME_COLUMNS || title == sorted;
-        if must_stay || (wanted <= left && usize::from(wanted) >= title.len()) {
-            columns.push((column, wanted));
-            left = left.saturating_sub(wanted.saturating_add(2));
-        }
-    }
-    columns.sort_unstable();
-    columns
-}
-
 /// Returns the lines about the chosen row.
 fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     let total = row.figures.total;
@@ -189,12 +163,8 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     )];
     if let Some(session) = &row.session {
         let remote = session.remote.as_deref().unwrap_or("-");
-        texts.push(format!(
-            "{} from {remote} for {} s; {}",
-            session.protocol,
-            session.age_s,
-            session.filters.join(" ")
-        ));
+        let filters: String = session.filters.iter().flat_map(|filter| ["  ", filter]).collect();
+        texts.push(format!("{}: {} from {remote} for {} s{filters}", session.name, session.protocol, session.age_s));
     }
     if objection(row, survey.sort, survey.own.as_ref()).is_none() {
         texts.extend(view::disconnect_command(row, common));
@@ -233,7 +203,7 @@ mod tests {
             nodes: vec!["plant/b1".to_owned()],
             session: Some(Session {
                 id,
-                run: "a1".to_owned(),
+                name: format!("plant/b1:{id}.a1"),
                 filters: vec!["a\u{1b}[2J\u{202e}".to_owned()],
                 ..Session::default()
             }),

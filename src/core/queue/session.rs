@@ -176,6 +176,11 @@ impl SessionHandle {
         self.retry();
     }
 
+    /// Returns the number of messages for the client that were dropped or have expired.
+    pub fn dropped(&self) -> u64 {
+        self.lost.value() + self.meter.expired.value()
+    }
+
     /// Returns true after [`Self::disconnect`].
     pub fn is_disconnected(&self) -> bool {
         self.is_disconnected.load(Ordering::Acquire)

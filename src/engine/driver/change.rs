@@ -133,8 +133,8 @@ impl Driver {
         let principal = session.principal();
         // The tenant may have left the bundle with this change.
         let tenant = tenants.ever(principal.tenant().as_str());
-        if tenant.is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let line = DenyLine { access: Access::Read, destination: filter.as_bytes(), principal, reason }.to_string();
+        let line = DenyLine { access: Access::Read, destination: filter.as_bytes(), principal, reason };
+        if let Some(line) = tenant.and_then(|tenant| line.within_limit(tenant, now)) {
             self.denials.push((Arc::clone(&session), line));
         }
         self.refuse_subscription(session, sid, filter, reason);

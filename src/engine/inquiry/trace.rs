@@ -4,32 +4,33 @@
 //! Every broker asks the policy again, so an agent learns only about names to which it may publish. It gets the number of subscribers,
 //! as in the acknowledgement of a publish, and the names of its own sessions only.
 
+mod lanes;
 mod similar;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::Bundle;
+use glocal_core::access::bundle::{Bundle, Grant};
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
-use glocal_core::home::HomeGroup;
+use glocal_core::home::{HomeGroup, is_for_home};
 use glocal_core::inquiry::is_inquiry;
-use glocal_core::limits::{TRACE_LISTED_MAX, TRACE_WAITED_MS};
-use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
+use glocal_core::limits::TRACE_LISTED_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, NodeId, RawName};
 use glocal_core::policy::{Rule, Write};
-use glocal_core::queue::sched::Backlog;
 use glocal_core::queue::session::Subscription;
 use glocal_core::seat::Seat;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
-use glocal_core::time::Time;
+use glocal_core::time::{Time, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use super::reach::{Edges, cuts};
-use super::usage::shown_filter;
+use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
 use crate::deliver::home::HomeCopy;
+use crate::session::nats::USER_INFO;
 use crate::shared::Shared;
 
 /// Message to trace.
@@ -60,12 +61,18 @@ pub struct Step {
     pub class: String,
     /// Number of matching subscriptions here, without observers.
     pub subscriber_count: usize,
+    /// Number of those among them that are in queue groups, and so may not get this message.
+    pub member_count: usize,
     /// Number of matching subscriptions of other tenants. It is zero unless a superuser asks.
     pub observer_count: usize,
     /// The first subscribers that the asker may know.
     pub subscribers: Vec<Subscriber>,
     /// Home of the tenant, if it takes the message.
     pub home: Option<String>,
+    /// True if the home answers the message, and stores nothing.
+    pub is_request: bool,
+    /// True if the probe names an agent that has no session here.
+    pub lacks_publisher: bool,
     /// Next edges.
     pub onward: Vec<Onward>,
     /// Reasons why the message does not reach some or all receivers.
@@ -84,6 +91,8 @@ pub struct Subscriber {
     pub agent: Option<String>,
     /// Number of the session.
     pub session: u64,
+    /// Name of the session for `glocal disconnect`.
+    pub session_name: String,
     /// Filter.
     pub filter: String,
     /// Queue group. One of its members gets the message.
@@ -133,6 +142,8 @@ pub struct Tracer<'t> {
     pub edges: Edges<'t>,
     /// Current time.
     pub now: Time,
+    /// The same by the calendar.
+    pub date: UnixTime,
 }
 
 impl Step {
@@ -166,6 +177,9 @@ impl Tracer<'_> {
         if probe.targets.is_none() && probe.subject.split('.').any(|token| matches!(token, "*" | ">")) {
             step.notes.push("in a publish, '*' and '>' are no wildcards; trace one subject".to_owned());
         }
+        if probe.targets.is_none() && probe.subject.as_bytes() == USER_INFO {
+            step.notes.push("if a NATS client sends this request, its broker answers it".to_owned());
+        }
         Ok(step)
     }
 
@@ -177,6 +191,7 @@ impl Tracer<'_> {
         if self.shared.roster.has_session(self.tenant.key(), |other| other.named() == publisher.named()) {
             return;
         }
+        step.lacks_publisher = true;
         if bundle.revoked_before(self.tenant.id(), region, agent, false).is_some() {
             let text = format!(
                 "{region}/{agent} was revoked, and has no session here; the way holds only if it has joined again"
@@ -219,6 +234,7 @@ impl Tracer<'_> {
             Err(reason) => return Err(reason),
         }
 
+        step.is_request = is_for_home(name.as_str());
         let found = self.tenant.table().find(class, name, &self.tenant.section());
         let home = HomeCopy::of(self.shared, self.tenant, name, &found);
         // The copy of an inquiry would tell whether a broker of any name exists.
@@ -253,6 +269,7 @@ impl Tracer<'_> {
         }
         if is_origin {
             self.list_cuts(step);
+            self.list_grants(name, step);
         } else {
             for lost in targets.iter().filter(|target| found.routes.hop(**target).is_none()) {
                 step.stop("edge-down", format!("this broker has no route to {}", self.name(*lost)));
@@ -305,12 +322,15 @@ impl Tracer<'_> {
                 continue;
             }
             step.subscriber_count += 1;
+            step.member_count += usize::from(sub.queue().is_some());
             let session = sub.session();
             let backlog = session.inbox().with(|lanes| lanes.backlog(class));
             let is_known = self.may_know(session.principal());
             let agent = || agent_name(session.principal());
             if self.is_full(backlog) {
-                let who = agent().filter(|_| is_known).map(|agent| format!("session {} of {agent}", session.id()));
+                let who = agent()
+                    .filter(|_| is_known)
+                    .map(|agent| format!("session {} of {agent}", session_name(self.shared, session.id())));
                 let who = who.unwrap_or_else(|| "a subscriber".to_owned());
                 step.stop("lane-full", format!("{who} does not read fast enough: {}", self.describe(class, backlog)));
             }
@@ -318,7 +338,8 @@ impl Tracer<'_> {
                 step.subscribers.push(Subscriber {
                     agent: agent(),
                     session: session.id(),
-                    filter: shown_filter(sub),
+                    session_name: session_name(self.shared, session.id()),
+                    filter: shown_filter(sub, true),
                     queue: sub.queue().map(ToString::to_string),
                     backlog_bytes: backlog.bytes,
                 });
@@ -347,72 +368,6 @@ impl Tracer<'_> {
         }
     }
 
-    /// Lists a next edge with the state of its lanes. The copy for the `home` has a class of its own.
-    fn list_edge(&self, next: &EdgeTargets, class: Class, home: Option<HomeCopy>, is_origin: bool, step: &mut Step) {
-        let EdgeTargets { edge, brokers } = next;
-        let key = self.tenant.key();
-        let Some(link) = self.shared.link(edge.key()).filter(|_| edge.may_send(key)) else {
-            let (cause, what) =
-                if edge.is_up() { ("edge-tenant", "does not carry the tenant") } else { ("edge-down", "is down") };
-            return step.stop(cause, format!("the edge {} to {} {what}", edge.name(), edge.peer()));
-        };
-        let backlog = |class| link.inbox().with(|lanes| lanes.sched().backlog(key, class));
-        step.onward.push(Onward {
-            edge: edge.name().to_string(),
-            to: edge.peer().to_string(),
-            is_relay: self.tenant.section().is_sealed_against(edge.peer()),
-            targets: brokers.iter().map(|broker| self.name(*broker)).collect(),
-            queued_bytes: backlog(class).bytes,
-        });
-
-        let home = home.filter(|home| brokers.contains(&home.broker));
-        for class in BTreeSet::from_iter(home.map(|home| home.class).into_iter().chain([class])) {
-            let backlog = backlog(class);
-            if self.is_full(backlog) {
-                let state = self.describe(class, backlog);
-                step.stop(
-                    "lane-full",
-                    format!("the edge {} to {} does not keep up: {state}", edge.name(), edge.peer()),
-                );
-            } else if is_origin && class.is_reliable() {
-                self.list_windows(class, brokers, step);
-            }
-        }
-    }
-
-    /// Lists the targets whose acknowledgements are overdue. Their messages wait in a window, and not in a lane.
-    fn list_windows(&self, class: Class, brokers: &[BrokerIndex], step: &mut Step) {
-        for (of, window) in self.shared.reliable.windows(self.tenant.key(), self.now) {
-            let waited_ms = window.oldest_micros / 1_000;
-            if of == class && brokers.contains(&window.target) && waited_ms >= TRACE_WAITED_MS {
-                let (target, count, class) = (self.name(window.target), window.unacknowledged, class.as_str());
-                let text = format!("{target} has not taken {count} messages of {class}, the oldest for {waited_ms} ms");
-                step.stop("lane-full", text);
-            }
-        }
-    }
-
-    fn waited_ms(&self, backlog: Backlog) -> u64 {
-        backlog.since.map_or(0, |since| self.now.micros_since(since) / 1_000)
-    }
-
-    fn is_full(&self, backlog: Backlog) -> bool {
-        backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
-    }
-
-    fn describe(&self, class: Class, backlog: Backlog) -> String {
-        let consequence = match class {
-            Class::Live => "drops its oldest messages",
-            Class::Tele => "drops new messages",
-            Class::Ctrl | Class::Bulk => "makes publishers wait",
-        };
-        let (kib, waited_ms) = (backlog.bytes.div_ceil(1024), self.waited_ms(backlog));
-        format!(
-            "{kib} KiB wait in its lane {}, the oldest for {waited_ms} ms, and a full lane {consequence}",
-            class.as_str()
-        )
-    }
-
     fn list_cuts(&self, step: &mut Step) {
         for cut in cuts(self.shared, self.tenant, self.edges) {
             let shown: Vec<_> = cut.behind.iter().take(TRACE_LISTED_MAX).map(String::as_str).collect();
@@ -422,12 +377,30 @@ impl Tracer<'_> {
         }
     }
 
+    /// Tells an administrator of the grants with which other tenants may read the name. Their subscribers are not its business.
+    fn list_grants(&self, name: RawName<'_>, step: &mut Step) {
+        if self.asker.rank != Rank::Administrator {
+            return;
+        }
+        let section = self.tenant.section();
+        let valid = section.grants.iter().filter(|grant| grant.expires.is_none_or(|end| self.date < end));
+        let readers = valid.filter(|grant| grant.read && grant.filter.matches(name));
+        for Grant { name, tenant, .. } in readers.take(TRACE_LISTED_MAX) {
+            step.notes.push(format!(
+                "the grant '{name}' lets {tenant} read this name; only operators and superusers see its subscribers"
+            ));
+        }
+    }
+
     fn explain_no_match(&self, class: Class, name: RawName<'_>, step: &mut Step) {
         let table = self.tenant.table();
         let is_wanted = |other: &Class| {
             let found = table.find(*other, name, &self.tenant.section());
+            // Acknowledged classes still wait for the subscribers of a broker that was lost a moment ago.
+            let is_in_reach = local_subscriptions(&found).next().is_some()
+                || self.targets(&found).iter().any(|target| found.routes.hop(*target).is_some());
             // Brokers whose filters are not known yet match every name.
-            found.responders && table.unsynced().is_empty()
+            found.responders && is_in_reach && table.unsynced().is_empty()
         };
         let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
         if others.is_empty() {

@@ -116,7 +116,7 @@ impl Default for Query {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Lengths of the whole lists. Tenants and agents count once for each broker.
+    /// Lengths of the whole lists. An agent counts again for each further broker whose list was cut before it.
     pub counts: Lengths,
     /// Tenants with sessions.
     pub tenants: Vec<Row>,
@@ -161,6 +161,8 @@ pub struct Row {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Session {
+    /// Name for `glocal disconnect`.
+    pub name: String,
     /// Number at its broker.
     pub id: u64,
     /// Mark of the broker's run. Numbers repeat after a restart, but the mark changes.
@@ -210,8 +212,11 @@ impl Report {
             all.agents.extend(report.agents);
             all.sessions.extend(report.sessions);
         }
-        all.tenants = sums(all.tenants);
-        all.agents = sums(all.agents);
+        for (rows, count) in [(&mut all.tenants, &mut all.counts.tenants), (&mut all.agents, &mut all.counts.agents)] {
+            let listed = rows.len();
+            *rows = sums(std::mem::take(rows));
+            *count = count.saturating_sub(listed - rows.len());
+        }
         for rows in [&mut all.tenants, &mut all.agents, &mut all.sessions] {
             rows.sort_by_key(|row| Reverse(query.sort.key(&row.figures)));
             rows.truncate(query.limit);
@@ -230,6 +235,7 @@ impl Row {
     #[must_use]
     pub fn of_session(shared: &Shared, handle: &SessionHandle, since: Time, now: Time) -> Self {
         let session = Session {
+            name: session_name(shared, handle.id()),
             id: handle.id(),
             run: run_mark(shared),
             protocol: handle.protocol().to_owned(),
@@ -248,15 +254,20 @@ pub fn run_mark(shared: &Shared) -> String {
     format!("{:06x}", shared.incarnation() & 0xff_ffff)
 }
 
+/// Returns `<region>/<broker>:<number>.<run>` for a session of this broker.
+pub(super) fn session_name(shared: &Shared, number: u64) -> String {
+    format!("{}:{number}.{}", shared.node, run_mark(shared))
+}
+
 /// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge replies. So are
-/// names of other tenants, because the report may cross edges that do not carry those.
+/// names of other tenants if the report `may_travel`, because it may cross edges that do not carry those.
 #[must_use]
-pub fn shown_filter(sub: &Subscription) -> String {
+pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
     if sub.raw().tokens().next() == Some(REPLY_TOKEN) {
         format!("{REPLY_TOKEN}.…")
-    } else if sub.is_observer() {
+    } else if sub.is_observer() && may_travel {
         "T.…".to_owned()
-    } else if sub.classes() != ClassSet::ALL {
+    } else if sub.is_observer() || sub.classes() != ClassSet::ALL {
         sub.filter().to_string()
     } else {
         sub.raw().to_string()

@@ -36,7 +36,7 @@ use crate::shared::Shared;
 /// have.
 const ADVERTISED_VERSION: &str = "2.11.0";
 /// Subject of the request for the client's own identity.
-const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";
+pub(crate) const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";
 /// Alias under which clients see the advisories of their tenant.
 const ADVISORY_ALIAS: &[u8] = b"$ADV.";
 

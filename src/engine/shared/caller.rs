@@ -61,8 +61,9 @@ impl Caller {
     #[must_use]
     pub fn refuse(&self, access: Access, name: &str, reason: Deny, now: Time) -> Option<String> {
         self.tenant.counters().deny(access, reason);
-        let principal = self.sender.principal().ok().filter(|_| self.tenant.lines().denials.allow(now))?;
-        let line = DenyLine { access, destination: name.as_bytes(), principal, reason };
+        let principal = self.sender.principal().ok()?;
+        let line =
+            DenyLine { access, destination: name.as_bytes(), principal, reason }.within_limit(&self.tenant, now)?;
         Some(format!("{line} (streams of '{}', uid {})", self.tenant.id(), Escaped(self.sender.info.uid.as_bytes())))
     }
 }

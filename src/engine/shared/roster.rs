@@ -331,7 +331,7 @@ fn read(handle: &SessionHandle) -> Figures {
             refused: meter.refused.value(),
             received: output.messages,
             received_bytes: output.bytes,
-            dropped: handle.lost.value() + meter.expired.value(),
+            dropped: handle.dropped(),
             cpu_us: meter.nanos.value() / 1_000,
         },
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
+use glocal_core::deny::{Deny, Escaped};
 use glocal_core::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 use glocal_core::policy::{Administer, Permit};
 use serde_json::{Value, json};
@@ -107,5 +108,10 @@ async fn report(context: &Context, request: &str) -> Result<Value, String> {
 fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
     let operator = Arc::new(Principal::operator(context.config().tenant_id.clone()));
     let asked = context.shared.policy().authorize(&operator, Administer { tenant });
-    asked.map_err(|reason| reason.text(operator.tenant().as_str()))
+    asked.map_err(|reason| match (reason, tenant) {
+        (Deny::UnknownTenant, Some(tenant)) => {
+            format!("it serves no tenant '{}'; 'glocal status' lists its tenants", Escaped(tenant.as_bytes()))
+        }
+        _ => reason.text(operator.tenant().as_str()),
+    })
 }

@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::context::Context;
 use crate::os::clock::Stopwatch;
+use crate::trust::unix_now;
 
 /// Answers a question on the operators' socket.
 ///
@@ -91,7 +92,8 @@ fn disconnect(
     let tenants = roster.tenants(tenant.map(|tenant| tenant.key()));
     // The answer is the same for a session of another tenant.
     let found = tenants.into_iter().find_map(|tenant| roster.find(tenant, session));
-    let (handle, since) = found.ok_or_else(|| format!("there is no session {session}"))?;
+    let among = tenant.map(|tenant| format!(" of '{}'", tenant.id())).unwrap_or_default();
+    let (handle, since) = found.ok_or_else(|| format!("there is no session {session}{among}"))?;
     if !handle.is_disconnected() {
         tracing::warn!(session, "{by} disconnects {}", handle.principal());
     }
@@ -137,7 +139,7 @@ impl<'j> Job<'j> {
         let _turn = self.turn().await;
         let subscriptions = self.context.control.subscriptions(sessions.iter().map(|one| one.id).collect()).await;
         for (session, subs) in sessions.iter_mut().zip(subscriptions) {
-            session.filters = subs.iter().map(|sub| shown_filter(sub)).collect();
+            session.filters = subs.iter().map(|sub| shown_filter(sub, self.payer.is_some())).collect();
         }
         Ok(report)
     }
@@ -165,7 +167,8 @@ impl<'j> Job<'j> {
             let edges = Edges { head: trust.bundle().head(), up: &up };
             let role = trust.role_of(tenant.id());
             let now = context.clock.now();
-            let tracer = Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now };
+            let tracer =
+                Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now, date: unix_now() };
             let mut step = tracer.step(&probe)?;
             tracer.doubt_publisher(&probe, trust.bundle(), &mut step);
             Ok(step)

@@ -384,6 +384,11 @@ impl ConsumerConfig {
         self.inactive_threshold > 0
     }
 
+    /// Returns true if the consumer has a name to which its workers come back.
+    pub(crate) const fn is_durable(&self) -> bool {
+        !self.durable_name.is_empty()
+    }
+
     /// Sets the name that the home has invented.
     pub(crate) fn named(self, name: &str) -> Self {
         if self.name.is_empty() && self.durable_name.is_empty() { Self { name: name.to_owned(), ..self } } else { self }

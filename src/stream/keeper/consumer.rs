@@ -42,6 +42,10 @@ pub(super) struct Consumer {
     pub(super) counted: Counted,
     /// Number of messages that were closed since the consumer was loaded.
     pub(super) closed: u64,
+    /// Number of messages that were moved to the dead letters since the consumer was loaded.
+    pub(super) letters: u64,
+    /// Time at which it last gave a message up.
+    pub(super) gave_up_at: Option<Time>,
     /// Progress at the last survey, if that found a backlog.
     pub(super) surveyed: Option<Surveyed>,
     /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
@@ -92,6 +96,8 @@ impl Consumer {
             late_at: None,
             counted: Counted::default(),
             closed: 0,
+            letters: 0,
+            gave_up_at: None,
             surveyed: None,
             is_transient: false,
         }

@@ -30,9 +30,11 @@ impl Keeper {
                 self.advise(Event::GivenUp, id, seq, open)?;
             }
             Err(StepError::Refused(_)) => {}
-            result => result?,
+            Err(error) => return Err(error),
+            Ok(()) => self.catalog.consumer_mut(id)?.letters += 1,
         }
         if is_new {
+            self.catalog.consumer_mut(id)?.gave_up_at = Some(self.now);
             self.catalog.tenant.dead += 1;
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use glocal_core::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::{PAGE_HISTORY_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use glocal_core::time::Time;
 
 use super::consumer::Consumer;
@@ -47,7 +47,7 @@ pub struct Backlog {
     pub pending: u64,
     /// Messages that were delivered, and are neither done nor dead.
     pub unacknowledged: u64,
-    /// Dead letters.
+    /// Messages that were given up: those that have stayed, and those that were moved since the tenant was opened.
     pub dead: u64,
     /// Waiting pulls, or listeners of a push consumer.
     pub pulls: u64,
@@ -62,8 +62,12 @@ pub struct Backlog {
 pub enum QueueState {
     /// It has no backlog, makes progress, or has not waited long.
     Ok,
+    /// Its client has left, and the home will delete it. Libraries leave such consumers behind, for example after a list of keys.
+    Unused,
     /// It is paused on purpose.
     Paused,
+    /// It is not stuck, but has given a message up within [`PAGE_HISTORY_MS`].
+    GivingUp,
     /// Stuck: workers are there, but acknowledge nothing.
     Unacknowledged,
     /// Stuck: messages are delivered again and again.
@@ -81,28 +85,30 @@ pub(super) struct Surveyed {
 }
 
 impl Backlog {
-    /// Returns the number of messages that the consumer has yet to finish.
+    /// Returns the number of messages that the consumer has yet to finish. Nobody waits for those of an unused one.
     pub const fn messages(&self) -> u64 {
-        self.pending + self.unacknowledged
+        if matches!(self.state, QueueState::Unused) { 0 } else { self.pending + self.unacknowledged }
     }
 
     /// Returns a key that sorts the most urgent consumer first.
-    pub const fn urgency(&self) -> Reverse<(bool, u64, u64)> {
-        Reverse((self.state.is_stuck(), self.messages(), self.dead))
+    pub const fn urgency(&self) -> Reverse<(bool, bool, u64, u64)> {
+        Reverse((self.state.is_stuck(), matches!(self.state, QueueState::GivingUp), self.messages(), self.dead))
     }
 }
 
 impl QueueState {
     /// Returns true if somebody must act.
     pub const fn is_stuck(self) -> bool {
-        !matches!(self, Self::Ok | Self::Paused)
+        matches!(self, Self::Unacknowledged | Self::Failing | Self::NoWorker)
     }
 
     /// Returns the word for operators.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Ok => "ok",
+            Self::Unused => "unused",
             Self::Paused => "paused",
+            Self::GivingUp => "giving-up",
             Self::Unacknowledged => "unacknowledged",
             Self::Failing => "failing",
             Self::NoWorker => "no-worker",
@@ -142,16 +148,12 @@ impl Consumer {
         let mut backlog = Backlog {
             pending: self.pending(),
             unacknowledged: self.unacknowledged(),
-            dead: self.phases.dead.len() as u64,
+            dead: self.phases.dead.len() as u64 + self.letters,
             pulls: self.pulls.queue.len() as u64,
             waiting_ms: 0,
-            state: QueueState::Ok,
+            state: self.state_at_rest(now, clock_ns),
         };
-        let is_paused = self.row.config.pause_ns() > clock_ns;
-        if is_paused {
-            backlog.state = QueueState::Paused;
-        }
-        if is_paused || backlog.messages() == 0 {
+        if backlog.state == QueueState::Paused || backlog.messages() == 0 {
             self.surveyed = None;
             return backlog;
         }
@@ -160,24 +162,40 @@ impl Consumer {
         let unchanged = self.surveyed.filter(|last| last.finished == finished);
         let surveyed = self.surveyed.insert(unchanged.unwrap_or(Surveyed { finished, since: now }));
         backlog.waiting_ms = now.micros_since(surveyed.since) / 1000;
-        backlog.state = self.judge(&backlog);
+        backlog.state = self.why_stuck(&backlog, now).unwrap_or(backlog.state);
         backlog
     }
 
-    fn judge(&self, backlog: &Backlog) -> QueueState {
+    /// Returns the state if the consumer is not stuck.
+    fn state_at_rest(&self, now: Time, clock_ns: u64) -> QueueState {
+        let config = &self.row.config;
+        if config.pause_ns() > clock_ns {
+            QueueState::Paused
+        } else if !config.is_durable() && self.is_idle() && self.pulls.queue.is_empty() {
+            QueueState::Unused
+        } else if self.gave_up_at.is_some_and(|at| now < at.plus_millis(PAGE_HISTORY_MS)) {
+            QueueState::GivingUp
+        } else {
+            QueueState::Ok
+        }
+    }
+
+    fn why_stuck(&self, backlog: &Backlog, now: Time) -> Option<QueueState> {
         let phases = &self.phases;
         let has_leases = !phases.waiting.is_empty();
         let lease_ms = if has_leases { self.row.config.lease_ns(1) / 1_000_000 } else { 0 };
         // A worker may extend the lease of a long job for as long as it likes. That is a problem only if other messages wait.
         let others_wait = backlog.pending > 0 || !phases.due.is_empty() || phases.redelivered > 0;
+        // Between two fetches, a worker has neither a lease nor a pull.
+        let has_worker = has_leases || backlog.pulls > 0 || now < self.used_at.plus_millis(QUEUE_STUCK_MS);
         if !others_wait || backlog.waiting_ms < QUEUE_STUCK_MS.max(lease_ms) {
-            QueueState::Ok
-        } else if !has_leases && backlog.pulls == 0 {
-            QueueState::NoWorker
+            None
+        } else if !has_worker {
+            Some(QueueState::NoWorker)
         } else if phases.redelivered > 0 {
-            QueueState::Failing
+            Some(QueueState::Failing)
         } else {
-            QueueState::Unacknowledged
+            Some(QueueState::Unacknowledged)
         }
     }
 }

@@ -104,8 +104,9 @@ await check("it lists the edge that is down first, then drops, refusals, the ful
 await check("the commands for this broker run as they are, and can be copied", async () => {
   const commands = await page.locator("#attention code", { hasText: "--dir" }).allTextContents();
   ok(commands.length >= 2, commands.join());
-  // The third problem is a refusal, whose agent only the log remembers.
-  await text(page, "#attention code", /^journalctl -u glocal --grep 'DENY .*tenant=tenant/);
+  await text(page, "#attention", /The last one: (READ|WRITE) '.+' by region-/);
+  const search = await page.locator("#attention code", { hasText: "DENY" }).first().textContent();
+  ok((await promisify(exec)(search)).stdout.includes("DENY"), search);
   const env = { ...process.env, PATH: `${dirname(binary)}:${process.env.PATH}` };
   await Promise.all(commands.map((command) => promisify(exec)(command.replace(/^glocal top/, "$& --count 1"), { env })));
   await page.locator("#attention button").first().press("Enter");

@@ -1,10 +1,12 @@
 //! Limits for log lines that many sessions cause together.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::TokenBucket;
+use crate::deny::Deny;
 use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WAITING_LINES_MAX};
 use crate::time::Time;
 
@@ -85,6 +87,20 @@ pub struct TenantLines {
     pub withheld: RareLine,
     /// Lines about frames with a missing or wrong seal.
     pub seals: RareLine,
+    /// Agent and name of the last DENY line for each reason.
+    refusals: Mutex<BTreeMap<Deny, String>>,
+}
+
+impl TenantLines {
+    /// Notes a refusal that is logged, for the operators' page.
+    pub(crate) fn note_refusal(&self, reason: Deny, text: String) {
+        self.refusals.lock().insert(reason, text);
+    }
+
+    /// Returns the last note for a reason.
+    pub fn last_refusal(&self, reason: Deny) -> Option<String> {
+        self.refusals.lock().get(&reason).cloned()
+    }
 }
 
 impl Default for TenantLines {
@@ -95,6 +111,7 @@ impl Default for TenantLines {
             connections: LineLimit::new(CONNECTION_LOGS_PER_SECOND),
             withheld: RareLine::default(),
             seals: RareLine::default(),
+            refusals: Mutex::default(),
         }
     }
 }

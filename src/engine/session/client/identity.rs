@@ -54,9 +54,9 @@ impl Identity {
         if let Some(tenant) = &tenant {
             tenant.counters().deny(access, reason);
         }
-        if tenant.is_some_and(|tenant| tenant.lines().denials.allow(now)) {
-            let line = DenyLine { access, destination: name, principal: &self.principal, reason };
-            effects.denials.push(line.to_string());
+        let line = DenyLine { access, destination: name, principal: &self.principal, reason };
+        if let Some(line) = tenant.and_then(|tenant| line.within_limit(&tenant, now)) {
+            effects.denials.push(line);
             let access = if access == Access::Read { "read" } else { "write" };
             effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });
         }

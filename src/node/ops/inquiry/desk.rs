@@ -82,10 +82,11 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
 /// Counts and logs a question that the sender may not ask. Returns the text for the sender.
 fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> String {
     tenant.counters().deny(Access::Read, Deny::Role);
-    if tenant.lines().denials.allow(context.clock.now()) {
-        let name = inquiry_name(&context.shared.node);
-        let (access, principal, reason) = (Access::Read, &*inquiry.sender, Deny::Role);
-        tracing::warn!("{}", DenyLine { access, destination: name.as_bytes(), principal, reason });
+    let name = inquiry_name(&context.shared.node);
+    let line =
+        DenyLine { access: Access::Read, destination: name.as_bytes(), principal: &inquiry.sender, reason: Deny::Role };
+    if let Some(line) = line.within_limit(tenant, context.clock.now()) {
+        tracing::warn!("{line}");
     }
     "only the tenant's administrators and superusers may ask this".to_owned()
 }

@@ -113,10 +113,6 @@ impl Problem {
         Self { place: Some(place.into()), ..self }
     }
 
-    fn for_agent_of(self, tenant: &str) -> Self {
-        self.place(format!("as an agent of {tenant}"))
-    }
-
     fn since(self, seconds: u64) -> Self {
         Self { since_s: Some(seconds), ..self }
     }
@@ -126,6 +122,18 @@ impl Scene<'_> {
     /// Returns a command that asks this broker.
     fn command(&self, words: &str) -> String {
         format!("glocal {words} {}", self.broker)
+    }
+
+    /// Returns a command that finds lines in this broker's log.
+    fn log_search(pattern: &str) -> String {
+        let pattern = shell_word(pattern);
+        let file = std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file());
+        match file {
+            Some(file) => format!("grep {pattern} {}", shell_word(file.as_os_str().as_encoded_bytes())),
+            // systemd sets this if the journal gets the output.
+            None if std::env::var_os("JOURNAL_STREAM").is_some() => format!("journalctl -u glocal --grep {pattern}"),
+            None => format!("grep {pattern} BROKER_OUTPUT"),
+        }
     }
 
     fn seconds_since(&self, time: Time) -> u64 {

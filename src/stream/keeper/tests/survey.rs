@@ -1,6 +1,6 @@
 //! Surveys: when a queue counts as stuck, and why.
 
-use glocal_core::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::{PAGE_HISTORY_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 
 use super::queues::queue;
 use super::*;
@@ -44,6 +44,45 @@ fn deliveries_without_an_acknowledgement_are_no_progress() {
         assert_eq!(home.pull("Q", "w", 1).len(), 1);
     }
     assert_eq!(state_after(&mut home, 0), QueueState::Failing);
+}
+
+#[test]
+fn a_worker_that_refuses_each_message_is_failing_also_between_its_fetches() {
+    let mut home = queue(json!({}));
+    home.publish("q", "poison");
+    assert_eq!(state_after(&mut home, 0), QueueState::Ok);
+    for _ in 0..2 {
+        home.pass(QUEUE_STUCK_MS / 2);
+        let message = home.pull("Q", "w", 1);
+        assert!(home.ack(&message[0], "-NAK"));
+    }
+    assert_eq!(state_after(&mut home, 200), QueueState::Failing);
+    assert_eq!(state_after(&mut home, QUEUE_STUCK_MS), QueueState::NoWorker);
+}
+
+#[test]
+fn dead_letters_count_after_they_have_moved_and_need_attention_for_a_while() {
+    let mut home = queue(json!({ "max_deliver": 1, "metadata": { "glocal.dead_letter": "letters" } }));
+    home.create("letters", json!({}));
+    home.publish("q", "poison");
+    let message = home.pull("Q", "w", 1);
+    assert!(home.ack(&message[0], "-NAK"));
+    assert_eq!(state_after(&mut home, 1), QueueState::GivingUp);
+    let backlog = home.keeper.survey(home.now()).1[0].backlog;
+    assert_eq!((backlog.dead, backlog.messages()), (1, 0));
+    assert_eq!(state_after(&mut home, PAGE_HISTORY_MS), QueueState::Ok);
+}
+
+#[test]
+fn a_consumer_that_a_library_has_left_behind_is_not_stuck() {
+    let mut home = Home::new();
+    home.create("S", json!({}));
+    let config = json!({ "name": "keys", "ack_policy": "none", "inactive_threshold": 300 * SECOND_NS });
+    home.ask("CONSUMER.CREATE.S.keys", &json!({ "stream_name": "S", "config": config }));
+    home.publish("S", "value");
+    assert_eq!(state_after(&mut home, 0), QueueState::Unused);
+    assert_eq!(state_after(&mut home, 2 * QUEUE_STUCK_MS), QueueState::Unused);
+    assert_eq!(home.keeper.survey(home.now()).0.backlog, 0);
 }
 
 #[test]

@@ -55,8 +55,15 @@ impl Line {
         let edges = Edges { head: &head(), up: &BTreeSet::new() };
         let targets = (at != A).then(|| vec![NODES[B].to_owned()]);
         let probe = Probe { subject: subject.to_owned(), targets, ..Probe::default() };
-        let tracer =
-            Tracer { shared: &node.shared, tenant: &tenant, asker: &asker, role: Role::Tenant, edges, now: self.now };
+        let tracer = Tracer {
+            shared: &node.shared,
+            tenant: &tenant,
+            asker: &asker,
+            role: Role::Tenant,
+            edges,
+            now: self.now,
+            date: glocal_core::time::UnixTime(0),
+        };
         tracer.step(&probe).unwrap()
     }
 }

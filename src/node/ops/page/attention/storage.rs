@@ -17,14 +17,16 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
     let survey = &scene.samples.survey;
     let stuck = survey.queues.iter().filter(|(_, queue)| queue.backlog.state.is_stuck());
     attention.add_first(stuck, |(tenant, queue)| stuck_queue(name(scene.tenants, *tenant), queue));
+    let giving_up = survey.queues.iter().filter(|(_, queue)| queue.backlog.state == QueueState::GivingUp);
+    attention.add_first(giving_up, |(tenant, queue)| dying_queue(name(scene.tenants, *tenant), queue));
 
     let full = survey.tenants.iter().filter(|(_, storage)| used_part(storage) >= NEARLY_FULL);
     attention.add_largest(full.map(|of| (percent(&of.1), of)), |(tenant, storage)| {
         let tenant = name(scene.tenants, *tenant);
         let level = if used_part(storage) >= FULL { Level::Critical } else { Level::Warning };
         let title = format!("{tenant} has used {} % of its storage", percent(storage));
-        let cause = "At the quota, its streams refuse new messages. Purge or limit a stream, or raise stream_bytes in the plan.";
-        Problem::new(level, title, cause, "glocal stream list").for_agent_of(tenant)
+        let cause = "Its streams refuse the messages that do not fit. Purge or limit a stream, or raise stream_bytes in the plan.";
+        for_agent_of(tenant, level, title, cause, "list", None)
     });
 
     let at_limit = survey.tenants.iter().filter_map(|(tenant, storage)| Some((tenant, exhausted(storage)?)));
@@ -32,7 +34,7 @@ pub(super) fn find(scene: &Scene<'_>, attention: &mut Attention) {
         let tenant = name(scene.tenants, *tenant);
         let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
         let title = format!("{tenant} has as many {things} as it may have");
-        Problem::new(Level::Warning, title, cause, "glocal stream usage").for_agent_of(tenant)
+        for_agent_of(tenant, Level::Warning, title, cause, "usage", None)
     });
 }
 
@@ -71,9 +73,30 @@ fn stuck_queue(tenant: &str, queue: &Queue) -> Problem {
         }
         _ => "Workers are connected, but acknowledge nothing. They may hang, or not read their connections.",
     };
-    let separator = if queue.stream.starts_with('-') { "-- " } else { "" };
-    let command = format!("glocal stream info {separator}{}", shell_word(&queue.stream));
-    Problem::new(Level::Warning, title, cause, command).for_agent_of(tenant).since(backlog.waiting_ms / 1000)
+    for_agent_of(tenant, Level::Warning, title, cause, "metrics", None).since(backlog.waiting_ms / 1000)
+}
+
+fn dying_queue(tenant: &str, queue: &Queue) -> Problem {
+    let dead = counted(queue.backlog.dead, "message");
+    let title = format!("Queue {}/{} of {tenant} has given up {dead}", queue.stream, queue.consumer);
+    let cause = "Workers have failed at them too often, or have terminated them. Repair the cause, and redrive them.";
+    for_agent_of(tenant, Level::Warning, title, cause, "dead", Some(&queue.stream))
+}
+
+/// Returns a problem with a subcommand of `glocal stream`. The reader must fill in the context, because the current one may be that
+/// of another tenant.
+fn for_agent_of(
+    tenant: &str,
+    level: Level,
+    title: String,
+    cause: impl Into<String>,
+    subcommand: &str,
+    stream: Option<&str>,
+) -> Problem {
+    let separator = if stream.is_some_and(|stream| stream.starts_with('-')) { " --" } else { "" };
+    let stream = stream.map(|stream| format!(" {}", shell_word(stream))).unwrap_or_default();
+    let command = format!("glocal stream {subcommand} --context CONTEXT{separator}{stream}");
+    Problem::new(level, title, cause, command).place(format!("with the context of an agent of {tenant}"))
 }
 
 fn percent(storage: &Storage) -> u64 {
@@ -99,8 +122,9 @@ mod tests {
     fn the_name_of_a_stream_cannot_change_the_command() {
         let state = QueueState::NoWorker;
         let backlog = Backlog { pending: 2, unacknowledged: 1, dead: 0, pulls: 0, waiting_ms: 61_000, state };
-        let problem = stuck_queue("acme", &Queue { stream: "-x;$(id)".into(), consumer: "w".into(), backlog });
-        assert_eq!(problem.command, "glocal stream info -- '-x;$(id)'");
+        let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), backlog };
+        assert_eq!(dying_queue("acme", &queue).command, "glocal stream dead --context CONTEXT -- '-x;$(id)'");
+        let problem = stuck_queue("acme", &queue);
         assert_eq!(problem.title, "Queue -x;$(id)/w of acme is stuck with 3 messages");
         assert_eq!(problem.since_s, Some(61));
     }

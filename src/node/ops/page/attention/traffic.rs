@@ -52,11 +52,11 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
         }
         Source::Denied(reason) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
-            (title, reason.doc().trim(), format!("journalctl -u glocal --grep 'DENY .*tenant={tenant},'"))
+            (title, reason.doc().trim(), Scene::log_search(&format!("DENY .*tenant={tenant},")))
         }
         Source::Certificate(reason) => {
             let title = format!("{} refused ({})", count("handshake"), reason.code());
-            (title, reason.doc().trim(), "journalctl -u glocal --grep 'handshake refused'".to_owned())
+            (title, reason.doc().trim(), Scene::log_search("handshake refused"))
         }
         Source::Connections => {
             let cause = "The broker has reached its limit for sessions or for unfinished handshakes.";
@@ -75,7 +75,16 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
             (format!("The store has {}", count("damaged row")), cause, scene.command("stream check"))
         }
     };
+    // The catalogue of reasons is written in Markdown.
+    let cause = cause.replace('`', "") + &last_refusal(scene, source, tenant).unwrap_or_default();
     Problem { last_s: Some(scene.seconds_since(summary.last)), ..Problem::new(level(source), title, cause, command) }
+}
+
+/// Returns a sentence about the tenant's last refusal in the log, if `source` is a reason for refusals.
+fn last_refusal(scene: &Scene<'_>, source: Source, tenant: &str) -> Option<String> {
+    let Source::Denied(reason) = source else { return None };
+    let refusal = scene.tenants.ever(tenant)?.lines_so_far()?.last_refusal(reason)?;
+    Some(format!(" The last one: {refusal}."))
 }
 
 /// Returns the cause of a drop, and the command that shows more.
@@ -109,7 +118,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
 fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
     let is_near = |used: usize, max: usize| max > 0 && used as f64 >= max as f64 * NEARLY_FULL;
     let pool = scene.tenants.memory();
-    if is_near(pool.used() + pool.reserved() + pool.aside(), pool.bounds().node_bytes) {
+    if is_near(pool.taken(), pool.bounds().node_bytes) {
         let cause =
             "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes.";
         attention.add(Problem::new(

@@ -50,7 +50,7 @@ function problem({ level, title, cause, command, place, since_s, last_s }) {
  * @param {string | null} place Machine or identity that it needs.
  */
 export function commandLine(command, place) {
-  const copy = html("button", { type: "button", "data-copy": true, "aria-label": "Copy the command" }, "Copy");
+  const copy = html("button", { type: "button", "data-copy": true, "aria-label": `Copy ${command}` }, "Copy");
   // The flag that names this broker is the same in all commands.
   const [, words, flag] = /^(.*?)( --dir .*)?$/s.exec(command) ?? [];
   const code = html("code", { title: command }, words, html("span", {}, flag));

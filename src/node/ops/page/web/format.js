@@ -1,6 +1,6 @@
 // Numbers as people read them.
 
-const GROUPED = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const GROUPED = new Intl.NumberFormat("en", { maximumFractionDigits: 0, signDisplay: "negative" });
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const THREE_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 

@@ -148,6 +148,8 @@ async function navigate() {
   choice = { find: address.get("find") ?? "", sort: view.table?.sort ?? "", reverse: false, rows: LENGTHS[0] };
   search.value = choice.find;
   await refresh();
+  // In a narrow window, not all tabs are visible.
+  byId("tabs").querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
   // A large map stands between a broker that was chosen and its edges.
   if (view.hasMap && choice.find !== "") byId("list").scrollIntoView({ block: "nearest" });
 }

@@ -10,14 +10,14 @@ export function way(step) {
   const branches = [
     ...step.notes.map((text) => branch("warning", "caution", text)),
     ...step.stops.map(({ cause, text }) => branch("critical", cause, text)),
-    ...step.subscribers.map(({ agent, session, filter, queue, backlog_bytes }) => {
+    ...step.subscribers.map(({ agent, session_name, filter, queue, backlog_bytes }) => {
       const details = [queue !== null && `group ${queue}`, backlog_bytes > 0 && `${bytes(backlog_bytes)} wait`].filter(Boolean);
-      const who = `${agent ?? "A client without a name"}, session ${session}, subscribes to `;
+      const who = `${agent ?? "A client without a name"}, session ${session_name}, subscribes to `;
       return branch("good", "subscriber", who, html("code", {}, filter), details.length > 0 && ` (${details.join(", ")})`);
     }),
     unnamed > 0 && branch("good", "subscriber", `and ${count(unnamed)} more`),
     step.observer_count > 0 && branch("neutral", "observer", `${counted(step.observer_count, "subscription")} of other tenants`),
-    step.home !== null && branch("good", "stream", `The home ${step.home} gets it for a stream.`),
+    step.home !== null && branch("good", "stream", `The home ${step.home} ${step.is_request ? "answers it" : "gets it for a stream"}.`),
     ...step.onward.map(({ edge, to, is_relay, targets, queued_bytes }) => {
       const behind = targets.every((target) => target === to) ? "" : `, for ${targets.join(", ")}`;
       const queued = queued_bytes > 0 ? ` ${bytes(queued_bytes)} wait before it.` : "";
@@ -29,7 +29,7 @@ export function way(step) {
   return [
     html("h3", {}, html("code", {}, step.subject), ` of ${step.tenant}, class ${step.class}, at ${step.node}`),
     html("ul", { class: "branches" }, ...branches),
-    similar.length > 0 && html("p", { class: "similar" }, "Similar subjects with subscribers:", ...similar),
+    similar.length > 0 && html("p", { class: "similar" }, "Similar subjects with subscribers: ", ...similar),
     step.onward.length > 0 && html("p", { class: "quiet" }, "Other brokers answer only agents. This follows the message to its end:"),
     step.onward.length > 0 && commandLine(command, `as an agent of ${step.tenant}`),
   ];

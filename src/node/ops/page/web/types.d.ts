@@ -84,8 +84,9 @@ interface Step {
   class: string;
   subscriber_count: number;
   observer_count: number;
-  subscribers: { agent: string | null; session: number; filter: string; queue: string | null; backlog_bytes: number }[];
+  subscribers: { agent: string | null; session_name: string; filter: string; queue: string | null; backlog_bytes: number }[];
   home: string | null;
+  is_request: boolean;
   onward: { edge: string; to: string; is_relay: boolean; targets: string[]; queued_bytes: number }[];
   stops: { cause: string; text: string }[];
   similar: string[];

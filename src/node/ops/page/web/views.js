@@ -22,7 +22,9 @@ export const CHART_TITLES = {
 
 /** @param {string} state */
 function badge(state) {
-  const level = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", full: "warning" }[state] ?? "critical";
+  /** @type {Record<string, string>} */
+  const levels = { ok: "good", up: "good", paused: "neutral", unknown: "neutral", unused: "neutral", full: "warning", "giving-up": "warning" };
+  const level = levels[state] ?? "critical";
   return html("span", { class: `badge ${level}` }, state);
 }
 
