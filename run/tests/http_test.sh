@@ -142,6 +142,8 @@ python_check 'an upload that fails or is cut leaves the old object and no chunks
 python_check 'keys have revisions and conditions' keys
 python_check 'nats-py reads the same keys and objects, and the other way round' exchange
 python_check 'sends, requests and subscriptions cross the mesh' plain_messages
+python_check 'the losses of a slow subscriber are counted, and it is told' slow_subscriber
+python_check 'JSON with too many values is refused' large_json
 python_check 'only listed web pages get answers' origins
 python_check 'a connection counts as a session' session_limit
 if [ "$*" = --long ]; then python_check 'clients that stall lose their connections' stalls; fi

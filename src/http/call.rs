@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Client, KeyValue, Streams};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account, Reserved};
 use glocal_core::quota::rate::Admission;
 use hyper::HeaderMap;
@@ -24,6 +26,7 @@ use crate::target::Target;
 
 /// Test of the value of `Origin`.
 type OriginTest = dyn Fn(&[u8]) -> bool + Send + Sync;
+type SessionLookup = dyn Fn() -> Option<Arc<SessionHandle>> + Send + Sync;
 
 /// The parts of a broker that a connection needs beside its session.
 pub struct Host {
@@ -35,6 +38,10 @@ pub struct Host {
     pub payload_bytes_max: usize,
     /// Returns true if web pages of an origin may send requests.
     pub is_listed: Box<OriginTest>,
+    /// Returns the session, once it has been welcomed.
+    pub session: Box<SessionLookup>,
+    /// Set if the connection has ended because its client did not read.
+    pub has_stalled: Arc<AtomicBool>,
     /// Cancelled when the broker begins to shut down.
     pub leaving: CancellationToken,
 }

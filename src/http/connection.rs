@@ -33,7 +33,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// request gets the reason. Returns when both are closed.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: DuplexStream, host: Host) {
     let memory = Memory::new(Arc::clone(&host.memory));
-    let mut stream = Watched::new(stream, memory.clone());
+    let mut stream = Watched::new(stream, memory.clone(), Arc::clone(&host.has_stalled));
     let gate = Gate::default();
     let (from_session, to_session) = tokio::io::split(pipe);
     let pipe = tokio::io::join(Inflow::new(from_session, gate.clone()), to_session);

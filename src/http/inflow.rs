@@ -1,8 +1,10 @@
-//! The pipe from the session, with a gate for the large messages of a subscription.
+//! The pipe from the session, with a gate for the messages of a subscription.
 //!
-//! In the lanes of sessions, all subscribers share one copy of a message. Behind the pipe, each makes copies of its own. So a
-//! subscription takes one large message at a time, and only when its tenant has memory for it. Until then the message stays
-//! in the lanes, where the rules of its class apply.
+//! The gate is open only while the subscription waits for a message. So the backlog of a slow client stays in the session's lanes,
+//! where the rules of each class apply, and where reports and counters see it.
+//!
+//! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a subscription
+//! takes one large message at a time, and only when its tenant has memory for it.
 
 use std::io;
 use std::pin::Pin;
@@ -42,6 +44,8 @@ pub(crate) struct GateInUse(Gate);
 #[derive(Debug)]
 struct Metered {
     memory: Reading,
+    /// True while the subscription waits for a message.
+    is_open: bool,
     /// Size of the large frame that waits at the gate.
     waiting: Option<usize>,
     /// True while a frame that has passed the gate is not read to its end.
@@ -58,19 +62,29 @@ struct Frames {
 }
 
 impl Gate {
-    /// Charges large frames to `memory`, until the result is dropped.
+    /// Puts the gate to use, until the result is dropped. It is open at first. Large frames are charged to `memory`.
     pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
-        *self.0.lock() = Some(Metered { memory, waiting: None, is_passing: false, reader: None });
+        *self.0.lock() = Some(Metered { memory, is_open: true, waiting: None, is_passing: false, reader: None });
         GateInUse(self.clone())
     }
 }
 
 impl GateInUse {
-    /// Frees the memory of the last large message. The subscription calls this when it has made all its events.
-    pub(crate) fn on_idle(&self) {
-        if let Some(metered) = self.0.0.lock().as_mut().filter(|metered| !metered.is_passing) {
+    /// Lets messages come, and frees the memory of the last large one. The subscription must have made all its events.
+    pub(crate) fn open(&self) {
+        let mut metered = self.0.0.lock();
+        let Some(metered) = metered.as_mut() else { return };
+        metered.is_open = true;
+        if !metered.is_passing {
             metered.memory.keep(0);
-            metered.reader.take().into_iter().for_each(Waker::wake);
+        }
+        metered.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Stops the pipe. Only a large frame that has its memory is still read to its end.
+    pub(crate) fn close(&self) {
+        if let Some(metered) = self.0.0.lock().as_mut() {
+            metered.is_open = false;
         }
     }
 }
@@ -87,15 +101,15 @@ impl<R> Inflow<R> {
         Self { pipe, gate, frames: Frames::default(), pause: None }
     }
 
-    /// Waits until a large frame that has begun may go on.
+    /// Waits until the pipe may be read.
     fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut metered = self.gate.0.lock();
-        let Some(metered) = metered.as_mut() else { return Poll::Ready(()) };
-        let Some(bytes) = metered.waiting else { return Poll::Ready(()) };
-        if metered.memory.held() > 0 {
+        let Some(metered) = metered.as_mut().filter(|metered| !metered.is_passing) else { return Poll::Ready(()) };
+        if !metered.is_open || metered.memory.held() > 0 {
             metered.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
+        let Some(bytes) = metered.waiting else { return Poll::Ready(()) };
         // Waiting costs nothing, so the time stands still, and the answer is never final.
         while metered.memory.ask(EVENT_COPIES * bytes, Time(0)) != Room::Given {
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
@@ -183,12 +197,24 @@ mod tests {
         let mut read = Vec::new();
         assert_eq!(read_large(&mut inflow, &mut read).await, 1);
         assert_eq!(account.used(), EVENT_COPIES * LARGE);
-        gate.on_idle();
+        gate.open();
         assert_eq!(account.used(), 0);
         assert_eq!(read_large(&mut inflow, &mut read).await, 2);
         drop(gate);
         assert_eq!(read_large(&mut inflow, &mut read).await, 3);
         assert_eq!(account.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_is_read_while_the_gate_is_closed() {
+        let (mut inflow, gate) = subscription(&account(), &[10, 20]);
+        let mut read = Vec::new();
+        gate.close();
+        read_large(&mut inflow, &mut read).await;
+        assert_eq!(read.len(), 0);
+        gate.open();
+        read_large(&mut inflow, &mut read).await;
+        assert_eq!(read.len(), 38);
     }
 
     #[tokio::test(start_paused = true)]
@@ -199,7 +225,7 @@ mod tests {
         let mut read = Vec::new();
         assert_eq!(read_large(&mut first, &mut Vec::new()).await, 1);
         assert_eq!(read_large(&mut second, &mut read).await, 0);
-        first_gate.on_idle();
+        first_gate.open();
         assert_eq!(read_large(&mut second, &mut read).await, 1);
     }
 }

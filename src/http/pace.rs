@@ -2,6 +2,8 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -78,11 +80,13 @@ pub(crate) struct Watched<S> {
     /// Start of the current wait, and the time of its next check.
     blocked: Option<(Instant, Pin<Box<Sleep>>)>,
     pace: Pace,
+    has_stalled: Arc<AtomicBool>,
 }
 
 impl<S> Watched<S> {
-    pub(crate) fn new(stream: S, memory: Memory) -> Self {
-        Self { stream, memory, blocked: None, pace: Pace::default() }
+    /// Watches `stream`, and sets `has_stalled` if it gives its client up.
+    pub(crate) fn new(stream: S, memory: Memory, has_stalled: Arc<AtomicBool>) -> Self {
+        Self { stream, memory, blocked: None, pace: Pace::default(), has_stalled }
     }
 
     /// Passes on the result of a write, and limits the wait for one.
@@ -92,16 +96,18 @@ impl<S> Watched<S> {
             return written;
         }
         let (since, look) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(LOOK))));
-        loop {
+        let reason = loop {
             if since.elapsed() >= self.pace.left() {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                break io::ErrorKind::TimedOut;
             }
             ready!(look.as_mut().poll(cx));
             if self.memory.must_give_way() {
-                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+                break io::ErrorKind::OutOfMemory;
             }
             look.as_mut().reset(Instant::now() + LOOK);
-        }
+        };
+        self.has_stalled.store(true, Ordering::Relaxed);
+        Poll::Ready(Err(reason.into()))
     }
 }
 
@@ -173,7 +179,7 @@ mod tests {
                 sleep(Duration::from_millis(1_100)).await;
             }
         });
-        Watched::new(near, memory).write_all(&vec![0; 100_000]).await.map_err(|error| error.kind())
+        Watched::new(near, memory, Arc::default()).write_all(&vec![0; 100_000]).await.map_err(|error| error.kind())
     }
 
     #[tokio::test(start_paused = true)]

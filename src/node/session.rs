@@ -133,8 +133,11 @@ where
             let account = Account::new(Arc::clone(&session.context.shared), Arc::clone(&presence.tenant));
             session.pump.count_in(account, Arc::clone(presence.tenant.memory()));
             let end = session.serve(began).await;
-            dropped = session.machine.handle().map(|handle| handle.dropped()).filter(|dropped| *dropped > 0);
+            // The queue of a client that reads is short, and not worth a word in the log.
+            let was_blocked = session.pump.is_blocked();
+            dropped = session.dropped();
             session.close(&end).await;
+            dropped = if was_blocked { session.dropped() } else { dropped };
             while session.machine.forget(&mut Work::default()) {
                 turns::pause().await;
             }
@@ -424,6 +427,11 @@ where
         self.reported_losses = Some(lost);
         let commands = self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
         self.effects.commands.extend(commands);
+    }
+
+    /// Returns the number of messages for the client that were dropped, if there are any.
+    fn dropped(&self) -> Option<u64> {
+        Some(self.machine.handle()?.dropped()).filter(|dropped| *dropped > 0)
     }
 
     fn leave(&mut self, now: Time) {

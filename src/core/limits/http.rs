@@ -33,5 +33,5 @@ pub const HTTP_PROGRESS_BYTES: usize = 16 * 1024;
 /// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone. Some
 /// libraries give up after 5 s.
 pub const HTTP_HEARTBEAT_MS: u64 = 4_000;
-/// Size of the messages that a subscription holds outside its session's lanes, in bytes.
+/// Memory of the small messages that a subscription holds outside its session's lanes, in bytes: one pipe full, and their events.
 pub const HTTP_SUBSCRIPTION_BYTES: usize = 64 * 1024;

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, once, unfold};
-use glocal_client::{Buffering, Class, Message, Overflow, Publish, Subscribe, Subscription};
-use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
+use glocal_client::{Class, Message, Publish, Subscribe, Subscription};
+use glocal_core::deny::Deny;
+use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
+use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Reserved;
 use hyper::StatusCode;
 use serde_json::json;
@@ -53,18 +55,16 @@ pub(crate) async fn request(call: Call) -> Outcome {
 
 pub(crate) async fn subscribe(mut call: Call) -> Outcome {
     reserve(&mut call.reserved, HTTP_SUBSCRIPTION_BYTES)?;
-    // A slow reader stops the pipe, so that the session's lanes apply the rules of each class.
-    let buffering =
-        Buffering { messages_max: HTTP_BATCH_MAX, bytes_max: HTTP_SUBSCRIPTION_BYTES, overflow: Overflow::Wait };
-    let subscribe = Subscribe {
-        filter: call.name("filter").to_owned(),
-        queue: call.target.text(QUEUE.name).map(str::to_owned),
-        buffering: Some(buffering),
-    };
+    let filter = call.name("filter").to_owned();
+    let queue = call.target.text(QUEUE.name).map(str::to_owned);
     let gate = call.link.gate.meter(call.link.memory.reading());
-    let subscription = call.link.client.subscribe_with(subscribe).await?;
+    let subscription = call.link.client.subscribe_with(Subscribe { filter, queue, buffering: None }).await?;
+    gate.close();
+    let session = (call.link.host.session)().ok_or_else(ended)?;
+    let reported_drops = session.dropped();
     let link = Arc::clone(&call.link);
-    let events = Events { subscription, gate, link, reported_drops: 0, has_ended: false, _reserved: call.reserved };
+    let events =
+        Events { subscription, gate, session, link, reported_drops, has_ended: false, _reserved: call.reserved };
     let events = unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     let parts = once(ready(": subscribed\n\n".to_owned())).chain(events).map(|text| Ok(Bytes::from(text)));
     Ok(answer::streamed(&call.link.memory, EVENTS, parts))
@@ -74,6 +74,7 @@ pub(crate) async fn subscribe(mut call: Call) -> Outcome {
 struct Events {
     subscription: Subscription,
     gate: GateInUse,
+    session: Arc<SessionHandle>,
     link: Arc<Link>,
     reported_drops: u64,
     has_ended: bool,
@@ -86,30 +87,39 @@ impl Events {
         if self.has_ended {
             return None;
         }
-        let count = self.subscription.dropped() - self.reported_drops;
+        let count = self.session.dropped() + self.subscription.dropped() - self.reported_drops;
         if count > 0 {
             self.reported_drops += count;
             return Some(format!("event: dropped\ndata: {}\n\n", json!({ "count": count })));
         }
-        let error = tokio::select! {
-            biased;
-            () = self.link.host.leaving.cancelled() => Failure::leaving(),
-            message = self.subscription.next() => match (message, self.subscription.denied()) {
-                (Some(message), _) => return Some(event(&message)),
-                (None, Some(denied)) => denied.into(),
-                (None, None) => Failure::new(503, "the session has ended; subscribe again"),
-            },
-            () = idle(&self.gate) => return Some(":\n\n".to_owned()),
+        let next = self.wait().await;
+        self.gate.close();
+        self.has_ended = next.is_err();
+        Some(next.unwrap_or_else(|error| format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error }))))
+    }
+
+    /// Returns the event of the next message, a heartbeat, or the reason for the end.
+    async fn wait(&mut self) -> Result<String, Failure> {
+        let idle = async {
+            self.gate.open();
+            sleep(Duration::from_millis(HTTP_HEARTBEAT_MS)).await;
         };
-        self.has_ended = true;
-        Some(format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error })))
+        tokio::select! {
+            biased;
+            () = self.link.host.leaving.cancelled() => Err(Failure::leaving()),
+            message = self.subscription.next() => match (message, self.subscription.denied()) {
+                (Some(message), _) => Ok(event(&message)),
+                (None, Some(denied)) => Err(denied.into()),
+                (None, None) if self.session.is_disconnected() => Err(Failure::new(503, Deny::Disconnected.template())),
+                (None, None) => Err(ended()),
+            },
+            () = idle => Ok(":\n\n".to_owned()),
+        }
     }
 }
 
-/// Lets the next large message come, and waits for the time of a heartbeat.
-async fn idle(gate: &GateInUse) {
-    gate.on_idle();
-    sleep(Duration::from_millis(HTTP_HEARTBEAT_MS)).await;
+fn ended() -> Failure {
+    Failure::new(503, "the session has ended; subscribe again")
 }
 
 fn event(message: &Message) -> String {

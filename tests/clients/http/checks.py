@@ -432,6 +432,32 @@ def plain_messages():
     until("the subscription ends", lambda: anna.ask("POST", "request/service.x?timeout_ms=200").status == 503)
 
 
+def slow_subscriber():
+    anna, listener = Agent(ANNA), Agent(ANNA)
+    events = listener.subscribe("slow")
+    sent = 0
+
+    def sees_drops():
+        nonlocal sent
+        for size in (100, 20_000, 900_000):
+            anna.expect(204, "POST", "send/slow?class=tele", bytes(size))
+            sent += 1
+        report = json.loads(glocal("sessions", "--socket", ready(ANNA)["socket"], "--sort", "drops", "--json")) if sent % 30 == 0 else {}
+        return any(row["total"]["dropped"] > 0 and row["backlog_bytes"] > MIB for row in report.get("sessions", []))
+
+    until("the broker reports the backlog and the drops", sees_drops)
+    while sent > 0:
+        sent -= next_event(events).get("count", 1)
+    assert sent == 0, "each message arrives, or is counted in an event"
+
+
+def large_json():
+    alice = Agent(ALICE)
+    answer = alice.expect(413, "PUT", "streams/large", {"metadata": [{}] * 2_000})
+    assert b"16384 values" in answer.body, answer
+    alice.expect(413, "POST", "publish", [{"subject": "m", "headers": dict.fromkeys(map(str, range(70_000)), "")}])
+
+
 def origins():
     alice = Agent(ALICE)
     listed = "https://dashboard.example"

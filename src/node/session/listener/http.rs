@@ -6,11 +6,13 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
 use glocal_core::limits::{HANDSHAKE_MS_MAX, HTTP_PIPE_BYTES, HTTP_RESERVED_BYTES};
 use glocal_core::quota::rate::Admission;
+use glocal_engine::session::machine::Machine as _;
 use glocal_http::Host;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,6 +47,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let admission = Arc::new(Admission::default());
     let machine = native(&context, principal, &place).for_http(Arc::clone(&admission));
     let config = context.config.clone();
+    let (shared, key, id) = (Arc::clone(&context.shared), tenant.key(), machine.id());
+    let has_stalled = Arc::new(AtomicBool::new(false));
     let host = Host {
         memory: Arc::clone(tenant.memory()),
         admission,
@@ -52,6 +56,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
         is_listed: Box::new(move |origin| {
             config.now().http_allowed_origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin))
         }),
+        session: Box::new(move || Some(shared.roster.find(key, id)?.0)),
+        has_stalled: Arc::clone(&has_stalled),
         leaving: context.lame_duck.clone(),
     };
     let (near, far) = tokio::io::duplex(HTTP_PIPE_BYTES);
@@ -62,7 +68,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
         std::future::pending::<()>().await;
     };
     let now = context.clock.now();
-    let session = session::run(context, Pipe { stream: far, served }, machine, chain, place, now, HTTP_RESERVED_BYTES);
+    let pipe = Pipe { stream: far, served, has_stalled };
+    let session = session::run(context, pipe, machine, chain, place, now, HTTP_RESERVED_BYTES);
     tokio::select! {
         biased;
         () = requests => {}
@@ -75,18 +82,31 @@ struct Pipe {
     stream: DuplexStream,
     /// Closed when the last answer is written.
     served: oneshot::Receiver<()>,
+    has_stalled: Arc<AtomicBool>,
+}
+
+impl Pipe {
+    /// Gives the true reason for the log, if the other end has given its client up.
+    fn check(&self) -> io::Result<()> {
+        if self.has_stalled.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the client does not read its answers"));
+        }
+        Ok(())
+    }
 }
 
 impl Transport for Pipe {}
 
 impl AsyncRead for Pipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check()?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Pipe {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -95,6 +115,7 @@ impl AsyncWrite for Pipe {
         cx: &mut TaskContext<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check()?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 
