@@ -211,6 +211,9 @@ FOUND=$(asks $ALICE $A sessions) || true
 read -ra REVOKE <<<"$(sed -n 's/^to revoke the first agent: *glocal //p' <<<"$FOUND")"
 check 'one command finds the flooder in the other region' same "${REVOKE[*]}" 'revoke --agent tenantA/region-b/flooder'
 check 'a superuser is sent to the controller' prints "flooder  # on the controller's machine" asks $ROOT $GLOBAL sessions
+check 'flags of the connection are repeated' prints 'revoke --agent .* --server tls://localhost:' \
+    asks $ALICE $A sessions --server "localhost:$(node_key $A broker_port)"
+check 'a context does not revoke a broker' prints 'only the operator' client $ALICE $A revoke --broker region-b/broker-b --context any
 check 'its second command revokes the flooder' client $ALICE $A "${REVOKE[@]}"
 check 'the flooder is gone' eventually 20 gives '[.sessions[].agent | select(test("flooder"))]' '[]' operator $B sessions
 check 'a trace for it stops' gives '[.has_receiver, .steps[0].stops[0].cause]' '[false,"revoked"]' \

@@ -1,11 +1,13 @@
 //! Connection flags of all commands that connect to a broker. A flag overrides its environment variable, which
 //! overrides the saved context.
 
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource, ServerError};
+use glocal_core::text::shell_word;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::context::{self, Saved, Store};
@@ -40,6 +42,12 @@ pub(crate) struct ConnectArgs {
     connect_timeout: Duration,
 }
 
+/// Returns true if `written` is another way to write the address `shown`, such as without its scheme.
+fn is_same_address(written: &OsStr, shown: &OsStr) -> bool {
+    let address = written.to_str().and_then(|text| text.parse::<Address>().ok());
+    address.is_some_and(|address| *address.to_string() == *shown)
+}
+
 impl ConnectArgs {
     /// Returns true if a flag or the environment names an agent, so that it is not only the current context.
     pub(crate) const fn names_agent(&self) -> bool {
@@ -51,9 +59,32 @@ impl ConnectArgs {
         !self.server.is_empty()
     }
 
-    /// Returns the flag that a further command needs for the same context, with a space before it.
-    pub(crate) fn context_flag(&self) -> String {
-        self.context.as_ref().map(|name| format!(" --context {name}")).unwrap_or_default()
+    /// Returns true if a flag names a context. One in the environment gives way to other flags.
+    pub(crate) fn has_context_flag(&self) -> bool {
+        self.context.is_some() && std::env::var_os("GLOCAL_CONTEXT").is_none()
+    }
+
+    /// Returns the flags that a further command needs to connect in the same way, each with a space before it. It leaves out what
+    /// the environment says anyway.
+    pub(crate) fn flags(&self) -> String {
+        let servers: Vec<_> = self.server.iter().map(ToString::to_string).collect();
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.clone().into_os_string());
+        let given = [
+            ("context", self.context.clone().map(OsString::from)),
+            ("server", self.names_server().then(|| servers.join(",").into())),
+            ("root", path(&self.root)),
+            ("cert", path(&self.cert)),
+            ("key", path(&self.key)),
+        ];
+        let mut flags = String::new();
+        for (name, value) in given {
+            let variable = std::env::var_os(format!("GLOCAL_{}", name.to_uppercase()));
+            let is_new = |value: &OsString| variable.is_none_or(|set| set != *value && !is_same_address(&set, value));
+            if let Some(value) = value.filter(is_new) {
+                flags = format!("{flags} --{name} {}", shell_word(value.as_encoded_bytes()));
+            }
+        }
+        flags
     }
 
     /// Combines flags, environment and context.

@@ -42,7 +42,9 @@ pub(super) struct Common {
 }
 
 fn tenant(text: &str) -> Result<String, String> {
-    TenantId::check(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+    TenantId::check(text)
+        .map(|()| text.to_owned())
+        .map_err(|error| format!("{error}; 'glocal fabric tenants' lists the ids"))
 }
 
 /// Way to the brokers.
@@ -77,9 +79,7 @@ impl Common {
     }
 
     fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
-        // A flag wins against the environment, but not against another flag.
-        let has_context_flag = !self.connect.context_flag().is_empty() && std::env::var_os("GLOCAL_CONTEXT").is_none();
-        if self.broker.is_named() && has_context_flag {
+        if self.broker.is_named() && self.connect.has_context_flag() {
             return Err(usage(
                 "--context asks the fabric, but --dir and --socket ask one broker of this machine",
                 "pass only one of them",
@@ -112,7 +112,7 @@ impl Common {
     /// Returns the flags with which a further command takes the same way, each with a space before it.
     pub(super) fn flags(&self) -> String {
         if !self.broker.is_named() {
-            return self.connect.context_flag();
+            return self.connect.flags();
         }
         let socket = self.broker.clone().socket().unwrap_or_default();
         let is_default = socket.parent() == default_directory().as_deref();

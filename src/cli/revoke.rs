@@ -69,6 +69,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Actor::Administrator(options) => as_administrator(&options, &agent, force, json),
         };
     }
+    if common.connect.has_context_flag() {
+        return Err(usage(
+            "only the operator revokes brokers and applies CRLs",
+            "run this on the controller's machine, without --context",
+        ));
+    }
     let control = common.change.control()?;
     match (broker, tenant.zip(crl)) {
         (Some(broker), _) => control.site.as_owner(|| of_broker(&control, &broker, json)),

@@ -129,6 +129,11 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
     lines.extend(revoke.map(|command| format!("to revoke the first agent:  {command}")));
+    if agent.is_some_and(|row| row.agent.is_none() && objection(row).is_none()) {
+        lines.push(
+            "its certificate has no name that can be revoked; 'glocal revoke --crl' takes the CRL of its CA".to_owned(),
+        );
+    }
     if lines.is_empty() {
         lines
             .extend(agent.and_then(objection).map(|why| format!("nothing is proposed against the first agent: {why}")));

@@ -7,8 +7,20 @@ import signal
 import socket
 import struct
 
+from flood import (
+    BUFFER_BYTES,
+    HANDSHAKES,
+    PATIENCE_S,
+    STRANGER,
+    Flood,
+    ask,
+    create_consumer,
+    create_stream,
+    main,
+    publish,
+)
+
 from client import CREATE, Client, connect, dial, request, settings
-from flood import BUFFER_BYTES, HANDSHAKES, PATIENCE_S, STRANGER, Flood, ask, create_consumer, create_stream, main, publish
 
 
 def idle(flood: Flood) -> None:

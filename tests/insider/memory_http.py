@@ -5,8 +5,9 @@ import http.client
 import json
 import socket
 
-from client import connect, credentials, request, settings
 from flood import BUFFER_BYTES, PATIENCE_S, Flood, ask, create_consumer, create_stream, main, publish
+
+from client import connect, credentials, request, settings
 
 
 def message(method: str, path: str, body: bytes = b"", missing: int = 0) -> bytes:

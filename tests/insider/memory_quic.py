@@ -10,8 +10,9 @@ import aioquic.quic.connection
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived
-from client import MESH, settings
 from flood import HANDSHAKES, PATIENCE_S, STRANGER, Flood, main, publish
+
+from client import MESH, settings
 
 # Frames of the native protocol (docs/PROTOCOL.md).
 HELLO = bytes.fromhex("0e000000 01000000 020102 05 03636c69 01 01")

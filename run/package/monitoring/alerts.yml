@@ -28,6 +28,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the sessions that it can have"
           description: "Run 'glocal sessions'. Raise the limit of file descriptors if the sessions are wanted."
+      - alert: GlocalConnectionsRefused
+        expr: increase(glocal_connections_refused_total[5m]) > 0
+        for: 6m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing connections for lack of room"
+          description: "'glocal page' names the tenant and the limit."
       - alert: GlocalFilesPending
         expr: glocal_files_pending > 0
         for: 10m
@@ -76,9 +83,10 @@ groups:
       - alert: GlocalAcknowledgedMessagesDropped
         expr: >-
           sum by (instance, tenant, reason) (
-            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large"}[15m]) > 0
-            or (glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large"}
-              unless glocal_dropped_total offset 15m) and on (instance) glocal_sessions offset 15m
+            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large|no-route|interest-full"}[15m]) > 0
+            or max_over_time(((
+              glocal_dropped_total{class=~"ctrl|bulk", reason!~"early|repeat|unsaid|gone|rate-limited|too-large|no-route|interest-full"}
+              unless glocal_dropped_total offset 2m) and on (instance) glocal_sessions offset 2m)[13m:30s])
           )
         labels: { severity: critical }
         annotations:
@@ -90,7 +98,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} drops {{ $value | humanize }} messages/s of {{ $labels.tenant }} ({{ $labels.reason }})"
-          description: "Run 'glocal sessions --sort drops --tenant {{ $labels.tenant }}'."
+          description: "'glocal page' says whether a subscriber or an edge is the cause."
       - alert: GlocalOperationsRefused
         expr: sum by (instance, tenant, reason) (rate(glocal_denied_total[5m])) > 1
         for: 10m
@@ -161,7 +169,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} consumers of {{ $labels.tenant }} have a backlog and finish no message"
+          summary: "Consumers of {{ $labels.tenant }} have a backlog and finish no message ({{ $value }})"
           description: "'glocal page' at {{ $labels.instance }} names them, with the cause."
       - alert: GlocalDeadLetters
         expr: increase(glocal_stream_dead_total[15m]) > 0

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use glocal_client::{Class, Client, Message, Publish, Published, SubscribeError, Subscription};
+use glocal_client::{Class, Client, Event, Message, Publish, Published, SubscribeError, Subscription};
 use glocal_core::deny::Deny;
 use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::Question;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::broadcast::{self, error::TryRecvError};
 
 use crate::cli::failure::with_hint;
 
@@ -30,6 +31,9 @@ pub(in crate::cli) struct Desk {
     /// Beginning of the reply subjects. Other agents cannot guess it.
     inbox: String,
     replies: Subscription,
+    events: broadcast::Receiver<Event>,
+    /// Reason that the broker has last given for ending the session.
+    goodbye: Option<String>,
     /// Number of questions so far. It is the last token of the next reply subject.
     asked: usize,
 }
@@ -63,7 +67,8 @@ impl Mesh {
             }
             Err(error) => return Err(error.into()),
         };
-        Ok(Desk { client: self.client.clone(), timeout: self.timeout, tenant, prefix, inbox, replies, asked: 0 })
+        let (client, events) = (self.client.clone(), self.client.events());
+        Ok(Desk { client, timeout: self.timeout, tenant, prefix, inbox, replies, events, goodbye: None, asked: 0 })
     }
 
     pub(super) async fn close(self) {
@@ -121,13 +126,25 @@ impl Desk {
                 *slot = Some(answer);
             }
         }
-        let cause = if self.client.is_connected() {
-            "a full lane can hold the question up"
-        } else {
-            "this command has lost the connection to its broker"
-        };
+        let cause = self.cause_of_silence();
         let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout));
         answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+    }
+
+    fn cause_of_silence(&mut self) -> String {
+        loop {
+            match self.events.try_recv() {
+                Ok(Event::Goodbye { text, .. }) => self.goodbye = Some(text),
+                Ok(Event::Connected { .. }) => self.goodbye = None,
+                Ok(_) | Err(TryRecvError::Lagged(_)) => {}
+                Err(_) => break,
+            }
+        }
+        match &self.goodbye {
+            _ if self.client.is_connected() => "a full lane can hold the question up".to_owned(),
+            Some(text) => format!("the broker of this command has ended its session: {text}"),
+            None => "this command has lost the connection to its broker".to_owned(),
+        }
     }
 
     fn request(&self, node: &str, question: &Question, number: usize) -> Result<Publish, String> {

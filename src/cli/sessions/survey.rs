@@ -127,6 +127,7 @@ fn joined(answers: Answers, query: Query) -> Survey {
     survey.brokers.sort();
     survey.brokers.dedup();
     survey.silent.sort();
-    survey.silent.dedup();
+    // A broker can be behind several edges that are down.
+    survey.silent.dedup_by(|one, other| one.node == other.node);
     Survey { report: Report::join(reports, query), ..survey }
 }

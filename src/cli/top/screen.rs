@@ -143,6 +143,15 @@ impl Screen {
         if silent.len() > WARNINGS_SHOWN {
             texts.push(format!("'glocal sessions' names {} more", silent.len() - WARNINGS_SHOWN));
         }
+        let counts = self.survey.report.counts;
+        let length = match self.list {
+            List::Tenants => counts.tenants,
+            List::Agents => counts.agents,
+            List::Sessions => counts.sessions,
+        };
+        if self.place() + 1 == self.rows().len() && self.rows().len() < length {
+            texts.push(format!("these are the first {} of {length}; --limit shows more", self.rows().len()));
+        }
         if self.survey.more_tenants > 0 {
             texts.push(format!("{} quieter tenants are not asked; name one with --tenant", self.survey.more_tenants));
         }

@@ -107,6 +107,12 @@ pub(super) fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cu
 
     let mut cuts = Vec::new();
     for (is_down, edge, behind) in found.into_iter().take(TRACE_LISTED_MAX) {
+        // An edge that was never meant for the tenant is not to blame while one of its own is down.
+        let is_explained =
+            |broker: &NodeId| cuts.iter().any(|cut: &Cut| cut.is_down && cut.behind.contains(&broker.to_string()));
+        if !allowed.contains(&edge.name) && behind.iter().all(|broker| is_explained(broker)) {
+            continue;
+        }
         let cause = if is_down {
             "is down".to_owned()
         } else if allowed.contains(&edge.name) {

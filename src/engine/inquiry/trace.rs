@@ -264,9 +264,7 @@ impl Tracer<'_> {
         }
 
         let is_unmatched = step.subscriber_count + step.observer_count == 0 && step.home.is_none();
-        if is_for_here && is_unmatched && step.stops.is_empty() && (!is_origin || targets.is_empty()) {
-            self.explain_no_match(class, name, step);
-        }
+        let is_unexplained = is_for_here && is_unmatched && step.stops.is_empty() && (!is_origin || targets.is_empty());
         if is_origin {
             self.list_cuts(step);
             self.list_grants(name, step);
@@ -274,6 +272,9 @@ impl Tracer<'_> {
             for lost in targets.iter().filter(|target| found.routes.hop(**target).is_none()) {
                 step.stop("edge-down", format!("this broker has no route to {}", self.name(*lost)));
             }
+        }
+        if is_unexplained {
+            self.explain_no_match(class, name, step);
         }
         Ok(())
     }

@@ -16,6 +16,8 @@ pub struct Survey {
     pub queues: Vec<(TenantKey, Queue)>,
     /// Damaged rows that the home has met since its start.
     pub damaged: u64,
+    /// Publishes and acknowledgements that it has dropped without an answer since then.
+    pub lost: u64,
     /// Number of the first tenant that was not visited.
     next: u32,
     is_complete: bool,
@@ -64,6 +66,7 @@ impl Home {
         }
         survey.cut();
         survey.damaged = self.faults.damaged;
+        survey.lost = self.faults.lost.refused + self.faults.lost.unavailable;
         survey.is_complete = true;
     }
 }

@@ -57,8 +57,8 @@ struct Scene<'s> {
     tenants: &'s Tenants,
     samples: &'s Samples,
     now: Time,
-    /// Flag that makes a command ask this broker.
-    broker: String,
+    /// State directory of this broker, as a word for the shell.
+    directory: String,
 }
 
 impl Attention {
@@ -66,8 +66,8 @@ impl Attention {
     pub(super) fn of(context: &Context, samples: &Samples, reached: &BTreeSet<&str>) -> Self {
         let state_dir = context.config().state_dir.clone();
         let state_dir = std::fs::canonicalize(&state_dir).unwrap_or(state_dir);
-        let broker = format!("--dir {}", shell_word(state_dir.as_os_str().as_encoded_bytes()));
-        let scene = Scene { context, tenants: &context.shared.tenants(), samples, now: context.clock.now(), broker };
+        let directory = shell_word(state_dir.as_os_str().as_encoded_bytes());
+        let scene = Scene { context, tenants: &context.shared.tenants(), samples, now: context.clock.now(), directory };
 
         let mut attention = Self::default();
         trust::find(&scene, &mut attention);
@@ -121,7 +121,7 @@ impl Problem {
 impl Scene<'_> {
     /// Returns a command that asks this broker.
     fn command(&self, words: &str) -> String {
-        format!("glocal {words} {}", self.broker)
+        format!("glocal {words} --dir {}", self.directory)
     }
 
     /// Returns a command that finds lines in this broker's log.

@@ -18,6 +18,7 @@ pub(super) enum Source {
     Connections,
     BridgeFaults,
     FailedCommits,
+    LostPublishes,
     DamagedRows,
 }
 

@@ -126,6 +126,7 @@ impl Samples {
         self.incidents.note(Source::Connections, None, context.counters.connections_refused.value(), now);
         self.incidents.note(Source::BridgeFaults, None, context.counters.bridge_faults.value(), now);
         self.incidents.note(Source::FailedCommits, None, context.streams.failed_commits.value(), now);
+        self.incidents.note(Source::LostPublishes, None, self.survey.lost, now);
         self.incidents.note(Source::DamagedRows, None, self.survey.damaged, now);
     }
 

@@ -46,8 +46,9 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
         } else {
             (Level::Critical, format!("Edge {edge} is down, and {} cannot be reached", own.peer))
         };
-        Problem::new(level, title, explain(&own.state), scene.command("edges"))
-            .since(scene.seconds_since(own.state.since))
+        // An edge that was never up may be a new one.
+        let since_s = own.state.failure.map(|_| scene.seconds_since(own.state.since));
+        Problem { since_s, ..Problem::new(level, title, explain(&own.state), scene.command("edges")) }
     });
 
     let failed = edges.iter().flat_map(|(edge, own)| own.failed.iter().map(move |failed| (edge, failed)));
@@ -69,7 +70,7 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
 /// Returns the cause of a connection that is down, with its repair.
 fn explain(state: &State) -> String {
     let Some(failure) = state.failure else {
-        return "The peer has not connected since this broker started. Does it run? Its log has the reason.".to_owned();
+        return "The peer has not connected yet. Has it joined, and does it run? Its log has the reason.".to_owned();
     };
     let cause = match failure {
         Failure::Unreachable => {
@@ -78,7 +79,7 @@ fn explain(state: &State) -> String {
         Failure::WrongCa => "The certificates belong to different fabrics.",
         Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
         Failure::WrongName => "Another broker answers at the peer's address.",
-        Failure::Refused => "One end refuses the other's certificate. Do both have the newest bundle?",
+        Failure::Refused => "One end refuses the other's certificate. Is it valid, and do both have the newest bundle?",
         Failure::Handshake => "The two ends disagree. Do both have the newest bundle?",
         Failure::Silent => "The peer has stopped answering. Does it run? Is the path overloaded?",
         Failure::Fault => {

@@ -55,7 +55,8 @@ fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
     if scene.context.streams.store().is_full() {
         let cause =
             "New messages are refused. Acknowledgements and deletions work. Free some space, or purge a stream.";
-        attention.add(Problem::new(Level::Critical, "The disk of the store is full", cause, "df -h"));
+        let command = format!("df -h {}", scene.directory);
+        attention.add(Problem::new(Level::Critical, "The disk of the store is full", cause, command));
     }
     attention.add_first(&scene.samples.refused_streams, |line| {
         Problem::new(Level::Critical, "A tenant cannot use its streams", line, &status)

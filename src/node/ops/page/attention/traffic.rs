@@ -1,6 +1,8 @@
 //! Drops and refusals of the last minutes, and limits for memory and sessions that are nearly reached.
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::Deny;
+use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 
@@ -30,6 +32,8 @@ fn level(source: Source) -> Level {
     match source {
         // The publisher knows of these.
         Source::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
+        // Each restart of a broker causes the first, and an outage is a problem of its own. The second are no messages of clients.
+        Source::Dropped(_, DropReason::NoRoute | DropReason::Interest) | Source::LostPublishes => Level::Warning,
         Source::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
         Source::BridgeFaults | Source::FailedCommits | Source::DamagedRows => Level::Critical,
         Source::Dropped(..) | Source::Denied(..) | Source::Certificate(_) | Source::Connections => Level::Warning,
@@ -46,9 +50,22 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
     let (title, cause, command) = match source {
         Source::Dropped(class, reason) => {
             let messages = count(&format!("{} message", class.as_str()));
-            let (cause, words) = explain_drop(reason);
+            let is_queue_full = matches!(reason, DropReason::LaneFull | DropReason::Aged | DropReason::Congested);
+            let is_at_edge = is_queue_full && summary.leader.is_some_and(|tenant| is_waiting_at_edge(scene, tenant));
+            let at_edge =
+                ("The tenant's queue for an edge is full. The link or the tenant's cap is too slow.", "edges");
+            let (cause, words) = if is_at_edge { at_edge } else { explain_drop(reason) };
             let command = scene.command(&format!("{words} --tenant {tenant}"));
             (format!("{messages} of {whose} dropped ({})", reason.code()), cause, command)
+        }
+        Source::Denied(reason @ (Deny::Memory | Deny::Limit)) => {
+            let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
+            let cause = if reason == Deny::Memory {
+                "Its sessions and subscriptions have all memory that they may reserve, at most a quarter of memory_bytes. End some, or raise that."
+            } else {
+                "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max."
+            };
+            (title, cause, scene.command(&format!("sessions --sort memory --tenant {tenant}")))
         }
         Source::Denied(reason) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
@@ -59,7 +76,7 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
             (title, reason.doc().trim(), Scene::log_search("handshake refused"))
         }
         Source::Connections => {
-            let cause = "The broker has reached its limit for sessions or for unfinished handshakes.";
+            let cause = "A tenant or the broker had no room for a session, or too many handshakes were unfinished. Refused tenants are listed apart.";
             (format!("{} refused", count("connection")), cause, scene.command("top --sort memory"))
         }
         Source::BridgeFaults => {
@@ -69,6 +86,10 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
         Source::FailedCommits => {
             let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
             (format!("{} failed", count("commit")), cause, scene.command("status"))
+        }
+        Source::LostPublishes => {
+            let cause = "A stream was full or not available, and these publishers had not asked for an answer.";
+            (format!("Streams have lost {}", count("message")), cause, scene.command("status"))
         }
         Source::DamagedRows => {
             let cause = "Stored data cannot be read. Nothing was deleted.";
@@ -87,6 +108,10 @@ fn last_refusal(scene: &Scene<'_>, source: Source, tenant: &str) -> Option<Strin
     Some(format!(" The last one: {refusal}."))
 }
 
+fn is_waiting_at_edge(scene: &Scene<'_>, tenant: TenantKey) -> bool {
+    scene.samples.own_edges.values().any(|edge| edge.filled_by == Some(tenant))
+}
+
 /// Returns the cause of a drop, and the command that shows more.
 const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
     use DropReason as R;
@@ -99,15 +124,19 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
         R::Rate => ("A publisher exceeds a rate limit.", "top"),
         R::TooLarge => ("A message is larger than max_payload. Its publisher got an error.", "status"),
         R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
-        R::NoRoute | R::TargetGone | R::OriginGone => {
-            ("A broker on the way was out of reach, or has restarted.", "routes")
-        }
+        R::NoRoute | R::TargetGone | R::OriginGone => (
+            "A broker was out of reach, or has restarted. Copies for the home of streams count as ctrl and bulk.",
+            "routes",
+        ),
         R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
         R::NoMember => ("The last member of a queue group has left.", "status"),
         R::NoKey | R::Unsealed | R::BadSeal | R::Replayed | R::SealedElsewhere => {
             ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
         }
-        R::Interest => ("A peer has more subscriptions than this broker keeps.", "status"),
+        R::Interest => (
+            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages.",
+            "sessions --sort memory",
+        ),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
         R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid => {
             ("Copies came late or twice, as after a change of the route.", "edges")
