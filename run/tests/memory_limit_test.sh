@@ -153,11 +153,14 @@ has_connected() {
 
 kept_kib() { say $(($(memory_kib VmRSS) - WARM_KIB)); }
 
+# Only the store and one session are left.
+is_released() { [ "$(charged_mib)" -le $((MEMORY_MIB / 8 + 1)) ]; }
+
 has_returned() { [ $(($(kept_kib) * 100)) -le $(((MEMORY_MIB << 10) * KEPT_PERCENT_MAX)) ]; }
 
 # beside THREADS FLOOD[+FLOOD…]: the floods at the same time, and the other tenant beside them.
 beside() {
-    local name="$1 threads, $2" floods problems=() sessions charged_mib grown_kib pid
+    local name="$1 threads, $2" floods problems=() sessions charged grown_kib pid
     IFS=+ read -ra floods <<<"$2"
     forget_peak
     start_floods "${floods[@]}" || problems+=('a flood did not finish connecting')
@@ -170,7 +173,7 @@ beside() {
     works during || problems+=('the other tenant fails during the flood')
     await_floods || problems+=('a flood did not finish sending')
     works after || problems+=('the other tenant fails when the memory is full')
-    charged_mib=$(charged_mib)
+    charged=$(charged_mib)
     rm "$RUNNING"
     for pid in "${HOSTILE[@]}"; do wait "$pid" || problems+=('a flood has failed'); done
     HOSTILE=()
@@ -178,8 +181,10 @@ beside() {
 
     grown_kib=$(($(memory_kib VmHWM) - WARM_KIB))
     if checks_bounds && [ $((grown_kib * 100)) -gt $(((MEMORY_MIB << 10) * PERCENT_MAX)) ]; then problems+=('too much memory'); fi
+    # Unfinished handshakes over QUIC outlast their clients.
+    wait_for 60 is_released || problems+=('the memory stays charged')
     if checks_bounds && ! wait_for 10 has_returned; then problems+=('the memory does not return'); fi
-    name+=": $sessions sessions, $charged_mib MiB charged; grows by $((grown_kib >> 10)) of $((MEMORY_MIB * PERCENT_MAX / 100)) MiB"
+    name+=": $sessions sessions, $charged MiB charged; grows by $((grown_kib >> 10)) of $((MEMORY_MIB * PERCENT_MAX / 100)) MiB"
     name+=", and keeps $(($(kept_kib) >> 10))"
     if [ ${#problems[@]} -eq 0 ]; then pass "$name"; else fail "$name" "$(printf '%s\n' "${problems[@]}" && tail -qn 1 "${OUTPUTS[@]}")"; fi
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, Event, PemSource, ServerError};
+use glocal_core::deny::Deny;
 use glocal_core::text::shell_word;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -243,6 +244,10 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
              FILE is the broker's bundle"
         }
         ConnectError::RefusedCertificate { .. } => "'glocal pki verify --explain' shows why a certificate is refused",
+        ConnectError::Refused { code, .. } if [Deny::Limit, Deny::Memory].iter().any(|full| full.code() == code) => {
+            "this broker has no room for another session of the tenant; use another one with --server, or run 'glocal sessions' on \
+             its machine"
+        }
         ConnectError::RefusedProtocol { .. } => {
             "this port does not speak glocal/1; clients dial broker_port or quic_port"
         }

@@ -206,6 +206,9 @@ pub(crate) fn show(out: &mut Out, status: &Value) -> anyhow::Result<()> {
             out.line(&format!("not ready: {}", text(cell, "problem")))?;
         }
     }
+    if status.get("disk_full") == Some(&Value::Bool(true)) {
+        out.line("the disk of the store is full, so streams refuse new messages")?;
+    }
     out.lines(troubles(status))?;
     let awaited: Vec<Vec<String>> = list(&bundle, "awaited").iter().map(awaited_row).collect();
     further_table(out, &["NEW SECTION OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;

@@ -163,9 +163,11 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     }
     let used = |tenant: &str| context.shared.tenant(tenant).unwrap().memory().used();
     let most = NODE + (64 + 20 * 16) * 1024;
-    // One tenant uses nearly all of the memory.
+    // One tenant uses nearly all of the memory for messages.
+    let all = pool.unreserved();
+    assert!(all > NODE / 3 * 2, "{all}");
     let deadline = Instant::now() + Duration::from_secs(20);
-    while used("tenantA") < NODE / 4 * 3 {
+    while used("tenantA") < all / 8 * 7 {
         for _ in 0..50 {
             publish(&alice, Class::Tele, "flood", vec![1; 2048]).await;
         }
@@ -176,7 +178,7 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     // Another tenant still gets its share, because the first one gives up memory above its own share.
     let mut reader = bob.subscribe("flood", None).await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(20);
-    while used("tenantB") < NODE / 8 * 3 || used("tenantA") > NODE / 8 * 5 {
+    while used("tenantB") < all / 8 * 3 || used("tenantA") > all / 8 * 5 {
         publish(&bob, Class::Live, "flood", vec![2; 2048]).await;
         assert_eq!(message(&mut reader).await.payload().len(), 2048, "whoever reads gets everything");
         assert!(pool.used() <= most, "{}", pool.used());

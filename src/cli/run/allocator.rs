@@ -3,7 +3,7 @@
 //!
 //! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
 //!   others. Threads have caches of their own, so they seldom meet in an arena.
-//! - **Only small sizes in these caches.** With larger ones, each thread keeps megabytes, also while it is idle.
+//! - **Few and small pieces in these caches.** Each piece keeps its pages resident, also while its thread is idle.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
 //! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
@@ -15,8 +15,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
-const RETURN_SOON: &str =
-    "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,tcache_max:4096";
+const RETURN_SOON: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
+    tcache_max:512,tcache_nslots_small_max:32";
 
 const GLIBC: &str = "GLIBC_TUNABLES";
 const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";

@@ -83,6 +83,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "settling": context.enrolment.is_settling(),
         // A line for each tenant whose streams this home cannot serve, as in `/readyz`.
         "refused_streams": refused_streams,
+        // True while the store refuses messages because its disk is full.
+        "disk_full": context.streams.store().is_full(),
         // Null unless the broker has `stream_store`.
         "cell": context.streams.store().cell_status().as_ref().map(cell),
         "sessions": context.counters.sessions.value(),

@@ -432,7 +432,9 @@ fn stored_messages_are_bounded_over_all_targets_and_the_node() {
 #[test]
 fn the_tenant_that_stores_most_gives_way_first() {
     const STEP: usize = MEMORY_STEP_BYTES;
-    let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 64 * STEP, tenant_bytes: 64 * STEP }));
+    // Long queues get 63 steps of this. The rest is for the allocator and for bursts.
+    const NODE: usize = 84 * STEP;
+    let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: NODE, tenant_bytes: NODE }));
     let tenants = [(); 2].map(|()| Arc::new(Account::new(Arc::clone(&pool))));
     let [noisy, calm] = tenants.each_ref().map(|tenant| Budget::new([Arc::clone(tenant)]));
     while noisy.fits(1_000) {
@@ -442,7 +444,7 @@ fn the_tenant_that_stores_most_gives_way_first() {
     assert!(calm.fits(STEP));
     calm.take(STEP);
     assert!(calm.fits(STEP), "it is light");
-    calm.take(STEP);
+    calm.take(2 * STEP);
     assert!(!calm.fits(2 * STEP), "all is used up");
     // While the first tenant's messages are acknowledged, the other one gets its half, and the first one no more than
     // that.
