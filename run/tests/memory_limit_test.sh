@@ -37,7 +37,7 @@ while [ $# -gt 0 ]; do
 done
 # One broker gets all floods, so memory that does not return adds up.
 [ ${#FLOODS[@]} -gt 0 ] || FLOODS=(
-    idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs rounded bursts singles handshakes
+    idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs rounded bursts singles largest handshakes
     pages workers streams configs backlogs+handshakes rounded+handshakes workers+handshakes pages+publishers+handshakes
     http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
     quic_readers quic_closers quic_handshakes+rounded

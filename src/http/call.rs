@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::answer::{self, Outcome};
 use crate::failure::Failure;
-use crate::inflow::Gate;
+use crate::inflow::{Gate, GateInUse};
 use crate::memory::Memory;
 use crate::names;
 use crate::pace::Input;
@@ -73,6 +73,12 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn streams(&self) -> Streams {
         self.link.client.streams(self.timeout)
+    }
+
+    /// Lets large replies wait for memory, until the result is dropped. The answer must be made and charged by then.
+    pub(crate) fn collect(&self) -> GateInUse {
+        // A pull asks for half of the client's buffer, and the largest message fits into this half.
+        self.link.gate.collect(self.link.memory.reading(), self.link.client.options().buffering.bytes_max / 2)
     }
 
     /// Returns a name in the path, unchecked.

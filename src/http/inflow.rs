@@ -1,6 +1,8 @@
-//! The pipe from the session, with a gate for the messages of a subscription.
+//! The pipe from the session, with a gate. Messages wait before it in the session's lanes, until their tenant has memory for them.
 //!
-//! The gate is open only while the subscription waits for a message. So the backlog of a slow client stays in the session's lanes,
+//! **An answer** that collects more than one pipe full needs memory for the largest answer, once.
+//!
+//! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in the session's lanes,
 //! where the rules of each class apply, and where reports and counters see it.
 //!
 //! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a subscription
@@ -19,8 +21,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Number of copies of a message while its event is made: as read, in base64, and as JSON.
-const EVENT_COPIES: usize = 4;
+/// Number of copies of a message while its event or answer is made: as read, in base64, and as JSON.
+const COPIES: usize = 4;
 /// Time between two requests for memory.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -33,24 +35,33 @@ pub(crate) struct Inflow<R> {
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-/// State that the pipe shares with a subscription.
+/// State that the pipe shares with the current request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gate(Arc<Mutex<Option<Metered>>>);
 
-/// Keeps the gate in use, for as long as a subscription exists.
+/// Keeps the gate in use, for as long as a subscription exists or an answer is collected.
 #[derive(Debug)]
 pub(crate) struct GateInUse(Gate);
 
 #[derive(Debug)]
 struct Metered {
     memory: Reading,
+    /// `None` for a subscription.
+    answer: Option<Collected>,
     /// True while the subscription waits for a message.
     is_open: bool,
-    /// Size of the large frame that waits at the gate.
+    /// Size of the large frame or answer that waits at the gate.
     waiting: Option<usize>,
-    /// True while a frame that has passed the gate is not read to its end.
+    /// True while a frame or answer that has passed the gate is not read to its end.
     is_passing: bool,
     reader: Option<Waker>,
+}
+
+/// Input for one answer.
+#[derive(Debug)]
+struct Collected {
+    bytes: usize,
+    bytes_max: usize,
 }
 
 /// Position in a stream of frames, each of which begins with its length.
@@ -62,9 +73,19 @@ struct Frames {
 }
 
 impl Gate {
-    /// Puts the gate to use, until the result is dropped. It is open at first. Large frames are charged to `memory`.
+    /// Puts the gate to use for a subscription, until the result is dropped. It is open at first.
     pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
-        *self.0.lock() = Some(Metered { memory, is_open: true, waiting: None, is_passing: false, reader: None });
+        self.put_to_use(memory, None)
+    }
+
+    /// Puts the gate to use for an answer that is made of at most `bytes_max` of messages, until the result is dropped.
+    pub(crate) fn collect(&self, memory: Reading, bytes_max: usize) -> GateInUse {
+        self.put_to_use(memory, Some(Collected { bytes: 0, bytes_max }))
+    }
+
+    fn put_to_use(&self, memory: Reading, answer: Option<Collected>) -> GateInUse {
+        *self.0.lock() =
+            Some(Metered { memory, answer, is_open: true, waiting: None, is_passing: false, reader: None });
         GateInUse(self.clone())
     }
 }
@@ -111,7 +132,7 @@ impl<R> Inflow<R> {
         }
         let Some(bytes) = metered.waiting else { return Poll::Ready(()) };
         // Waiting costs nothing, so the time stands still, and the answer is never final.
-        while metered.memory.ask(EVENT_COPIES * bytes, Time(0)) != Room::Given {
+        while metered.memory.ask(COPIES * bytes, Time(0)) != Room::Given {
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
             self.pause = None;
         }
@@ -130,8 +151,13 @@ impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
         let has_ended = read.len() >= self.frames.left;
         let last_begun = self.frames.pass(read);
         if let Some(metered) = self.gate.0.lock().as_mut() {
-            metered.is_passing &= !has_ended;
-            metered.waiting = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES);
+            if let Some(answer) = &mut metered.answer {
+                answer.bytes += read.len();
+                metered.waiting = (answer.bytes > HTTP_PIPE_BYTES).then_some(answer.bytes_max);
+            } else {
+                metered.is_passing &= !has_ended;
+                metered.waiting = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES);
+            }
         }
         Poll::Ready(Ok(()))
     }
@@ -196,7 +222,7 @@ mod tests {
         let (mut inflow, gate) = subscription(&account, &[10, LARGE, 0, 300, LARGE, LARGE]);
         let mut read = Vec::new();
         assert_eq!(read_large(&mut inflow, &mut read).await, 1);
-        assert_eq!(account.used(), EVENT_COPIES * LARGE);
+        assert_eq!(account.used(), COPIES * LARGE);
         gate.open();
         assert_eq!(account.used(), 0);
         assert_eq!(read_large(&mut inflow, &mut read).await, 2);
@@ -215,6 +241,22 @@ mod tests {
         gate.open();
         read_large(&mut inflow, &mut read).await;
         assert_eq!(read.len(), 38);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_of_many_small_messages_waits_for_its_memory_once() {
+        let account = account();
+        let collecting = || {
+            let (inflow, _) = subscription(&account, &[1_024; 2_048]);
+            let gate = inflow.gate.collect(Reading::new(Arc::clone(&account)), 2 * LARGE);
+            (inflow, gate)
+        };
+        let ((mut first, first_gate), (mut second, _second_gate)) = (collecting(), collecting());
+        let mut read = Vec::new();
+        assert_eq!(read_large(&mut first, &mut Vec::new()).await, 2);
+        assert_eq!(read_large(&mut second, &mut read).await, 0);
+        drop(first_gate);
+        assert_eq!(read_large(&mut second, &mut read).await, 2);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
+use glocal_core::quota::places::Places;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::session::advisory::Advisor;
 use glocal_engine::shared::Shared;
@@ -164,6 +165,11 @@ impl Gauge {
 }
 
 impl Context {
+    /// Returns the current limits for the connections of clients.
+    pub(crate) fn places(&self) -> Places {
+        self.descriptors.places().within(self.shared.tenants().memory().bounds().node_bytes)
+    }
+
     /// Applies commands of a session of `principal` when it is its tenant's turn. Returns their outcomes, or an empty
     /// list if the node is ending.
     pub async fn control_for(&self, principal: &Principal, commands: Vec<Command>) -> Vec<Outcome> {

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Floods of NATS clients, and of unfinished handshakes over TCP."""
 
+import itertools
 import os
 import random
 import signal
@@ -166,6 +167,15 @@ def singles(flood: Flood) -> None:
             flood.pour({publisher: publish(subject, bytes(200_000))})
 
 
+def largest(flood: Flood) -> None:
+    """The same with the largest messages, in all classes, and as fast as the broker reads them."""
+    publishers = {kind: flood.client(buffer_bytes=None).socket for kind in (b"live", b"tele", b"ctrl", b"bulk")}
+    subjects = itertools.cycle(flood.subscribe(lambda number: b"single.%d" % number).values())
+    while flood.goes_on():
+        named = {one: b"T.%s.%s.%s" % (flood.tenant, kind, next(subjects)) for kind, one in publishers.items()}
+        flood.pour({one: publish(subject, bytes(1 << 20)) for one, subject in named.items()})
+
+
 def workers(flood: Flood) -> None:
     """Workers that pull messages of many sizes, and read none."""
     client = create_stream(flood, "jobs")
@@ -229,6 +239,6 @@ def handshakes(flood: Flood) -> None:
 main(
     (
         *(idle, subscriptions, beginnings, large, websockets, answers, refusals, readers, tiny, crowd, publishers),
-        *(backlogs, rounded, bursts, singles, workers, streams, configs, pages, handshakes),
+        *(backlogs, rounded, bursts, singles, largest, workers, streams, configs, pages, handshakes),
     )
 )

@@ -27,7 +27,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the sessions that it can have"
-          description: "Run 'glocal sessions'. Raise the limit of file descriptors if the sessions are wanted."
+          description: "Run 'glocal sessions'. Raise memory_bytes or the limit of file descriptors if the sessions are wanted."
       - alert: GlocalConnectionsRefused
         expr: increase(glocal_connections_refused_total[5m]) > 0
         for: 6m

@@ -3,6 +3,11 @@
 /// Memory that is set aside for one session beside its reservation, in bytes. Its client can make it hold this much even without
 /// room: a TLS record and the beginning of an operation as input, and one step of output.
 pub const SESSION_BUFFER_BYTES: usize = 40 * 1024;
+/// Memory that a node must have for each session, in bytes. Sessions with full buffers then take two thirds of it, and leave the
+/// rest to messages, handshakes and the store.
+pub const NODE_BYTES_PER_SESSION: usize = 120 * 1024;
+/// Number of sessions that this rule allows with any memory. Reservations limit them on a small node.
+pub const SESSIONS_WITH_ANY_MEMORY: usize = 1_000;
 /// Divisor of a node's memory: messages always have that part, however much is reserved and set aside.
 pub const MESSAGES_NODE_PARTS: usize = 8;
 /// Divisor of the free memory: messages leave that part to the allocator, which rounds each size up by as much as a quarter.

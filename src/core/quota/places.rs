@@ -1,8 +1,11 @@
 //! Limits for the connections of a broker: for handshakes, for sessions, and for one tenant.
 
-use crate::limits::{DESCRIPTORS_SPARE, HANDSHAKES_MAX, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE};
+use crate::limits::{
+    DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE,
+    SESSIONS_WITH_ANY_MEMORY,
+};
 
-/// Maximum numbers of clients' connections, derived from the process's limit for file descriptors.
+/// Maximum numbers of clients' connections, derived from the process's limits for file descriptors and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Places {
     /// Unfinished handshakes.
@@ -22,6 +25,13 @@ impl Places {
         let rest = rest - (rest / 4).min(DESCRIPTORS_SPARE);
         let handshakes = (rest / 16).min(HANDSHAKES_MAX);
         Self { handshakes, sessions: (rest - 2 * handshakes).min(SESSIONS_MAX) }
+    }
+
+    /// Returns the places that also fit into a node's memory.
+    #[must_use]
+    pub fn within(self, node_bytes: usize) -> Self {
+        let sessions = (node_bytes / NODE_BYTES_PER_SESSION).max(SESSIONS_WITH_ANY_MEMORY);
+        Self { sessions: self.sessions.min(sessions), ..self }
     }
 
     /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all.
@@ -64,6 +74,17 @@ mod tests {
                 return held;
             }
         }
+    }
+
+    #[test]
+    fn the_sessions_of_any_number_of_tenants_leave_memory_for_messages_and_the_store() {
+        use crate::limits::{SESSION_BUFFER_BYTES, SESSION_RESERVED_BYTES};
+        let node_bytes = 128 << 20;
+        let open: usize = fill(Places::of(1_000_000, 40).within(node_bytes), 20).iter().sum();
+        assert!(
+            (1_000..=node_bytes / 3 * 2 / (SESSION_RESERVED_BYTES + SESSION_BUFFER_BYTES)).contains(&open),
+            "{open}"
+        );
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(crate) const PURGE: Parameter =
     Parameter { name: "purge", kind: Kind::Word(&["true", "false"]), doc: "Deletes the history of the key, too." };
 
 pub(crate) async fn get_key(call: Call) -> Outcome {
+    let _gate = call.collect();
     let entry = open(&call).await?.get(call.name("key")).await?;
     let entry = entry.ok_or_else(|| Failure { err_code: NO_MESSAGE, ..Failure::new(404, "the key has no value") })?;
     let known = call.headers.get(IF_NONE_MATCH).and_then(|tag| headers::revision(tag.as_bytes()));

@@ -28,6 +28,7 @@ pub(crate) const BATCH: Parameter = Parameter {
 const FACTS: [&str; 4] = ["Nats-Stream", "Nats-Subject", "Nats-Num-Pending", "Nats-Last-Sequence"];
 
 pub(crate) async fn list_messages(call: Call) -> Outcome {
+    let _gate = call.collect();
     let stream = call.stream()?;
     let filter = names::filter(call.target.text(SUBJECT.name).unwrap_or(">"))?;
     let seq = call.target.number(&FROM);
@@ -71,6 +72,7 @@ fn stored(reply: &Message) -> Option<StoredMessage> {
 }
 
 pub(crate) async fn get_message(call: Call) -> Outcome {
+    let _gate = call.collect();
     let message = call.streams().message(call.stream()?, json!({ "seq": sequence(&call)? })).await?;
     call.json(&StoredMessage::from(message))
 }

@@ -45,6 +45,7 @@ pub(crate) async fn send(call: Call) -> Outcome {
 }
 
 pub(crate) async fn request(call: Call) -> Outcome {
+    let _gate = call.collect();
     let reply = call.link.client.request_with(message(&call)?, call.timeout).await?;
     let mut answer = answer::whole(&call.link.memory, BYTES, reply.payload_shared());
     for value in headers::carried(&reply.headers()) {

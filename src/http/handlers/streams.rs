@@ -22,6 +22,7 @@ pub(crate) const OFFSET: Parameter = Parameter {
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 async fn ask(call: &Call, request: &str, body: Value) -> Outcome {
+    let _gate = call.collect();
     call.json(&call.streams().api(request, body).await?)
 }
 

@@ -36,6 +36,7 @@ enum End {
 }
 
 pub(crate) async fn next(call: Call) -> Outcome {
+    let _gate = call.collect();
     let stream = call.stream()?;
     let consumer = call.consumer()?;
     if call.link.host.leaving.is_cancelled() {

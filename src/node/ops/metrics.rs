@@ -86,8 +86,13 @@ impl NodeCollector {
         let context = &self.context;
         let node = &self.context.counters;
         gauges(e, "sessions", "Open sessions", one(node.sessions.value() as u64))?;
-        let places = context.descriptors.places();
-        gauges(e, "sessions_max", "Maximum sessions with the limit of file descriptors", one(places.sessions as u64))?;
+        let places = context.places();
+        gauges(
+            e,
+            "sessions_max",
+            "Maximum sessions with the limits for file descriptors and memory",
+            one(places.sessions as u64),
+        )?;
         counters(e, "log_lines_lost", "Log lines that were not read in time", one(telemetry::lost_lines()))?;
         counters(e, "sessions_opened", "Sessions accepted", one(node.sessions_opened.value()))?;
         counters(e, "handshakes_failed", "Handshakes that failed or timed out", one(node.handshakes_failed.value()))?;

@@ -157,8 +157,8 @@ fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
             scene.command("top --sort memory"),
         ));
     }
-    if is_near(scene.context.counters.sessions.value(), scene.context.descriptors.places().sessions) {
-        let cause = "The limit of file descriptors allows few more. Raise it, for example with LimitNOFILE.";
+    if is_near(scene.context.counters.sessions.value(), scene.context.places().sessions) {
+        let cause = "Each needs a file descriptor, and 120 KiB of memory_bytes. Raise that, or LimitNOFILE.";
         attention.add(Problem::new(
             Level::Warning,
             "The broker has nearly all sessions that it can have",
