@@ -326,7 +326,7 @@ impl Batch {
     }
 
     /// Returns the time at which a publisher of `tenant` must check again, or `None` if it need not wait.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn must_wait(&mut self, tenant: &Tenant, now: Time) -> Option<Time> {
         if self.slow.is_empty() { None } else { self.must_wait_for_slow(tenant, now) }
     }

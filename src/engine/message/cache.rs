@@ -130,7 +130,7 @@ impl<V: Value> Cache<V> {
     }
 
     /// Returns the position of a key.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn place(&mut self, key: Key<'_>) -> Option<usize> {
         // Messages in a row mostly have the same name.
         match self.entries.get(self.last) {

@@ -289,7 +289,10 @@ impl Client {
     /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached resolution and prepared
     /// copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The rate limiter may already
     /// have charged or reserved the message.
-    #[inline]
+    ///
+    /// This function and its steps are always inlined. Otherwise that depends on whether both dialects share a codegen unit, and a
+    /// small message can cost a third more.
+    #[inline(always)]
     pub(crate) fn offer_plain(
         &mut self,
         identity: &Identity,

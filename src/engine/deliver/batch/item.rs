@@ -79,7 +79,7 @@ impl<H> Item<H> {
 }
 
 /// Adds an entry for a frame in a target's chunk. Small frames in a row share one entry, which needs no allocation.
-#[inline]
+#[inline(always)]
 pub(super) fn append<H>(
     items: &mut Vec<Item<H>>,
     frame: Frame,

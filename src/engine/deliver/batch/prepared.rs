@@ -227,7 +227,7 @@ struct Written {
 impl Batch {
     /// Writes a plain message into the prepared copies. Returns true if a subscriber gets it that is not an observer.
     /// `whole` returns the same message for copies that need the general encoder.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send<'m>(
         &mut self,
         prepared: &Prepared,

@@ -27,7 +27,7 @@ impl Accepted {
     }
 
     /// Counts one publish.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, tenant: &Arc<Tenant>, class: Class, bytes: usize, matched: bool) {
         let same = self.of.as_ref().is_some_and(|(last, of)| Arc::ptr_eq(last, tenant) && *of == class);
         if !same {

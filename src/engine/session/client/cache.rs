@@ -180,7 +180,7 @@ impl MatchCache<Resolution> {
     }
 
     /// Returns the cached resolution of a name and its prepared copies, if it still holds and has them.
-    #[inline]
+    #[inline(always)]
     pub(super) fn prepared(
         &mut self,
         shared: &Shared,
