@@ -62,7 +62,7 @@ impl ConnectArgs {
 
     /// Returns true if a flag names a context. One in the environment gives way to other flags.
     pub(crate) fn has_context_flag(&self) -> bool {
-        self.context.is_some() && std::env::var_os("GLOCAL_CONTEXT").is_none()
+        self.context.is_some() && self.context != std::env::var("GLOCAL_CONTEXT").ok()
     }
 
     /// Returns the flags that a further command needs to connect in the same way, each with a space before it. It leaves out what

@@ -2,8 +2,8 @@
 //!
 //! **An answer** that collects more than one pipe full needs memory for the largest answer, once.
 //!
-//! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in the session's lanes,
-//! where the rules of each class apply, and where reports and counters see it.
+//! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in the
+//! lanes, where the rules of each class apply, and where reports and counters see it.
 //!
 //! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a subscription
 //! takes one large message at a time, and only when its tenant has memory for it.

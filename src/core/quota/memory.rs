@@ -9,7 +9,8 @@
 //! When a tenant holds more than its limit, the lanes of its largest holders, those above an equal part, count as full.
 //! Each class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the
 //! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. Its last sixteenth is for
-//! short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it uses little of the pool.
+//! short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it uses
+//! little of the pool.
 //!
 //! Guarantees:
 //! - Charged memory is returned with the lanes.
