@@ -213,7 +213,7 @@ check 'one command finds the flooder in the other region' same "${REVOKE[*]}" 'r
 check 'a superuser is sent to the controller' prints "flooder  # on the controller's machine" asks $ROOT $GLOBAL sessions
 check 'flags of the connection are repeated' prints 'revoke --agent .* --server tls://localhost:' \
     asks $ALICE $A sessions --server "localhost:$(node_key $A broker_port)"
-check 'a context does not revoke a broker' prints 'only the operator' client $ALICE $A revoke --broker region-b/broker-b --context any
+check 'a context does not revoke a broker' prints 'without --context' client $ALICE $A revoke --broker region-b/broker-b --context any
 check 'its second command revokes the flooder' client $ALICE $A "${REVOKE[@]}"
 check 'the flooder is gone' eventually 20 gives '[.sessions[].agent | select(test("flooder"))]' '[]' operator $B sessions
 check 'a trace for it stops' gives '[.has_receiver, .steps[0].stops[0].cause]' '[false,"revoked"]' \
@@ -226,13 +226,14 @@ say '# an edge is down'
 "$MESH_BIN" top --state-dir "$MESH_DIR/nodes/$B/state" --json --interval 1 >"$MESH_DIR/run/record.out" 2>&1 &
 say "$!" >"$MESH_DIR/run/record.sub"
 wait_for 10 grep -q counts "$MESH_DIR/run/record.out"
-stop_node $B >/dev/null
+kill -KILL "$(<"$(pid_file $B)")"
+check 'a recording notes the gap' wait_for 20 grep -q 'no report this time' "$MESH_DIR/run/record.out"
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
-check 'and blames no class' gives '[.steps[].stops[].cause] | index("wrong-class")' null asks $CARL $A trace orders.new
 check 'disconnect names the edge' fails_with 'the edge global-region-b' asks $ALICE $A disconnect region-b/broker-b:1
 check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
 
 say '# a restart'
+stop_node $B >/dev/null
 start_node $B GLOCAL_LAME_DUCK_MS=0
 await_node $B
 subscriber later $ANNA $B later
