@@ -60,7 +60,7 @@ impl ConnectArgs {
         !self.server.is_empty()
     }
 
-    /// Returns true if a flag names a context. One in the environment gives way to other flags.
+    /// Returns true if `--context` names a context, and `GLOCAL_CONTEXT` does not name the same one.
     pub(crate) fn has_context_flag(&self) -> bool {
         self.context.is_some() && self.context != std::env::var("GLOCAL_CONTEXT").ok()
     }

@@ -16,7 +16,7 @@ pub const HTTP_JSON_BYTES_MAX: usize = 256 * 1024;
 pub const HTTP_JSON_VALUES_MAX: usize = 16_384;
 /// The same for a list of messages: 1,024 of them can have 40 headers each.
 pub const HTTP_LIST_VALUES_MAX: usize = 65_536;
-/// Number of values as which a JSON object counts, because its smallest form has room for as many.
+/// Weight of a JSON object in these limits. When parsed, even a tiny object takes the memory of this many values.
 pub const HTTP_JSON_OBJECT_VALUES: usize = 10;
 /// Maximum number of messages or acknowledgements in one request or answer.
 pub const HTTP_BATCH_MAX: usize = 1_024;

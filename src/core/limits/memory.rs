@@ -6,7 +6,7 @@ pub const SESSION_BUFFER_BYTES: usize = 40 * 1024;
 /// Memory that a node must have for each session, in bytes. Sessions with full buffers then take two thirds of it, and leave the
 /// rest to messages, handshakes and the store.
 pub const NODE_BYTES_PER_SESSION: usize = 120 * 1024;
-/// Number of sessions that this rule allows with any memory. Reservations limit them on a small node.
+/// Lower bound for the number of sessions that [`NODE_BYTES_PER_SESSION`] allows. On a small node, reservations limit them instead.
 pub const SESSIONS_WITH_ANY_MEMORY: usize = 1_000;
 /// Divisor of a node's memory: messages always have that part, however much is reserved and set aside.
 pub const MESSAGES_NODE_PARTS: usize = 8;

@@ -142,7 +142,7 @@ pub struct Tracer<'t> {
     pub edges: Edges<'t>,
     /// Current time.
     pub now: Time,
-    /// The same by the calendar.
+    /// Current date, for the expiry of grants.
     pub date: UnixTime,
 }
 

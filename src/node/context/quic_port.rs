@@ -100,7 +100,7 @@ impl Remains {
     /// Accounts for the connection until quinn has freed it, or the shutdown begins. All its handles must have been dropped.
     pub(crate) async fn outlast(self, context: &Context) {
         let counted = async {
-            // Without a free place, the address cannot open more connections than its share anyway.
+            // If no place is free, the pool already limits new connections from this address.
             if let Some(place) = self.handshakes.enter_free(self.remote, self.places_max) {
                 place.hold_until_displaced().await;
             }

@@ -66,7 +66,7 @@ mod tests {
         let sessions = pool.set_aside(200 * STEP);
         assert_eq!(account.keep(), 150 * STEP);
         let more = pool.set_aside(900 * STEP);
-        assert_eq!(pool.unreserved(), 100 * STEP);
+        assert_eq!((pool.unreserved(), account.keep()), (100 * STEP, 100 * STEP / 16 * 15));
         drop((store, sessions, more));
         assert_eq!((pool.aside(), account.keep()), (75 * STEP, usize::MAX));
     }

@@ -32,7 +32,7 @@ fn level(source: Source) -> Level {
     match source {
         // The publisher knows of these.
         Source::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
-        // Each restart of a broker causes the first, and an outage is a problem of its own. The second are no messages of clients.
+        // Each restart of a broker causes `NoRoute`, and an outage is listed apart. `Interest` counts announcements, not messages.
         Source::Dropped(_, DropReason::NoRoute | DropReason::Interest) | Source::LostPublishes => Level::Warning,
         Source::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
         Source::BridgeFaults | Source::FailedCommits | Source::DamagedRows => Level::Critical,
