@@ -4,13 +4,13 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use glocal_client::{Class, Publish, Published};
 use glocal_core::text::shell_word;
 use serde_json::Value;
 
 use crate::support::fabric::Fabric;
-use crate::support::node::{GLOBAL, Local, Process, REGION_A, REGION_B};
-use crate::support::{eventually, message};
+use crate::support::message;
+use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};
+use crate::support::proxy::UdpProxy;
 use crate::tidy::root;
 
 /// One broker whose certificate is not for `127.0.0.1`.
@@ -192,25 +192,23 @@ async fn lines_are_the_same_from_every_editor_and_users_text_stays_text() {
 async fn a_publish_without_an_answer_has_an_unknown_outcome() {
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
-    for node in [REGION_A, REGION_B] {
-        fabric.point(node, global.at().bridge);
-    }
+    let link = UdpProxy::start(global.at().bridge).await;
+    fabric.point(REGION_A, global.at().bridge);
+    fabric.point(REGION_B, link.at);
     let near = Local::start(&fabric, REGION_A).await;
-    let far = Process::start(&fabric, REGION_B);
-    let anna = fabric.client(&far.at, "anna").await;
+    let far = Local::start(&fabric, REGION_B).await;
+    let anna = fabric.client(far.at(), "anna").await;
     let mut orders = anna.subscribe("orders", None).await.unwrap();
-    let alice = fabric.client(near.at(), "alice").await;
-    eventually("a route to the subscriber", async || {
-        let probe = Publish { class: Some(Class::Ctrl), ack: true, ..Publish::new("orders", "probe") };
-        matches!(alice.publish_with(probe).await, Ok(Published::Acknowledged { targets: 1 })).then_some(())
-    })
-    .await;
+    near.knows_filters("tenantA", 1).await;
     use_alice(&fabric, &near.at().native_tcp.to_string());
-    far.signal("STOP");
-    let ran = glocal(fabric.path(), "pub orders late --class ctrl --ack", b"");
-    far.signal("CONT");
+
+    // Only the message is large. So the route lasts until it is published, however slowly the command starts.
+    let late = "late".repeat(1_000);
+    link.rule(|datagram| datagram.bytes.len() < 1_000);
+    let ran = glocal(fabric.path(), &format!("pub orders {late} --class ctrl --ack"), b"");
+    link.rule(|_| true);
     assert!(ran.code == Some(1) && ran.err.contains("the outcome is unknown"), "{ran:?}");
-    while message(&mut orders).await.payload() != &b"late"[..] {}
+    assert_eq!(message(&mut orders).await.payload(), late.as_bytes());
 }
 
 #[test]
