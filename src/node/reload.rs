@@ -130,11 +130,7 @@ impl Held {
         // no sections.
         let may_have_sections = standing == Standing::Older && (complete || !pieces.is_empty());
         if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(standing) {
-            let epoch = signed.head.epoch;
-            let version = signed.head.version;
-            let held = &self.holding.signed().head;
-            let text = format!("bundle {epoch}.{version}, while {}.{} is in force", held.epoch, held.version);
-            return Err(Refused::new(reason, text));
+            return Err(Refused::new(reason, self.compare_with(&signed, reason)));
         }
         let next = self.holding.renewed(signed, pieces, complete, unix_now());
         let next = next.map_err(|error| Refused::new(BundleRefusal::Malformed, error))?;
@@ -143,6 +139,19 @@ impl Held {
         }
         self.apply(context, next, None).await?;
         Ok(true)
+    }
+
+    /// Describes a refused head beside the one in force. Heads of one version differ only in their digests.
+    fn compare_with(&self, refused: &SignedHead, reason: BundleRefusal) -> String {
+        let name = |signed: &SignedHead| {
+            let version = format!("{}.{}", signed.head.epoch, signed.head.version);
+            if reason != BundleRefusal::Equivocation {
+                return version;
+            }
+            let [a, b, c, d, ..] = signed.digest;
+            format!("{version} with digest {:08x}", u32::from_be_bytes([a, b, c, d]))
+        };
+        format!("bundle {}, while {} is in force", name(refused), name(self.holding.signed()))
     }
 
     async fn add(&mut self, context: &Context, pieces: Vec<Piece>) -> Result<bool, Refused> {

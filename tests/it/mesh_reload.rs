@@ -282,7 +282,11 @@ async fn older_and_invalid_bundles_are_refused_and_counted_and_change_nothing() 
     fabric.reshape(&Shape { edge_tenants: NARROW, ..Shape::default() });
     let second = std::fs::read(dir.join("bundle.glocal")).unwrap();
     let context = global.0.context();
-    let put = |bytes: &[u8]| std::fs::write(dir.join("copy.glocal"), bytes).unwrap();
+    // The broker also reads the file by itself, and must not find half of it.
+    let put = |bytes: &[u8]| {
+        std::fs::write(dir.join("copy.next"), bytes).unwrap();
+        std::fs::rename(dir.join("copy.next"), dir.join("copy.glocal")).unwrap();
+    };
     put(&second);
     let report = context.reloader.reload(context).await;
     assert_eq!(report.bundle, (1, STEP), "{report:?}");
@@ -301,10 +305,12 @@ async fn older_and_invalid_bundles_are_refused_and_counted_and_change_nothing() 
         assert_eq!(report.bundle, (1, STEP));
         assert!(report.refused.iter().any(|line| line.contains(code)), "{report:?}");
     }
-    // Two signed bundles with one version. The first is kept, and an alarm is raised.
+    // Two signed bundles with one version. The first is kept, and one alarm is raised.
     put(&std::fs::read(twin.node_dir(GLOBAL).join("bundle.glocal")).unwrap());
-    let report = context.reloader.reload(context).await;
-    assert!(report.refused.iter().any(|line| line.contains("equivocation")), "{report:?}");
+    for _ in 0..2 {
+        let report = context.reloader.reload(context).await;
+        assert!(report.refused.iter().any(|line| line.contains("equivocation")), "{report:?}");
+    }
     assert_eq!(global.metric("glocal_bundle_alarms_total", &[]).await, 1);
     assert!(!carries(&global, EDGE_B).contains(&"tenantB".to_owned()), "the first is kept");
     // Peers do not accept the second one either.

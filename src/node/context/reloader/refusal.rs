@@ -131,7 +131,9 @@ pub struct BundleRefusals {
     counts: [Counter; BundleRefusal::ALL.len()],
     logged: Mutex<[Option<Time>; BundleRefusal::ALL.len()]>,
     open: Mutex<Open>,
-    /// Number of times that two different bundles with the same version were seen.
+    /// Description of the last alarm. A file or a neighbour can offer the same bundle many times.
+    last_alarm: Mutex<Option<String>>,
+    /// Number of bundles that differ from the one in force, and have its version.
     pub alarms: Counter,
 }
 
@@ -149,7 +151,7 @@ impl BundleRefusals {
         }
         let is_alarm = refused.reason == BundleRefusal::Equivocation;
         if is_alarm {
-            self.alarms.add(1);
+            self.count_alarm(&refused.text);
         }
         let mut logged = self.logged.lock();
         let Some(last) = logged.get_mut(index) else { return };
@@ -168,6 +170,13 @@ impl BundleRefusals {
             );
         } else {
             tracing::warn!(from, reason = refused.reason.code(), "bundle refused: {text}");
+        }
+    }
+
+    fn count_alarm(&self, text: &str) {
+        let last = self.last_alarm.lock().replace(text.to_owned());
+        if last.as_deref() != Some(text) {
+            self.alarms.add(1);
         }
     }
 
