@@ -2,5 +2,6 @@
 
 pub(crate) mod congestion;
 pub mod handshakes;
+pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;
 pub mod sockets;

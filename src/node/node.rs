@@ -19,7 +19,6 @@ use crate::config::{ClientAuth, Config, SOCKET};
 use crate::context::control_queue::{ControlQueue, control_queue};
 use crate::context::edge_status::EdgeStatuses;
 use crate::context::page_keys::PageKeys;
-use crate::context::quic_port::QuicPort;
 use crate::context::streams::{self, Streams};
 use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
@@ -101,7 +100,7 @@ impl Node {
             reloader: Arc::new(reloader),
             dial_requests: Arc::default(),
             changes: Changes::default(),
-            bridges: bridges.endpoint.clone(),
+            bridges: bridges.clone(),
             bridge_threads,
             bridge_certificates,
             advisor: Arc::new(Advisor::new(Arc::clone(&shared))),
@@ -125,11 +124,11 @@ impl Node {
             node: context.shared.node.to_string(),
             pid: std::process::id(),
             native_tcp: local(tcp.local_addr(), context.config().native_tcp),
-            native_quic: local(quic.endpoint.local_addr(), context.config().native_quic),
+            native_quic: local(quic.local_addr(), context.config().native_quic),
             nats: nats_listener.as_ref().and_then(|l| l.local_addr().ok()),
             nats_ws: nats_ws_listener.as_ref().and_then(|l| l.local_addr().ok()),
             http: http_listener.as_ref().and_then(|l| l.local_addr().ok()),
-            bridge: local(bridges.endpoint.local_addr(), context.config().bridge),
+            bridge: local(bridges.local_addr(), context.config().bridge),
             ops: context.page_keys.address,
             socket: socket_path,
         };
@@ -276,10 +275,10 @@ fn quic_endpoints(
     trust: &Live<Trust>,
     certificates: &Arc<ServerCertificates>,
     bridge_threads: &tokio::runtime::Handle,
-) -> Result<(QuicPort, QuicPort), StartError> {
+) -> Result<(quinn::Endpoint, quinn::Endpoint), StartError> {
     let open = |address, server: quinn::ServerConfig, endpoint, name| {
         let endpoint = tls::with_lasting_resets(endpoint, trust.now().identity(), name);
-        Ok(QuicPort { endpoint: sockets::endpoint(address, Some(server.clone()), endpoint)?, config: server })
+        sockets::endpoint(address, Some(server), endpoint)
     };
     let native = tls::native_quic_server_config(trust)?;
     let native = open(config.native_quic, native, quinn::EndpointConfig::default(), "clients")

@@ -109,20 +109,18 @@ def quic_handshakes(flood: Flood) -> None:
 
 
 def quic_closers(flood: Flood) -> None:
-    """Sessions that end at once. They have asked for so much patience that QUIC keeps them for most of a minute."""
+    """Sessions that end at once. They have asked for so much patience that QUIC would keep them for most of a minute."""
     # aioquic has no setting for this.
     parameters = aioquic.quic.connection.QuicTransportParameters
     aioquic.quic.connection.QuicTransportParameters = lambda **given: parameters(**given | {"max_ack_delay": 16_000})
     flood.start()
     while flood.goes_on():
-        session = Connection(flood, "127.0.0.3")
+        session = Connection(flood, "127.0.0.1")
         flood.sockets.append(session.socket)
-        try:
-            session.quic.send_stream_data(0, HELLO + SUBSCRIBE_M)
-            session.until_subscribed()
-            session.close()
-        except OSError as error:
-            flood.refuse("session", str(error))
+        # A refusal fails the flood: closed sessions must keep nobody out.
+        session.quic.send_stream_data(0, HELLO + SUBSCRIBE_M)
+        session.until_subscribed()
+        session.close()
 
 
 main((quic_readers, quic_handshakes, quic_closers))

@@ -25,8 +25,8 @@ pub const TIGHT_PARTS: usize = 8;
 pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
 /// The same over QUIC, which adds the state of a connection and its buffers.
 pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
-/// Memory of a closed QUIC connection until quinn frees it, in bytes.
-pub const QUIC_CLOSED_BYTES: usize = 48 * 1024;
+/// Maximum time for which a refused QUIC connection keeps its place and repeats the reason, in milliseconds.
+pub const QUIC_REFUSAL_MS: u64 = 1_000;
 /// Divisor of a node's memory: the handshakes of a listener may take that part even if no memory is free.
 pub const HANDSHAKES_NODE_PARTS: usize = 32;
 /// Number of unfinished handshakes that a listener allows with any memory.

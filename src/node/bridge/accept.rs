@@ -12,33 +12,36 @@ use super::ended::{Ended, close};
 use super::{Candidate, dedicated, note, run};
 use crate::context::Context;
 use crate::context::edge_status::Failure;
-use crate::context::quic_port::{Arrival, QuicPort, Remains};
+use crate::context::quic_port;
 use crate::net::handshakes::{Handshakes, Place};
+use crate::net::quic_driver::Driver;
 use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep
 /// brokers out.
-pub(crate) async fn serve(context: Context, port: QuicPort) {
+pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint) {
     let handshakes = Handshakes::new(context.clock);
-    let next = || port.accepted(&context, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
-    while let Some((arrival, place, remains)) = next().await {
-        context.tasks.spawn(carry(context.clone(), arrival, place, remains));
+    let next = || quic_port::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
+    while let Some((incoming, place)) = next().await {
+        context.tasks.spawn(carry(context.clone(), incoming, place));
     }
 }
 
-async fn carry(context: Context, arrival: Arrival, place: Box<Place>, remains: Remains) {
-    if let Some((connection, chain, principal)) = shake_hands(&context, arrival, &place).await {
-        // The closed connections of a broker hold no places. It dials again at once, perhaps for a thousand tenants.
-        return Box::pin(take(&context, connection, chain, principal, place)).await;
-    }
-    drop(place);
-    remains.outlast(&context).await;
+async fn carry(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
+    let driver = Driver::new();
+    let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, &place).await else {
+        return quic_port::free_refused(driver, place).await;
+    };
+    // The connection of a single tenant outlives this task.
+    driver.detach();
+    Box::pin(take(&context, connection, chain, principal, place)).await;
 }
 
 /// Returns the connection of an identified broker. Counts and logs a failure.
 async fn shake_hands(
     context: &Context,
-    arrival: Arrival,
+    driver: &Driver,
+    incoming: quinn::Incoming,
     place: &Place,
 ) -> Option<(quinn::Connection, PeerChain, Principal)> {
     let remote = place.remote();
@@ -48,7 +51,7 @@ async fn shake_hands(
         tracing::debug!(%remote, "bridge handshake failed: {why}");
         None
     };
-    let connection = match place.step(timeout, arrival.accept()).await {
+    let connection = match place.step(timeout, driver.accept(incoming)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return failed(&error),
         Err(unfinished) => return failed(&unfinished),

@@ -79,11 +79,6 @@ impl Handshakes {
         }
     }
 
-    /// Works as [`Self::enter`] if a place is free, and returns `None` otherwise.
-    pub(crate) fn enter_free(&self, remote: SocketAddr, max: usize) -> Option<Box<Place>> {
-        (self.held() < self.places(max)).then(|| self.try_enter(remote, max).ok())?
-    }
-
     fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<Place>, NoPlace> {
         let max = self.places(max);
         let now = self.clock.now();
@@ -128,16 +123,6 @@ impl Place {
     /// new connection may take its place.
     pub fn on_data(&self) {
         self.peer.has_answered.store(true, Ordering::Relaxed);
-    }
-
-    /// Waits until a connection from a network with fewer places takes this one. An equal claim is not enough.
-    pub(crate) async fn hold_until_displaced(&self) {
-        self.peer.waits_since.store(BUSY, Ordering::Relaxed);
-        std::future::poll_fn(|cx| {
-            self.peer.task.register(cx.waker());
-            if self.peer.displaced.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
     }
 
     /// Runs one step of the handshake for at most `timeout`.
@@ -269,19 +254,6 @@ mod tests {
         answer.send(()).unwrap();
         assert_eq!(honest.peer.waits_since.load(Ordering::Relaxed), BUSY, "now it waits for the broker");
         assert_eq!(step.await, Ok(Ok(())));
-    }
-
-    #[tokio::test]
-    async fn places_of_closed_connections_keep_only_their_own_network_out() {
-        let handshakes = Handshakes::new(Clock::start());
-        let from = |host: u8| SocketAddr::from(([10, 0, 0, host], 1));
-        let closed = [(); 2].map(|()| handshakes.enter_free(from(1), 2).unwrap());
-        assert!(handshakes.enter_free(from(2), 2).is_none());
-        let mut held = futures_util::future::select_all(closed.iter().map(|one| Box::pin(one.hold_until_displaced())));
-        assert!(futures_util::FutureExt::now_or_never(&mut held).is_none());
-        assert!(handshakes.enter(from(1), 2).await.is_none());
-        assert!(handshakes.enter(from(2), 2).await.is_some());
-        held.await;
     }
 
     #[tokio::test]

@@ -4,10 +4,13 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 
 use glocal_core::limits::UDP_BUFFER_BYTES;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
+
+use super::quic_driver;
 
 /// Maximum number of connections that wait to be accepted. This is the default of Linux. Above it, a client retries after
 /// a second.
@@ -43,8 +46,7 @@ pub(crate) fn endpoint(
     // The system may grant less. quinn then loses more packets in a burst.
     let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
-    let runtime = quinn::default_runtime().ok_or_else(|| io::Error::other("no async runtime"))?;
-    quinn::Endpoint::new(config, server, socket, runtime)
+    quinn::Endpoint::new(config, server, socket, Arc::new(quic_driver::Runtime))
 }
 
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {

@@ -23,8 +23,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::context::Context;
 use crate::context::accept::accepted;
-use crate::context::quic_port::{Arrival, QuicPort};
+use crate::context::quic_port;
 use crate::net::handshakes::{Handshakes, Place, Unfinished};
+use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
 use crate::os::random::rand_u64;
 use crate::session;
@@ -155,40 +156,54 @@ fn native(context: &Context, principal: Arc<Principal>, place: &Place) -> Native
 }
 
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
-pub(crate) async fn serve_quic(context: Context, port: QuicPort, handshakes: Handshakes) {
-    let next = || port.accepted(&context, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
-    while let Some((arrival, place, remains)) = next().await {
-        let session = Box::pin(context.turns.run(handshake_quic(context.clone(), arrival, place)));
-        let own = context.clone();
-        context.tasks.spawn(async move {
-            session.await;
-            remains.outlast(&own).await;
-        });
+pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
+    let next = || quic_port::accepted(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
+    while let Some((incoming, place)) = next().await {
+        context.tasks.spawn(context.turns.run(session_quic(context.clone(), incoming, place)));
     }
 }
 
-async fn handshake_quic(context: Context, arrival: Arrival, place: Box<Place>) {
+/// Runs a session over QUIC. Its connection is freed at the end, so a closed session costs nothing.
+async fn session_quic(context: Context, incoming: quinn::Incoming, place: Box<Place>) {
     let began = context.clock.now();
+    let driver = Driver::new();
+    let Some(client) = quic_handshake(&context, &driver, incoming, &place).await else {
+        return quic_port::free_refused(driver, place).await;
+    };
+    let QuicClient { connection, stream, chain, principal } = client;
+    let _windows = widen(&context, &connection, &principal);
+    let machine = native(&context, principal, &place);
+    session::run(context, stream, machine, chain, place, began, QUIC_SESSION_RESERVED_BYTES).await;
+    let _ = tokio::time::timeout(LAST_FRAMES, connection.closed()).await;
+    connection.close(quinn::VarInt::from_u32(0), b"");
+}
+
+/// Identified client over QUIC.
+struct QuicClient {
+    connection: quinn::Connection,
+    stream: tokio::io::Join<quinn::RecvStream, quinn::SendStream>,
+    chain: PeerChain,
+    principal: Arc<Principal>,
+}
+
+/// Performs the QUIC handshake, and identifies the client. Returns `None` if this fails.
+async fn quic_handshake(
+    context: &Context,
+    driver: &Driver,
+    incoming: quinn::Incoming,
+    place: &Place,
+) -> Option<QuicClient> {
     let opened = async {
-        let connection = arrival.accept().await?;
+        let connection = driver.accept(incoming).await?;
         let stream = connection.accept_bi().await?;
         Ok::<_, quinn::ConnectionError>((connection, stream))
     };
     let opened = place.step(Duration::from_millis(HANDSHAKE_MS_MAX), opened).await;
-    let Some((connection, (send, receive))) = completed(&context, &place, opened) else { return };
+    let (connection, (send, receive)) = completed(context, place, opened)?;
     let chain = PeerChain::of_quic(&connection);
-    match identify(&context, &place, &chain) {
-        Ok(principal) => {
-            let _windows = widen(&context, &connection, &principal);
-            let stream = tokio::io::join(receive, send);
-            let bytes = QUIC_SESSION_RESERVED_BYTES;
-            let machine = native(&context, principal, &place);
-            session::run(context, stream, machine, chain, place, began, bytes).await;
-            let _ = tokio::time::timeout(LAST_FRAMES, connection.closed()).await;
-            connection.close(quinn::VarInt::from_u32(0), b"");
-        }
-        Err(reason) => connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes()),
-    }
+    let refuse = |reason: &Deny| connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
+    let principal = identify(context, place, &chain).inspect_err(refuse).ok()?;
+    Some(QuicClient { connection, stream: tokio::io::join(receive, send), chain, principal })
 }
 
 /// Enlarges the windows of a session, if its tenant has spare memory. Returns the reserved memory.
