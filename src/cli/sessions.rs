@@ -129,11 +129,8 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
     lines.extend(revoke.map(|command| format!("to revoke the first agent:  {command}")));
-    if agent.is_some_and(|row| row.agent.is_none() && objection(row).is_none()) {
-        lines.push(
-            "its certificate has no name that can be revoked; 'glocal revoke --crl' takes the CRL of its CA".to_owned(),
-        );
-    }
+    let nameless = |row: &&Row| row.agent.is_none() && objection(row).is_none();
+    lines.extend(session.filter(nameless).and_then(view::crl_advice).into_iter().flatten());
     if lines.is_empty() {
         lines
             .extend(agent.and_then(objection).map(|why| format!("nothing is proposed against the first agent: {why}")));

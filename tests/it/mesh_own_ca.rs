@@ -230,6 +230,28 @@ fn an_administrator_of_an_own_ca_uses_the_commands_until_it_is_revoked() {
     assert!(acme.glocal("whoami").unwrap_err().contains("it is revoked"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_gives_the_serial_of_a_certificate_without_a_name() {
+    let acme = Organisation::new();
+    acme.make_ca("ca", "rsa:2048");
+    let host = acme.issue("ca", "host", "rsa:2048", "/O=tenantA/OU=region-a/CN=dev.example.com", CLIENT);
+    let fabric = Fabric::new();
+    acme.register(&fabric, &["ca.pem"]);
+    let broker = Process::start(&fabric, REGION_A);
+    let client = fabric.try_client(&broker.at, Scheme::Tls, Some(&host)).await.unwrap();
+    let mut subscriptions = Vec::new();
+    for number in 0..100 {
+        subscriptions.push(client.subscribe(&format!("topic.{number}"), None).await.unwrap());
+    }
+
+    let state = fabric.node_dir(REGION_A).join("state");
+    let printed = acme.glocal(&format!("sessions --sort subscriptions --state-dir {}", state.display())).unwrap();
+    // openssl notes the last serial number that it has used.
+    let serial = acme.read("ca.srl").trim().to_lowercase();
+    assert!(printed.contains(&format!("revoke serial {serial} at its CA")), "{printed}");
+    assert!(printed.contains("glocal revoke --tenant tenantA --crl FILE"), "{printed}");
+}
+
 #[test]
 fn the_usual_mistakes_with_openssl_are_explained() {
     let acme = Organisation::new();

@@ -146,6 +146,18 @@ pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Ow
     Some(format!("glocal revoke --agent {}{place}", shell_word(format!("{}/{agent}", row.tenant))))
 }
 
+/// Returns the way to keep out the client of a session whose certificate has no name.
+pub(in crate::cli) fn crl_advice(row: &Row) -> Option<[String; 2]> {
+    let serial = shell_word(row.session.as_ref()?.serial.as_ref()?);
+    let tenant = shell_word(&row.tenant);
+    Some([
+        format!("its certificate has no name that can be revoked; revoke serial {serial} at its CA"),
+        format!(
+            "to apply that CA's CRL:     glocal revoke --tenant {tenant} --crl FILE  # on the controller's machine"
+        ),
+    ])
+}
+
 pub(in crate::cli) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {
     let (session, tenant) = (shell_word(session_name(row)?), shell_word(&row.tenant));
     Some(format!("glocal disconnect {session} --tenant {tenant}{}", common.flags()))

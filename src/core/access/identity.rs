@@ -87,6 +87,7 @@ pub struct Principal {
     node: Option<NodeId>,
     issuer: Option<KeyId>,
     fingerprint: Option<Fingerprint>,
+    serial: Option<Box<[u8]>>,
     not_after: Option<UnixTime>,
 }
 
@@ -102,12 +103,23 @@ impl Principal {
             node: leaf.node,
             issuer: Some(issuer),
             fingerprint: Some(fingerprint),
+            serial: Some(leaf.serial.into()),
             not_after: Some(leaf.not_after),
         }
     }
 
     const fn without_leaf(tenant: TenantId, role: Role) -> Self {
-        Self { tenant, role, region: None, agent: None, node: None, issuer: None, fingerprint: None, not_after: None }
+        Self {
+            tenant,
+            role,
+            region: None,
+            agent: None,
+            node: None,
+            issuer: None,
+            fingerprint: None,
+            serial: None,
+            not_after: None,
+        }
     }
 
     /// Returns the principal of a client without a certificate, where the node's configuration names an anonymous
@@ -179,6 +191,11 @@ impl Principal {
     /// Returns the leaf's fingerprint.
     pub const fn fingerprint(&self) -> Option<Fingerprint> {
         self.fingerprint
+    }
+
+    /// Returns the leaf's serial number in hex digits, as a plan's revocation names it.
+    pub fn serial(&self) -> Option<String> {
+        Some(self.serial.as_ref()?.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     /// Returns the time at which the leaf expires.

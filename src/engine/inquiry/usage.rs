@@ -173,6 +173,8 @@ pub struct Session {
     pub remote: Option<String>,
     /// Beginning of the certificate's fingerprint, as in log lines.
     pub uid: String,
+    /// Serial number of the certificate, in hex digits.
+    pub serial: Option<String>,
     /// Seconds since it began.
     pub age_s: u64,
     /// Filters of its first subscriptions.
@@ -241,6 +243,7 @@ impl Row {
             protocol: handle.protocol().to_owned(),
             remote: handle.remote().map(|remote| remote.to_string()),
             uid: handle.principal().uid(),
+            serial: handle.principal().serial(),
             age_s: now.micros_since(since) / 1_000_000,
             filters: Vec::new(),
         };
