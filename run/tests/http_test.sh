@@ -146,7 +146,10 @@ python_check 'the losses of a slow subscriber are counted, and it is told' slow_
 python_check 'JSON with too many values is refused' large_json
 python_check 'only listed web pages get answers' origins
 python_check 'a connection counts as a session' session_limit
-if [ "$*" = --long ]; then python_check 'clients that stall lose their connections' stalls; fi
+if [ "$*" = --long ]; then
+    python_check 'clients that stall lose their connections' stalls
+    check 'the log has the reason' wait_for 10 grep -rq 'session ended: the client does not read its answers' "$MESH_DIR/run" --include '*.log'
+fi
 
 # ── The OpenAPI document ──────────────────────────────────────────────────────
 

@@ -79,6 +79,13 @@ prints() {
     grep -qE -- "$1" <<<"$printed"
 }
 
+# The binary at a terminal of 80 columns.
+cat >"$MESH_DIR/at-terminal" <<END
+#!/bin/sh
+exec python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])' sh -c 'stty cols 80 rows 24 && exec "\$@"' sh "$MESH_BIN" "\$@"
+END
+chmod +x "$MESH_DIR/at-terminal"
+
 # publisher NAME WHO NODE ARGUMENT…: publishes in the background until stop_subscriber NAME.
 publisher() {
     client_exec "$2" "$3" pub "${@:4}" --count 100000000 >/dev/null 2>"$MESH_DIR/run/$1.err" </dev/null &
@@ -171,6 +178,13 @@ check 'its questions do not put the asker first' gives '[.agents[].agent, .sessi
 publisher own $ALICE $A noise x --rate 300
 check 'nothing is proposed against an asker that floods' eventually 20 prints 'first agent: it has your own name' asks $ALICE $A sessions
 stop_subscriber own
+fits_terminal() {
+    local printed
+    printed=$(NO_COLOR=1 MESH_BIN=$MESH_DIR/at-terminal operator $B sessions --sort drops </dev/null | tr -d '\r')
+    say "$printed"
+    grep -q '^SESSION .*DROPS/S' <<<"$printed" && ! grep -E '^(SESSION |region-b/broker-b:)' <<<"$printed" | grep -E '.{81}'
+}
+check 'rows fit a terminal of 80 columns, with the column of the order' fits_terminal
 check 'a pipe gets headers' prints '^SESSION.AGENT' operator $B sessions
 check 'a directory and a context exclude each other' prints 'only one of them' operator $B sessions --dir "$MESH_DIR" --context any
 
@@ -227,10 +241,21 @@ say '# an edge is down'
 say "$!" >"$MESH_DIR/run/record.sub"
 wait_for 10 grep -q counts "$MESH_DIR/run/record.out"
 kill -KILL "$(<"$(pid_file $B)")"
+# The classes ctrl and bulk wait for a lost broker's subscribers for some seconds, which must not look like a wrong class.
+has_no_route() {
+    asks $CARL $A trace orders.new >>"$MESH_DIR/run/traces.out" 2>&1 || true
+    grep -q 'STOP no-subscriber' "$MESH_DIR/run/traces.out"
+}
+check 'trace finds no subscriber' eventually 40 has_no_route
+check 'and has never blamed the class' same "$(grep -c wrong-class "$MESH_DIR/run/traces.out")" 0
 check 'a recording notes the gap' wait_for 20 grep -q 'no report this time' "$MESH_DIR/run/record.out"
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
 check 'disconnect names the edge' fails_with 'the edge global-region-b' asks $ALICE $A disconnect region-b/broker-b:1
 check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
+AS_ALICE=(--root "$MESH_DIR/agents/tenantA/root.pem" --cert "$MESH_DIR/agents/$ALICE.pem" --key "$MESH_DIR/agents/$ALICE.key")
+with_context() { GLOCAL_DIR=$MESH_DIR/nodes/$B/state GLOCAL_CONFIG_DIR=$MESH_DIR/own-contexts "$MESH_BIN" "$@"; }
+with_context context add alice --server "localhost:$(node_key $A broker_port)" "${AS_ALICE[@]}" --use >/dev/null
+check 'on the machine of the dead broker, the context asks' prints 'at 2 brokers' with_context sessions --timeout "$(patience 5)"
 
 say '# a restart'
 stop_node $B >/dev/null
@@ -242,8 +267,6 @@ stop_subscriber record
 check 'a name from before the restart ends no session' fails_with 'another run' operator $B disconnect "region-b/broker-b:$(session_of later).$RUN"
 
 say '# an administrator revokes itself'
-printf '#!/bin/sh\nexec python3 -c "import pty, sys; pty.spawn(sys.argv[1:])" "%s" "$@"\n' "$MESH_BIN" >"$MESH_DIR/at-terminal"
-chmod +x "$MESH_DIR/at-terminal"
 says_no() { MESH_BIN=$MESH_DIR/at-terminal client "$@" <<<n; }
 check 'at a terminal, it is asked' prints 'nothing was revoked' says_no $ALICE $A revoke --agent tenantA/region-a/alice
 check 'a script is warned' prints 'your own name' client $ALICE $A revoke --agent tenantA/region-a/alice

@@ -85,6 +85,7 @@ async fn a_full_disk_refuses_only_new_messages() {
     // The home has hardly noticed yet, and the file has no free pages for this message: the commit needs the reserve.
     assert!([0, DISK_FULL].contains(&code(alice.0.publish(Publish::new("large", vec![1; 1_000_000])).await)));
     let next = put_until_full(&alice, 200).await;
+    assert_eq!(node.status().unwrap()["disk_full"], true);
     unstored_traffic_continues(&fabric, &node).await;
     disk.fill();
     assert_eq!(bob.drain().await, Vec::from_iter(0..200));
@@ -100,6 +101,7 @@ async fn a_full_disk_refuses_only_new_messages() {
     alice.finish(&alice.take(1).await.unwrap()[0].1).await.unwrap();
     fs::remove_file(&disk.1).unwrap();
     eventually("room", async || alice.put(next + 1).await.ok()).await;
+    assert_eq!(node.status().unwrap()["disk_full"], false);
     drop(node);
     let node = Process::start(&fabric, REGION_A);
     let stored = Queue::connect(&fabric, &node, "alice").await.drain().await;
