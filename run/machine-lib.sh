@@ -20,6 +20,7 @@ declare -A ADVICE=(
     [node_20]='Node.js 20.11 or newer: https://nodejs.org'
     [postgres]='PostgreSQL 15 or newer: apt-get install postgresql'
     [nats_server]='apt-get update, or install nats-server 2.9'
+    [promtool]='apt-get update, or install Prometheus'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
 )
 # Needs that this machine does not meet, after set_up_machine.
@@ -37,6 +38,7 @@ has_node() { node_is_at_least 18.18 && type -P npm; }
 has_node_20() { node_is_at_least 20.11; }
 # This unpacks Debian's package if the machine has no server. It needs no root.
 has_nats_server() { "$REPO/tests/clients/install.sh" nats-server; }
+has_promtool() { "$REPO/tests/clients/install.sh" promtool; }
 has_postgres() { compgen -G '/usr/lib/postgresql/*/bin/initdb' || type -P initdb; }
 has_chromium() { type -P chromium || type -P chromium-browser || type -P google-chrome; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }

@@ -94,7 +94,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq)
-    $QUICK || others+=(node_20 nats_server chromium ip namespaces faketime)
+    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces faketime)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -155,7 +155,7 @@ declare -A NEEDS=(
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [cell_commands_test]='openssl curl jq postgres'
-    [page_test]='python node node_20 chromium openssl curl jq faketime postgres'
+    [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq'

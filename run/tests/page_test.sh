@@ -25,6 +25,8 @@ need_binary
 for tool in curl jq faketime openssl; do need_tool $tool; done
 BROWSER=$REPO/tests/clients/browser
 "$BROWSER/install.sh" >/dev/null
+"$REPO/tests/clients/install.sh" promtool >/dev/null
+PATH=$PATH:$REPO/tests/clients/.prometheus/usr/bin
 CHROMIUM=$(command -v chromium || command -v chromium-browser || command -v google-chrome)
 
 # in_browser PROGRAM NODE ARGUMENT…: counts the checks that a program of the browser's tests prints.
@@ -138,6 +140,6 @@ check 'and its quota' metric_is $HOME_NODE 10240 glocal_tenant_stream_quota_byte
 check "an edge's load is a metric" metric_at_least $HOME_NODE $((20 * ${#PAYLOAD})) glocal_edge_sent_bytes_total edge=global-region-a
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
 check 'they use only metrics and labels that brokers have' "$REPO/tests/page/monitoring.py" "$REPO/run/package/monitoring" "$MESH_DIR"/*.metrics
-if command -v promtool >/dev/null; then check 'promtool accepts the rules' promtool test rules "$REPO/tests/page/alerts-test.yml"; fi
+check 'promtool accepts the rules' promtool test rules "$REPO/tests/page/alerts-test.yml"
 
 summary || exit "$FAILED"

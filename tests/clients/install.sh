@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 usage() {
     cat <<'END'
-usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http]
+usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http] [promtool]
 
 Without names: everything.
   python       nats-py into python/.venv, from PyPI
@@ -16,6 +16,7 @@ Without names: everything.
   go           nats.go and the compiler: Debian's packages, unpacked into go/.build
   nats-server  Debian's package, unpacked into .nats-server unless the machine has a nats-server; nothing is started
   http         schemathesis and nats-py into http/.venv, from PyPI
+  promtool     Debian's package of Prometheus, unpacked into .prometheus unless the machine has a promtool; nothing is started
   python-programs       FastStream and taskiq into programs/.venv, from PyPI
   javascript-programs   Moleculer and NestJS into programs/node_modules, from npm
 --check only says what is missing.
@@ -27,12 +28,12 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --check) CHECK=true ;;
-        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs | http) WANTED+=("$argument") ;;
+        python | javascript | rust | c | go | nats-server | python-programs | javascript-programs | http | promtool) WANTED+=("$argument") ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
 done
-[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs http)
+[ ${#WANTED[@]} -gt 0 ] || WANTED=(python javascript rust c go nats-server python-programs javascript-programs http promtool)
 
 LACKS=()
 lacks() { LACKS+=("$1: $2"); }
@@ -86,6 +87,8 @@ look_nats_server() {
     nats_server >/dev/null || has apt-get || lacks nats-server 'its package, 2.9 or newer, by hand'
     has openssl || lacks openssl 'apt-get install openssl'
 }
+
+look_promtool() { has promtool || has apt-get || lacks promtool 'the package of Prometheus, by hand'; }
 
 # stale STAMP FILE…: whether something was changed since what STAMP stands for was installed.
 stale() {
@@ -183,6 +186,11 @@ install_go() {
 install_nats_server() {
     nats_server >/dev/null || unpack .nats-server nats-server
     printf 'nats-server  %s, %s\n' "$("$(nats_server)" --version)" "$(nats_server)"
+}
+
+install_promtool() {
+    has promtool || unpack .prometheus prometheus
+    printf 'promtool     %s\n' "$(PATH=$PATH:$PWD/.prometheus/usr/bin command -v promtool)"
 }
 
 for part in "${WANTED[@]}"; do "look_${part//-/_}"; done

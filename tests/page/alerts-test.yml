@@ -1,4 +1,4 @@
-# For 'promtool test rules': the rule that must see the first event of a counter.
+# For 'promtool test rules': the rules that depend on the history of a series.
 rule_files: [../../run/package/monitoring/alerts.yml]
 tests:
   - interval: 1m
@@ -34,3 +34,23 @@ tests:
               summary: young has dropped ctrl or bulk messages of acme (lane-full)
               description: Run 'glocal page', or 'glocal sessions --sort drops --tenant acme'.
       - { eval_time: 6m, alertname: GlocalAcknowledgedMessagesDropped, exp_alerts: *young }
+  # One edge fails. The other one is that of a broker which has only got its token.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_edge_up{instance="hq", edge="failed"}', values: "1x5 0x20" }
+      - { series: 'glocal_edge_up{instance="hq", edge="invited"}', values: "_x5 0x20" }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: GlocalEdgeDown
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: hq, edge: failed }
+            exp_annotations:
+              summary: Edge failed of hq is down
+              description: "'glocal edges' shows the cause."
+      - eval_time: 20m
+        alertname: GlocalEdgeUnused
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: hq, edge: invited }
+            exp_annotations:
+              summary: Edge invited of hq is down, and was not seen up in the last day
+              description: Has its peer joined? 'glocal edges' shows the cause.

@@ -46,12 +46,20 @@ groups:
   - name: glocal-edges
     rules:
       - alert: GlocalEdgeDown
-        expr: glocal_edge_up == 0
+        expr: glocal_edge_up == 0 and max_over_time(glocal_edge_up[1d]) == 1
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "Edge {{ $labels.edge }} of {{ $labels.instance }} is down"
           description: "'glocal edges' shows the cause."
+      # A token for a broker adds its edge at once, and the broker may join days later.
+      - alert: GlocalEdgeUnused
+        expr: max_over_time(glocal_edge_up[1d]) == 0 and glocal_edge_up == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Edge {{ $labels.edge }} of {{ $labels.instance }} is down, and was not seen up in the last day"
+          description: "Has its peer joined? 'glocal edges' shows the cause."
       - alert: GlocalTenantConnectionDown
         expr: glocal_edge_tenant_up == 0
         for: 2m

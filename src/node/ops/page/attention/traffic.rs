@@ -134,7 +134,8 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
             ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
         }
         R::Interest => (
-            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages.",
+            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages. \
+             Or a push consumer has too many subscribers, and the further ones get nothing.",
             "sessions --sort memory",
         ),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
