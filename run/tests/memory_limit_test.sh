@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The memory of a broker has a limit. Clients of two tenants take all that they can get, in several ways, one after the other and at
+# The memory of a broker has a limit. Clients of two or many tenants take all that they can get, in several ways, one after the other and at
 # the same time. The warm process grows by at most 1.15 times memory_bytes, new sessions of these tenants are refused with the reason,
 # and another tenant goes on. After each flood, its memory returns to the system. Ends with totals; the exit code is the number of failures.
 set -euo pipefail
@@ -8,11 +8,12 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/memory_limit_test.sh [--short] [--threads N] [FLOOD[+FLOOD…]…]
+usage: run/tests/memory_limit_test.sh [--short] [--threads N] [FLOOD[+FLOOD…][@TENANTS]…]
 
   --short      the refusals and one flood with little memory, without the bound on the process's memory
   --threads N  only this number of threads, instead of 2 and then 16
   FLOOD        only these floods of tests/insider/memory*.py; those joined by + run at the same time
+  TENANTS      number of hostile tenants, from 2 (the default) to 24
 
 MEMORY_MIB sets memory_bytes (default 128), and FLOOD_S the seconds for which a flood sends (default 4).
 END
@@ -42,6 +43,7 @@ done
     http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
     quic_readers quic_closers quic_handshakes+rounded
     beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
+    beginnings@24 large@24 readers@24 publishers@24 backlogs@24 rounded@24 largest@24 pages@24 workers@24 http_bodies@6 http_workers@6
 )
 need_binary
 PYTHON=python3
@@ -57,15 +59,15 @@ trap 'end_children "${HOSTILE[@]}"; end_test' EXIT
 NODE=region-a-broker
 ALICE=tenantA/alice@region-a
 BOB=tenantB/bob@region-a
-CAROL=tenantC/carol@region-a
+HOSTILE_AGENTS=("$ALICE" tenant{2..24}/carol@region-a)
 # The floods run while this file exists.
 RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
 {
     sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml"
-    printf '[[tenant]]\nid = "tenantC"\nregions = ["region-a"]\n'
-    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "tenantC"\n'
+    printf '[[tenant]]\nid = "%s"\nregions = ["region-a"]\n' tenant{2..24}
+    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "%s"\n' tenant{2..24}
 } >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
@@ -106,13 +108,15 @@ start_warm() {
 # has_printed LINE FILE PID: the flood has printed this line, or has ended.
 has_printed() { grep -qx "$1" "$2" || ! kill -0 "$3"; }
 
-# start_floods FLOOD…: each flood connects for both hostile tenants. They divide the sessions, and the last one takes the rest.
+# start_floods TENANTS FLOOD…: each flood connects for each hostile tenant. They divide the sessions, and the last one takes the rest.
 start_floods() {
-    local flood agent most output program
+    local tenants=$1 flood agent most output program
+    shift
     HOSTILE=() OUTPUTS=()
-    for agent in $ALICE $CAROL; do
+    for agent in "${HOSTILE_AGENTS[@]:0:tenants}"; do
         for flood in "$@"; do
             most=$((2 * SESSIONS))
+            [ "$tenants" -eq 2 ] || most=$((2 * SESSIONS / tenants))
             [ $# -le 3 ] || most=$((SESSIONS / ($# + 1)))
             [ $# -le 3 ] || [ "$agent" = $ALICE ] || most=$((most / 2))
             output=$MESH_DIR/run/flood.$flood.${agent%%/*}
@@ -158,14 +162,15 @@ is_released() { [ "$(charged_mib)" -le $((MEMORY_MIB / 8 + 1)) ]; }
 
 has_returned() { [ $(($(kept_kib) * 100)) -le $(((MEMORY_MIB << 10) * KEPT_PERCENT_MAX)) ]; }
 
-# beside THREADS FLOOD[+FLOOD…]: the floods at the same time, and the other tenant beside them.
+# beside THREADS FLOOD[+FLOOD…][@TENANTS]: the floods at the same time, and the other tenant beside them.
 beside() {
-    local name="$1 threads, $2" floods problems=() sessions charged grown_kib pid
-    IFS=+ read -ra floods <<<"$2"
+    local name="$1 threads, $2" mix tenants floods problems=() sessions charged grown_kib pid
+    IFS=@ read -r mix tenants <<<"$2"
+    IFS=+ read -ra floods <<<"$mix"
     forget_peak
-    start_floods "${floods[@]}" || problems+=('a flood did not finish connecting')
+    start_floods "${tenants:-2}" "${floods[@]}" || problems+=('a flood did not finish connecting')
     sessions=$(metric $NODE glocal_sessions)
-    has_connected "$2" "$sessions" || problems+=("only $sessions sessions have connected")
+    has_connected "$mix" "$sessions" || problems+=("only $sessions sessions have connected")
     [ "$2" != subscriptions ] || check "$1 threads: new sessions are refused with the reason, and counted" refused_with_reason
 
     touch "$RUNNING"

@@ -192,6 +192,8 @@ pub const HANDSHAKE_ANSWER_MS: u64 = 500;
 pub const DESCRIPTORS_SPARE: usize = 128;
 /// Number of sessions that a tenant may hold for each free place. While only one tenant wants many, few places stay free.
 pub const SESSIONS_PER_FREE_PLACE: usize = 8;
+/// Number of places that a broker keeps for each of its tenants. The memory that a tenant is guaranteed holds as many sessions.
+pub const TENANT_SESSIONS_KEPT: usize = 6;
 /// Maximum number of simultaneous connections to `ops_listen`: a few monitors and operators.
 pub const OPS_CONNECTIONS_MAX: usize = 32;
 /// Time that one request to `ops_listen` may take, in milliseconds: enough for the metrics of all tenants over a slow link.

@@ -204,11 +204,12 @@ impl State {
     }
 
     /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if the
-    /// session would take one of the node's last `places`, of which `open` are taken.
+    /// session would take one of the node's last `places`, of which `open` are taken. They are kept for the other `tenants`.
     #[must_use]
-    pub fn enter(&self, places: Places, open: usize) -> bool {
+    pub fn enter(&self, places: Places, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;
-        let may_enter = |held: u32| (max == 0 || held < max) && places.admits(held as usize, open);
+        let counts = || tenants.by_id.values().map(|tenant| tenant.session_count() as usize);
+        let may_enter = |held: u32| (max == 0 || held < max) && places.admits(held as usize, open, counts());
         let more = |held: u32| if may_enter(held) { held.checked_add(1) } else { None };
         self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }

@@ -22,7 +22,8 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
           description: "Slow subscribers lose messages. Run 'glocal top --sort memory'."
       - alert: GlocalSessionsNearlyFull
-        expr: glocal_sessions / glocal_sessions_max > 0.9
+        # One tenant alone is refused at eight ninths.
+        expr: glocal_sessions / glocal_sessions_max > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:

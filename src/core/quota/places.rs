@@ -2,7 +2,7 @@
 
 use crate::limits::{
     DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE,
-    SESSIONS_WITH_ANY_MEMORY,
+    SESSIONS_WITH_ANY_MEMORY, TENANT_SESSIONS_KEPT,
 };
 
 /// Maximum numbers of clients' connections, derived from the process's limits for file descriptors and memory.
@@ -34,13 +34,22 @@ impl Places {
         Self { sessions: self.sessions.min(sessions), ..self }
     }
 
-    /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all.
+    /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all. `tenants` has
+    /// the number of sessions of each tenant that the broker serves.
     ///
-    /// The bound shrinks with the number of free places, so there is always one left for tenants with few sessions. A
-    /// tenant that is alone gets eight ninths of all places; two tenants get eight seventeenths each.
+    /// Some places are kept for the first sessions of each tenant. Beyond these, a tenant's bound shrinks with the number of free
+    /// places. A tenant that is alone gets eight ninths of all places; two tenants get eight seventeenths each.
     #[must_use]
-    pub const fn admits(&self, held: usize, open: usize) -> bool {
-        held < self.sessions.saturating_sub(open).saturating_mul(SESSIONS_PER_FREE_PLACE)
+    pub fn admits(&self, held: usize, open: usize, tenants: impl ExactSizeIterator<Item = usize>) -> bool {
+        let free = self.sessions.saturating_sub(open);
+        // Only the places that a lone tenant leaves are kept, so the number of tenants does not lower its bound.
+        let kept_max = self.sessions / (SESSIONS_PER_FREE_PLACE + 1);
+        let kept_for_each = (kept_max / tenants.len().max(1)).clamp(1, TENANT_SESSIONS_KEPT);
+        if held < kept_for_each {
+            return free > 0;
+        }
+        let unused = || tenants.map(|sessions| kept_for_each.saturating_sub(sessions)).sum::<usize>();
+        held < free.saturating_mul(SESSIONS_PER_FREE_PLACE) && (free > kept_max || free > unused())
     }
 }
 
@@ -60,13 +69,17 @@ mod tests {
         assert_eq!(Places::of(1_024, 40), Places { handshakes: 53, sessions: 750 });
     }
 
+    fn admits(places: Places, held: &[usize], tenant: usize) -> bool {
+        places.admits(held[tenant], held.iter().sum(), held.iter().copied())
+    }
+
     /// Opens sessions for tenants in turn until all are refused. Returns the number of sessions of each.
     fn fill(places: Places, tenants: usize) -> Vec<usize> {
         let mut held = vec![0; tenants];
         loop {
             let before = held.clone();
             for tenant in 0..tenants {
-                if places.admits(held[tenant], held.iter().sum()) {
+                if admits(places, &held, tenant) {
                     held[tenant] += 1;
                 }
             }
@@ -94,9 +107,32 @@ mod tests {
         let two = fill(places, 2);
         assert!(two.iter().all(|held| (420..=430).contains(held)), "{two:?}");
         for greedy in 1..50 {
-            let open = fill(places, greedy).iter().sum();
-            assert!(places.admits(0, open), "{greedy} greedy tenants leave no place to a new one");
+            let held = [fill(places, greedy), vec![0]].concat();
+            assert!(admits(places, &held, greedy), "{greedy} greedy tenants leave no place to a new one");
         }
-        assert!(!places.admits(0, 900));
+        assert!(!admits(places, &[900, 0], 1));
+    }
+
+    /// Lets each tenant open all sessions that it can before the next one begins. Returns the number of sessions of each.
+    fn fill_one_by_one(places: Places, tenants: usize) -> Vec<usize> {
+        let mut held = vec![0; tenants];
+        for tenant in 0..tenants {
+            while admits(places, &held, tenant) {
+                held[tenant] += 1;
+            }
+        }
+        held
+    }
+
+    #[test]
+    fn the_last_of_many_greedy_tenants_still_gets_its_places() {
+        let places = Places { handshakes: 0, sessions: 900 };
+        for (tenants, least) in [(5, 6), (16, 6), (17, 5), (50, 2), (100, 1)] {
+            let held = fill_one_by_one(places, tenants);
+            assert_eq!(held[0], 800);
+            assert!(held.iter().all(|held| *held >= least), "{held:?}");
+        }
+        let held = fill_one_by_one(places, 1_000);
+        assert_eq!((held[0], held[100], held[101]), (800, 1, 0), "more tenants than kept places");
     }
 }

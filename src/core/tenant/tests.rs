@@ -8,14 +8,15 @@ fn tenants(ids: &[&str]) -> Tenants {
 #[test]
 fn a_tenant_has_as_many_sessions_as_its_section_allows() {
     let places = Places { handshakes: 0, sessions: 10_000 };
+    let others = tenants(&["beta"]);
     let mut section = section("acme", &[]);
     let free = Tenant::new(TenantKey(0), Arc::new(section.clone()), &Arc::default(), &Arc::default());
-    assert!((0..1000).all(|open| free.enter(places, open)), "zero is no limit");
+    assert!((0..1000).all(|open| free.enter(places, open, &others)), "zero is no limit");
     section.sessions_max = 2;
     let tenant = Tenant::new(TenantKey(0), Arc::new(section), &Arc::default(), &Arc::default());
-    assert_eq!([0, 1, 2].map(|open| tenant.enter(places, open)), [true, true, false]);
+    assert_eq!([0, 1, 2].map(|open| tenant.enter(places, open, &others)), [true, true, false]);
     tenant.leave();
-    assert_eq!([1, 2].map(|open| tenant.enter(places, open)), [true, false]);
+    assert_eq!([1, 2].map(|open| tenant.enter(places, open, &others)), [true, false]);
 }
 
 #[test]

@@ -35,7 +35,7 @@ impl Presence {
         if !memory.resize(bytes) {
             return Err(refused(Deny::Memory));
         }
-        if !tenant.enter(context.places(), context.counters.sessions.value()) {
+        if !tenant.enter(context.places(), context.counters.sessions.value(), &context.shared.tenants()) {
             return Err(refused(Deny::Limit));
         }
         context.counters.sessions.add();
