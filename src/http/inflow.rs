@@ -46,22 +46,27 @@ pub(crate) struct GateInUse(Gate);
 #[derive(Debug)]
 struct Metered {
     memory: Reading,
-    /// `None` for a subscription.
-    answer: Option<Collected>,
-    /// True while the subscription waits for a message.
-    is_open: bool,
-    /// Size of the large frame or answer that waits at the gate.
-    waiting: Option<usize>,
-    /// True while a frame or answer that has passed the gate is not read to its end.
-    is_passing: bool,
+    purpose: Purpose,
+    large: Large,
     reader: Option<Waker>,
 }
 
-/// Input for one answer.
-#[derive(Debug)]
-struct Collected {
-    bytes: usize,
-    bytes_max: usize,
+#[derive(Debug, PartialEq, Eq)]
+enum Purpose {
+    /// `is_open` is true while the subscription waits for a message.
+    Subscription { is_open: bool },
+    /// Input for one answer, of which `bytes` have been read.
+    Answer { bytes: usize, bytes_max: usize },
+}
+
+/// State of a frame or answer that is larger than the pipe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Large {
+    None,
+    /// It has this size, and waits at the gate for memory.
+    Waiting(usize),
+    /// It has its memory, and is not read to its end.
+    Passing,
 }
 
 /// Position in a stream of frames, each of which begins with its length.
@@ -75,17 +80,16 @@ struct Frames {
 impl Gate {
     /// Puts the gate to use for a subscription, until the result is dropped. It is open at first.
     pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
-        self.put_to_use(memory, None)
+        self.put_to_use(memory, Purpose::Subscription { is_open: true })
     }
 
     /// Puts the gate to use for an answer that is made of at most `bytes_max` of messages, until the result is dropped.
     pub(crate) fn collect(&self, memory: Reading, bytes_max: usize) -> GateInUse {
-        self.put_to_use(memory, Some(Collected { bytes: 0, bytes_max }))
+        self.put_to_use(memory, Purpose::Answer { bytes: 0, bytes_max })
     }
 
-    fn put_to_use(&self, memory: Reading, answer: Option<Collected>) -> GateInUse {
-        *self.0.lock() =
-            Some(Metered { memory, answer, is_open: true, waiting: None, is_passing: false, reader: None });
+    fn put_to_use(&self, memory: Reading, purpose: Purpose) -> GateInUse {
+        *self.0.lock() = Some(Metered { memory, purpose, large: Large::None, reader: None });
         GateInUse(self.clone())
     }
 }
@@ -95,8 +99,8 @@ impl GateInUse {
     pub(crate) fn open(&self) {
         let mut metered = self.0.0.lock();
         let Some(metered) = metered.as_mut() else { return };
-        metered.is_open = true;
-        if !metered.is_passing {
+        metered.set_open(true);
+        if metered.large != Large::Passing {
             metered.memory.keep(0);
         }
         metered.reader.take().into_iter().for_each(Waker::wake);
@@ -105,7 +109,7 @@ impl GateInUse {
     /// Stops the pipe. Only a large frame that has its memory is still read to its end.
     pub(crate) fn close(&self) {
         if let Some(metered) = self.0.0.lock().as_mut() {
-            metered.is_open = false;
+            metered.set_open(false);
         }
     }
 }
@@ -117,6 +121,30 @@ impl Drop for GateInUse {
     }
 }
 
+impl Metered {
+    fn set_open(&mut self, is_open: bool) {
+        if let Purpose::Subscription { .. } = self.purpose {
+            self.purpose = Purpose::Subscription { is_open };
+        }
+    }
+
+    /// Notes `read` bytes. `has_ended` is true if they complete a frame, and `last_begun` is the size of the last one that begins in them.
+    fn on_read(&mut self, read: usize, has_ended: bool, last_begun: Option<usize>) {
+        match &mut self.purpose {
+            Purpose::Subscription { .. } if self.large == Large::Passing && !has_ended => {}
+            Purpose::Subscription { .. } => {
+                self.large = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES).map_or(Large::None, Large::Waiting);
+            }
+            Purpose::Answer { bytes, bytes_max } => {
+                *bytes += read;
+                if self.large == Large::None && *bytes > HTTP_PIPE_BYTES {
+                    self.large = Large::Waiting(*bytes_max);
+                }
+            }
+        }
+    }
+}
+
 impl<R> Inflow<R> {
     pub(crate) fn new(pipe: R, gate: Gate) -> Self {
         Self { pipe, gate, frames: Frames::default(), pause: None }
@@ -125,19 +153,21 @@ impl<R> Inflow<R> {
     /// Waits until the pipe may be read.
     fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut metered = self.gate.0.lock();
-        let Some(metered) = metered.as_mut().filter(|metered| !metered.is_passing) else { return Poll::Ready(()) };
-        if !metered.is_open || metered.memory.held() > 0 {
+        let Some(metered) = metered.as_mut().filter(|metered| metered.large != Large::Passing) else {
+            return Poll::Ready(());
+        };
+        let is_closed = metered.purpose == Purpose::Subscription { is_open: false };
+        if is_closed || metered.memory.held() > 0 {
             metered.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let Some(bytes) = metered.waiting else { return Poll::Ready(()) };
+        let Large::Waiting(bytes) = metered.large else { return Poll::Ready(()) };
         // Waiting costs nothing, so the time stands still, and the answer is never final.
         while metered.memory.ask(COPIES * bytes, Time(0)) != Room::Given {
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
             self.pause = None;
         }
-        metered.waiting = None;
-        metered.is_passing = true;
+        metered.large = Large::Passing;
         Poll::Ready(())
     }
 }
@@ -151,13 +181,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
         let has_ended = read.len() >= self.frames.left;
         let last_begun = self.frames.pass(read);
         if let Some(metered) = self.gate.0.lock().as_mut() {
-            if let Some(answer) = &mut metered.answer {
-                answer.bytes += read.len();
-                metered.waiting = (answer.bytes > HTTP_PIPE_BYTES).then_some(answer.bytes_max);
-            } else {
-                metered.is_passing &= !has_ended;
-                metered.waiting = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES);
-            }
+            metered.on_read(read.len(), has_ended, last_begun);
         }
         Poll::Ready(Ok(()))
     }
