@@ -14,7 +14,7 @@ usage: run/bench/watch.sh [--sessions N] [--tenants N] [--seconds N]
 
   --sessions N   idle sessions, of ten tenants (default 10000)
   --tenants N    tenants in the bundle (default 1000)
-  --seconds N    length of each of the seven measurements (default 20, the time between two pings of a session)
+  --seconds N    length of each of the seven measurements (default 40; a session is pinged every 20 s)
 
 The page's requests are made with curl, at the pace that the broker tells a browser. MESH_BIN names another binary than the one that this
 script builds in target/release.
@@ -23,7 +23,9 @@ END
 
 SESSIONS=10000
 TENANTS=1000
-LENGTH_S=20
+LENGTH_S=40
+# The pings of new sessions come in waves. After this time, each measurement has about the same number of them.
+SETTLE_S=60
 while [ $# -gt 0 ]; do
     case $1 in
         --sessions) SESSIONS=${2:?'--sessions needs a number'} && shift ;;
@@ -92,6 +94,7 @@ measure() {
         'BEGIN { printf "%.2f", 100000 * ticks / hz / ms }')
 }
 
+sleep $SETTLE_S
 measure before sleep "$LENGTH_S"
 measure overview page 'map=true'
 measure tenants page 'table=tenants&sort=incoming'
@@ -102,7 +105,7 @@ measure after sleep "$LENGTH_S"
 
 say "with $(metric $NODE glocal_sessions) sessions and $TENANTS tenants, the idle broker uses ${PERCENT[before]} % of a core before," \
     "and ${PERCENT[after]} % afterwards"
-# The lower figure counts, because the first can include the last handshakes.
+# The lower figure counts, so noise can only raise the costs.
 IDLE=$(printf '%s\n' "${PERCENT[before]}" "${PERCENT[after]}" | sort -n | sed -n 1p)
 for name in overview tenants sessions search top; do
     goal "watch.${name}_percent" "$(awk -v used="${PERCENT[$name]}" -v idle="$IDLE" 'BEGIN { printf "%.2f", used - idle }')" most 2

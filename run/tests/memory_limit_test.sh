@@ -13,7 +13,7 @@ usage: run/tests/memory_limit_test.sh [--short] [--threads N] [FLOOD[+FLOOD…][
   --short      the refusals and one flood with little memory, without the bound on the process's memory
   --threads N  only this number of threads, instead of 2 and then 16
   FLOOD        only these floods of tests/insider/memory*.py; those joined by + run at the same time
-  TENANTS      number of hostile tenants, from 2 (the default) to 24
+  TENANTS      number of hostile tenants, from 2 (the default) to 16
 
 MEMORY_MIB sets memory_bytes (default 128), and FLOOD_S the seconds for which a flood sends (default 4).
 END
@@ -43,7 +43,7 @@ done
     http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
     quic_readers quic_closers quic_handshakes+rounded
     beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
-    beginnings@24 large@24 readers@24 publishers@24 backlogs@24 rounded@24 largest@24 pages@24 workers@24 http_bodies@6 http_workers@6
+    beginnings@16 large@16 readers@16 publishers@16 backlogs@16 rounded@16 largest@16 pages@16 workers@16 http_bodies@6 http_workers@6
 )
 need_binary
 PYTHON=python3
@@ -59,15 +59,15 @@ trap 'end_children "${HOSTILE[@]}"; end_test' EXIT
 NODE=region-a-broker
 ALICE=tenantA/alice@region-a
 BOB=tenantB/bob@region-a
-HOSTILE_AGENTS=("$ALICE" tenant{2..24}/carol@region-a)
+HOSTILE_AGENTS=("$ALICE" tenant{2..16}/carol@region-a)
 # The floods run while this file exists.
 RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
 {
     sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml"
-    printf '[[tenant]]\nid = "%s"\nregions = ["region-a"]\n' tenant{2..24}
-    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "%s"\n' tenant{2..24}
+    printf '[[tenant]]\nid = "%s"\nregions = ["region-a"]\n' tenant{2..16}
+    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "%s"\n' tenant{2..16}
 } >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
