@@ -67,7 +67,7 @@ drops! {
     Early = "early";
     /// A repeat of a message that was delivered, or that waits for preceding ones.
     Repeat = "repeat";
-    /// A control message between brokers found a full lane or no route. It is sent again.
+    /// A control message between brokers found a full lane or no route, or a copy of `ctrl` or `bulk` found no route. It is sent again.
     Unsaid = "unsaid";
     /// An advisory, an observer's copy for another broker, or a message for or from a home found a full lane.
     Congested = "congested";

@@ -141,7 +141,9 @@ impl Desk {
             }
         }
         match &self.goodbye {
-            _ if self.client.is_connected() => "a full lane can hold the question up".to_owned(),
+            _ if self.client.is_connected() => {
+                "it may have just failed, or a full lane holds the question up".to_owned()
+            }
             Some(text) => format!("the broker of this command has ended its session: {text}"),
             None => "this command has lost the connection to its broker".to_owned(),
         }

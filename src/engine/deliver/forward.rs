@@ -25,7 +25,7 @@ pub(crate) fn relay_to(
     let mut reached = 0;
     while let Some(first) = targets.first() {
         let Some(hop) = routes.hop(first.broker) else {
-            counters.dropped(DropReason::NoRoute, 1);
+            counters.dropped(without_route(message), 1);
             targets.remove(0);
             continue;
         };
@@ -52,11 +52,11 @@ fn relay_over(
     batch: &mut Batch,
 ) -> usize {
     if !edge.may_send(message.tenant.key()) {
-        message.counters().dropped(edge.reason(DropReason::NoRoute), targets.len() as u64);
+        message.counters().dropped(edge.reason(without_route(message)), targets.len() as u64);
         return 0;
     }
     let Some(link) = shared.link(edge.key()) else {
-        message.counters().dropped(DropReason::NoRoute, targets.len() as u64);
+        message.counters().dropped(without_route(message), targets.len() as u64);
         return 0;
     };
 
@@ -73,6 +73,12 @@ fn relay_over(
         rest = after;
     }
     reached
+}
+
+/// Returns the reason under which a copy without a path is counted. In a reliable class its origin sends it again, and counts it as
+/// lost only when it gives the target up.
+fn without_route(message: &Message<'_>) -> DropReason {
+    if message.destination.class().is_reliable() { DropReason::Unsaid } else { DropReason::NoRoute }
 }
 
 /// Returns the number of `targets` that fit into one frame, if each takes `more_bytes` in the seal; at least one.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted, Way};
-use glocal_core::home::HomeGroup;
+use glocal_core::home::{HomeGroup, is_for_home};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::QUALIFIED_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -192,8 +192,9 @@ impl Retransmitter<'_> {
     fn adopt(&mut self, flow: &Flow, broker: BrokerIndex, orphan: Orphan<Arc<StoredMessage>>) {
         let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
         let tenant = self.tenant;
+        let reason = stored.reason_of_loss(tenant, flow.class);
         let lose = || {
-            tenant.counters().class(flow.class).dropped(DropReason::TargetGone, 1);
+            tenant.counters().class(flow.class).dropped(reason, 1);
             flow.outgoing.lock().missed(receipt);
         };
         let mut lost_answers = 0;
@@ -393,6 +394,14 @@ pub(crate) fn on_routed(
 }
 
 impl StoredMessage {
+    /// Returns the reason under which a copy is counted that its target will not deliver. `TargetGone` raises an alert, and is only
+    /// for what agents have published. A request to a home or an inquiry times out, and a home still has what it has sent.
+    fn reason_of_loss(&self, tenant: &Arc<Tenant>, class: Class) -> DropReason {
+        let is_from_home = self.shown.is_some();
+        let is_request = self.message(tenant, class, 0).is_some_and(|one| is_for_home(one.destination.raw().as_str()));
+        if is_from_home || is_request { DropReason::Gone } else { DropReason::TargetGone }
+    }
+
     /// Notes that `lost` possible answers will not come. Informs the requester if none is left.
     pub(super) fn lose_answers(&self, tenant: &Arc<Tenant>, class: Class, lost: usize, batch: &mut Batch) {
         if let Some(requester) = &self.requester

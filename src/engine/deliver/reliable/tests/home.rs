@@ -159,6 +159,17 @@ fn live_messages_for_the_home_survive_the_loss_of_a_bridge() {
 }
 
 #[test]
+fn a_delivery_that_is_lost_with_its_workers_broker_is_no_lost_publish() {
+    let (mut line, mut port) = Line::homed();
+    let (_worker, address) = line.puller(A);
+    line.deliver(&mut port, &address, b"job");
+    line.cut = true;
+    incarnations(&line.nodes[B].shared, line.nodes[A].shared.own, 8);
+    line.pass(RELIABLE_TICK_MS);
+    assert_eq!([DropReason::TargetGone, DropReason::Gone].map(|reason| line.drops(B, Class::Bulk, reason)), [0, 1]);
+}
+
+#[test]
 fn a_broker_without_the_homes_interest_sends_it_everything() {
     let (mut line, _port) = Line::homed();
     let mut alice = line.client(A, "alice");

@@ -130,6 +130,18 @@ fn a_flood_of_inquiries_is_bounded_and_leaves_room_for_administrators() {
 }
 
 #[test]
+fn an_inquiry_that_is_lost_with_its_broker_is_no_lost_message() {
+    let mut line = Line::new();
+    let mut alice = line.publisher("alice");
+    line.cut = true;
+    line.inquire(&mut alice, ASK_B, "_INBOX.a");
+    line.cut = false;
+    incarnations(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
+    line.pass(RELIABLE_TICK_MS);
+    assert_eq!([DropReason::TargetGone, DropReason::Gone].map(|reason| line.drops(A, Class::Ctrl, reason)), [0, 1]);
+}
+
+#[test]
 fn an_agent_may_only_trace_its_own_messages() {
     let line = Line::administered(&[]);
     let tenant = line.nodes[A].tenant("tenantA");

@@ -145,6 +145,19 @@ fn unrequested_reports_are_counted_and_change_nothing() {
 }
 
 #[test]
+fn an_acknowledged_message_that_waits_for_its_path_is_not_counted_as_lost() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let key = line.nodes[A].key(0);
+    line.nodes[A].driver.apply(Command::EdgeDown { edge: key });
+    line.publish(&mut alice, Class::Ctrl, 1, b"waits");
+    line.pass(RELIABLE_TICK_MS);
+    line.reconnect(0, [7, 7]);
+    line.pass(RELIABLE_TICK_MS);
+    assert_eq!(messages(&far.read()), ["x.y=waits"]);
+    assert_eq!(line.drops(A, Class::Ctrl, DropReason::NoRoute), 0);
+}
+
+#[test]
 fn messages_without_a_path_are_counted_at_their_origin() {
     let (mut line, mut alice, mut far) = Line::subscribed();
     line.publish(&mut alice, Class::Live, 1, b"arrives");
