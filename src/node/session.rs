@@ -147,7 +147,11 @@ where
             session.context.counters.connections_refused.add(1);
             let end = End::Ours(reason);
             // The session holds a file descriptor until it is closed, so it still counts as a handshake.
-            let _ = place.step(CLOSING, session.close(&end)).await;
+            let refuse = async {
+                session.pump.await_client().await;
+                session.close(&end).await;
+            };
+            let _ = place.step(CLOSING, refuse).await;
             end
         }
     };

@@ -36,6 +36,8 @@ const KEEP_PARTS: usize = 64;
 /// Time limit for writing the last frames when a session ends, in milliseconds.
 const FINISH_MS: u64 = 1_000;
 
+/// Maximum time to wait for the first bytes of a client that is refused.
+const FIRST_BYTES: Duration = Duration::from_millis(500);
 /// Pause after which a client counts as silent when its session has ended.
 const LINGER: Duration = Duration::from_millis(50);
 /// Number of bytes to read at once from such a client.
@@ -366,6 +368,25 @@ impl<S: Transport> Pump<S> {
         }
     }
 
+    /// Writes the greeting, and waits a moment for the client's first bytes, which are discarded. nats-py reports a connection that is
+    /// closed before it has sent them as lost, and does not read the reason.
+    pub(super) async fn await_client(&mut self) {
+        let exchange = async {
+            self.write_out().await?;
+            self.stream.flush().await?;
+            self.stream.read(&mut [0]).await
+        };
+        let _ = tokio::time::timeout(FIRST_BYTES, exchange).await;
+    }
+
+    async fn write_out(&mut self) -> io::Result<()> {
+        while let Some(part) = self.out.front_mut() {
+            self.stream.write_all_buf(part).await?;
+            self.out.pop_front();
+        }
+        Ok(())
+    }
+
     /// Writes the queued frames and one last frame within a time limit, and closes the stream.
     pub(super) async fn finish(&mut self, handle: Option<&SessionHandle>, last: Bytes, clock: Clock) {
         let last_bytes = last.len();
@@ -379,10 +400,7 @@ impl<S: Transport> Pump<S> {
                 self.out.extend(self.parts.drain(..));
             }
             self.write(last);
-            while let Some(part) = self.out.front_mut() {
-                self.stream.write_all_buf(part).await?;
-                self.out.pop_front();
-            }
+            self.write_out().await?;
             self.stream.shutdown().await?;
             // If the client still sends data, the system would reset the connection before the client has read the last frame.
             let mut rest = vec![0; LINGER_READ_BYTES];
