@@ -243,13 +243,16 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
             "ask the operator for a new token or certificate; 'glocal pki verify --explain --bundle FILE' shows the revocation if \
              FILE is the broker's bundle"
         }
-        ConnectError::RefusedCertificate { .. } => "'glocal pki verify --explain' shows why a certificate is refused",
+        ConnectError::RefusedCertificate { .. } => {
+            "the broker's log has the reason, and it may not serve this tenant; 'glocal pki verify --explain' checks a certificate with a \
+             broker's bundle"
+        }
         ConnectError::Refused { code, .. } if [Deny::Limit, Deny::Memory].iter().any(|full| full.code() == code) => {
             "this broker has no room for another session of the tenant; use another one with --server, or run 'glocal sessions' on \
              its machine"
         }
         ConnectError::RefusedProtocol { .. } => {
-            "this port does not speak glocal/1; clients dial broker_port or quic_port"
+            "this port does not speak glocal/1; clients dial broker_port, or with quic:// quic_port, which is usually one higher"
         }
         ConnectError::Exhausted(errors) => return errors.first().and_then(advice),
         _ => return None,
@@ -297,6 +300,7 @@ pub(crate) async fn narrate(client: Client) {
     loop {
         match events.recv().await {
             Ok(Event::Disconnected { reason }) => complain("warning", &format!("disconnected: {reason}")),
+            Ok(Event::Refused { reason }) => complain("warning", &format!("{reason}; trying again")),
             Ok(Event::Connected { node }) => complain("note", &format!("connected to {node}")),
             Ok(Event::Goodbye { text, .. }) => complain("warning", &format!("the broker ends the session: {text}")),
             Ok(Event::SlowConsumer { filter, dropped }) => {

@@ -82,18 +82,14 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(false).await?;
-        let mut events = client.events();
+        let mut events = Events { receiver: client.events(), goodbye: None };
         let result = publish_all(&client, &args, &mut events).await;
         client.close().await;
         result
     })
 }
 
-async fn publish_all(
-    client: &Client,
-    args: &Args,
-    events: &mut broadcast::Receiver<Event>,
-) -> anyhow::Result<ExitCode> {
+async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyhow::Result<ExitCode> {
     let sealing = args.to.sealing(client.options()).await?;
     let mut source = Source::open(args, client.whoami().max_payload as usize).await?;
     let progress = progress(args);
@@ -111,24 +107,24 @@ async fn publish_all(
             Ok(_) => {}
             Err(PublishError::Denied(denied)) => return Err(refused(denied)),
             Err(error @ (PublishError::Timeout | PublishError::Disconnected | PublishError::Closed)) => {
-                refusal(events)?;
-                return Err(outcome_unknown(&format!("message {}", sent + 1), error, MAY_ARRIVE));
+                events.refusal()?;
+                return Err(outcome_unknown(&format!("message {}", sent + 1), events.cause(&error), MAY_ARRIVE));
             }
             Err(error) => {
-                refusal(events)?;
+                events.refusal()?;
                 return Err(error).with_context(|| format!("message {} was not published", sent + 1));
             }
         }
         sent += 1;
         if sent.is_multiple_of(LOOK_EVERY) || args.rate.is_some_and(|rate| rate < 1000.0) {
-            refusal(events)?;
+            events.refusal()?;
             progress.set_position(sent);
             out.flush()?;
         }
     }
     let confirmed = confirm(client).await;
     // The broker's own reason says more than a missing confirmation.
-    refusal(events)?;
+    events.refusal()?;
     confirmed?;
     progress.finish_and_clear();
     report(client, args, out, sent, start.elapsed())
@@ -170,17 +166,34 @@ fn acknowledgement(subject: &str, published: Published) -> String {
     }
 }
 
-/// Returns the first refusal of the broker as an error.
-fn refusal(events: &mut broadcast::Receiver<Event>) -> anyhow::Result<()> {
-    loop {
-        match events.try_recv() {
-            Ok(Event::Denied(denied)) => return Err(refused(denied)),
-            Ok(Event::Disconnected { reason }) => {
-                return Err(outcome_unknown("the connection was lost", reason, MAY_ARRIVE));
+/// Events of the command's connection.
+struct Events {
+    receiver: broadcast::Receiver<Event>,
+    /// Reason that the broker has given for ending the session.
+    goodbye: Option<String>,
+}
+
+impl Events {
+    /// Returns the first refusal of the broker, or the loss of the connection, as an error.
+    fn refusal(&mut self) -> anyhow::Result<()> {
+        loop {
+            match self.receiver.try_recv() {
+                Ok(Event::Denied(denied)) => return Err(refused(denied)),
+                Ok(Event::Goodbye { text, .. }) => self.goodbye = Some(text),
+                Ok(Event::Disconnected { reason }) => {
+                    return Err(outcome_unknown("the connection was lost", self.cause(&reason), MAY_ARRIVE));
+                }
+                Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
+                Err(_) => return Ok(()),
             }
-            Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
-            Err(_) => return Ok(()),
         }
+    }
+
+    /// Returns the broker's own reason for the end of the session, or else `symptom`.
+    fn cause(&self, symptom: &impl ToString) -> String {
+        self.goodbye
+            .as_ref()
+            .map_or_else(|| symptom.to_string(), |text| format!("the broker ended the session: {text}"))
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::backlog::{End, Offer};
+use crate::error::ConnectError;
 use crate::establish::{self, Established, establish};
 use crate::message::Delivery;
 use crate::outbox::Taken;
@@ -64,6 +65,7 @@ async fn redial(inner: &Inner) -> Option<Established> {
         return None;
     }
     let mut failures = 0u32;
+    let mut reported = None;
     while policy.attempts_max.is_none_or(|max| failures < max) {
         let pause = establish::pause(failures, policy.pause_min, policy.pause_max, establish::random());
         let attempt = async {
@@ -74,12 +76,31 @@ async fn redial(inner: &Inner) -> Option<Established> {
             () = inner.closing.cancelled() => return None,
             result = attempt => match result {
                 Ok(established) => return Some(established),
-                Err(error) => tracing::debug!(%error, failures, "cannot reconnect"),
+                Err(error) => {
+                    tracing::debug!(%error, failures, "cannot reconnect");
+                    report_refusal(inner, &error, &mut reported);
+                }
             },
         }
         failures = failures.saturating_add(1);
     }
     None
+}
+
+/// Emits [`Event::Refused`] if a broker has refused the client, unless the reason is the one that was `reported` last.
+fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<String>) {
+    let errors = match error {
+        ConnectError::Exhausted(errors) => errors.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    let refusals = errors
+        .iter()
+        .filter(|error| matches!(error, ConnectError::Refused { .. } | ConnectError::RefusedCertificate { .. }));
+    // Addresses may be tried in any order, and the same brokers must give the same reason.
+    let Some(reason) = refusals.map(ToString::to_string).min() else { return };
+    if reported.replace(reason.clone()).as_ref() != Some(&reason) {
+        inner.emit(Event::Refused { reason });
+    }
 }
 
 /// Serves one connection. Returns the reason for its end.

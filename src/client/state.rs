@@ -105,6 +105,11 @@ pub enum Event {
     },
     /// The client is closed. This is the last event.
     Closed,
+    /// A broker refuses to let the client reconnect. The client keeps trying, and reports each new reason once.
+    Refused {
+        /// Description of the refusal.
+        reason: String,
+    },
 }
 
 /// Counters of a client.
