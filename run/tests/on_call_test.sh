@@ -218,6 +218,7 @@ say "$!" >"$MESH_DIR/run/calm.sub"
 seq 5000 >&"$LINES_FD"
 check 'an agent has published much, and rests' eventually 20 gives '.agents[0] | [.total.messages, .per_s.messages]' '[5000,0]' \
     operator $A sessions --tenant tenantA
+subscriber outcast $FLOODER $B outcast
 publisher flood $FLOODER $B noise x --rate 300
 check 'the flood has begun' wait_for 20 metric_at_least $B 100 glocal_published_total tenant=tenantA class=live
 # The first command finds the agent, and prints the second one.
@@ -230,6 +231,9 @@ check 'flags of the connection are repeated' prints 'revoke --agent .* --server 
 check 'a context does not revoke a broker' prints 'without --context' client $ALICE $A revoke --broker region-b/broker-b --context any
 check 'its second command revokes the flooder' client $ALICE $A "${REVOKE[@]}"
 check 'the flooder is gone' eventually 20 gives '[.sessions[].agent | select(test("flooder"))]' '[]' operator $B sessions
+check 'it is told why' wait_for 20 grep -q 'the broker ended the session: certificate is revoked' "$MESH_DIR/run/flood.err"
+check 'its subscriber says that it stays out' wait_for 20 grep -q 'it is revoked.*trying again' "$MESH_DIR/run/outcast.err"
+stop_subscriber outcast
 check 'a trace for it stops' gives '[.has_receiver, .steps[0].stops[0].cause]' '[false,"revoked"]' \
     asks $ALICE $A trace orders.new --as region-b/flooder
 check 'it cannot come back' fails_with revoked client $FLOODER $B pub noise x
@@ -250,6 +254,7 @@ check 'trace finds no subscriber' eventually 40 has_no_route
 check 'and has never blamed the class' same "$(grep -c wrong-class "$MESH_DIR/run/traces.out")" 0
 check 'a recording notes the gap' wait_for 20 grep -q 'no report this time' "$MESH_DIR/run/record.out"
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
+check 'a trace for an agent behind it says where it begins' prints 'no broker of region-b answers' asks $ALICE $A trace orders.new --as region-b/anna
 check 'disconnect names the edge' fails_with 'the edge global-region-b' asks $ALICE $A disconnect region-b/broker-b:1
 check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
 AS_ALICE=(--root "$MESH_DIR/agents/tenantA/root.pem" --cert "$MESH_DIR/agents/$ALICE.pem" --key "$MESH_DIR/agents/$ALICE.key")

@@ -130,7 +130,7 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
     lines.extend(revoke.map(|command| format!("to revoke the first agent:  {command}")));
     let nameless = |row: &&Row| row.agent.is_none() && objection(row).is_none();
-    lines.extend(session.filter(nameless).and_then(view::crl_advice).into_iter().flatten());
+    lines.extend(session.filter(nameless).and_then(view::advice_for_nameless).into_iter().flatten());
     if lines.is_empty() {
         lines
             .extend(agent.and_then(objection).map(|why| format!("nothing is proposed against the first agent: {why}")));

@@ -118,7 +118,14 @@ async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::
     let questions = others.map(|node| (node, Question::Trace(probe.clone()))).collect();
     let steps = desk.ask_all::<Step>(questions).await.into_iter().flatten();
     let rank = |step: &Step| (step.lacks_publisher, !is_in_region(&step.node));
-    Ok(steps.fold(nearest, |best, step| if rank(&step) < rank(&best) { step } else { best }))
+    let mut first = steps.fold(nearest, |best, step| if rank(&step) < rank(&best) { step } else { best });
+    if first.lacks_publisher && !is_in_region(&first.node) {
+        let region = region.unwrap_or_default();
+        first.notes.push(format!(
+            "no broker of {region} answers, so the trace begins here; the region is cut off or mistyped"
+        ));
+    }
+    Ok(first)
 }
 
 /// Asks the brokers after the first one, each at most once.

@@ -248,7 +248,7 @@ async fn sessions_gives_the_serial_of_a_certificate_without_a_name() {
     let printed = acme.glocal(&format!("sessions --sort subscriptions --state-dir {}", state.display())).unwrap();
     // openssl notes the last serial number that it has used.
     let serial = acme.read("ca.srl").trim().to_lowercase();
-    assert!(printed.contains(&format!("revoke serial {serial} at its CA")), "{printed}");
+    assert!(printed.contains(&format!("but the serial {serial};")), "{printed}");
     assert!(printed.contains("glocal revoke --tenant tenantA --crl FILE"), "{printed}");
 }
 

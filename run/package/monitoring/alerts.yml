@@ -20,7 +20,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
-          description: "Slow subscribers lose messages. Run 'glocal top --sort memory'."
+          description: "Sessions or the queues of slow subscribers take it. Run 'glocal page', or 'glocal top --sort memory'."
       - alert: GlocalSessionsNearlyFull
         # One tenant alone is refused at eight ninths.
         expr: glocal_sessions / glocal_sessions_max > 0.8

@@ -147,13 +147,15 @@ pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Ow
 }
 
 /// Returns the way to keep out the client of a session whose certificate has no name.
-pub(in crate::cli) fn crl_advice(row: &Row) -> Option<[String; 2]> {
+pub(in crate::cli) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
     let serial = shell_word(row.session.as_ref()?.serial.as_ref()?);
     let tenant = shell_word(&row.tenant);
     Some([
-        format!("its certificate has no name that can be revoked; revoke serial {serial} at its CA"),
         format!(
-            "to apply that CA's CRL:     glocal revoke --tenant {tenant} --crl FILE  # on the controller's machine"
+            "its certificate has no name that can be revoked, but the serial {serial}; on the controller's machine,"
+        ),
+        format!(
+            "add a [[revocation]] with it to the plan, or apply its CA's CRL: glocal revoke --tenant {tenant} --crl FILE"
         ),
     ])
 }

@@ -21,8 +21,10 @@ pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut 
         let names: Vec<_> = lost.iter().copied().take(NAMED).collect();
         let title = format!("{} cannot be reached", counted(lost.len() as u64, "broker"));
         let more = if lost.len() > NAMED { " and others" } else { "" };
-        let cause =
-            format!("No path of working edges leads to {}{more}. The map shows where it ends.", names.join(", "));
+        let cause = format!(
+            "No path of working edges leads to {}{more}. The map shows where it ends. A broker with a token may not have joined yet.",
+            names.join(", ")
+        );
         attention.add(Problem::new(Level::Critical, title, cause, scene.command("routes")));
     }
 

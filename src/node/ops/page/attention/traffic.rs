@@ -32,7 +32,7 @@ fn level(source: Source) -> Level {
     match source {
         // The publisher knows of these.
         Source::Dropped(_, DropReason::Rate | DropReason::TooLarge) => Level::Warning,
-        // Each restart of a broker causes `NoRoute`, and an outage is listed apart. `Interest` counts announcements, not messages.
+        // Each restart of a home causes `NoRoute`, and an outage is listed apart. `Interest` counts announcements, not messages.
         Source::Dropped(_, DropReason::NoRoute | DropReason::Interest) | Source::LostPublishes => Level::Warning,
         Source::Dropped(Class::Ctrl | Class::Bulk, _) => Level::Critical,
         Source::BridgeFaults | Source::FailedCommits | Source::DamagedRows => Level::Critical,
@@ -60,11 +60,8 @@ fn describe(scene: &Scene<'_>, source: Source, summary: &Summary) -> Problem {
         }
         Source::Denied(reason @ (Deny::Memory | Deny::Limit)) => {
             let title = format!("{} of {whose} refused ({})", count("operation"), reason.code());
-            let cause = if reason == Deny::Memory {
-                "Its sessions and subscriptions have all memory that they may reserve, at most a quarter of memory_bytes. End some, or raise that."
-            } else {
-                "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max."
-            };
+            let leader = summary.leader.and_then(|key| scene.tenants.by_key(key));
+            let cause = explain_no_room(reason, leader.is_some_and(|tenant| tenant.section().sessions_max > 0));
             (title, cause, scene.command(&format!("sessions --sort memory --tenant {tenant}")))
         }
         Source::Denied(reason) => {
@@ -145,12 +142,28 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
     }
 }
 
+/// Returns the cause of refused sessions or subscriptions, with its repair.
+fn explain_no_room(reason: Deny, has_sessions_max: bool) -> &'static str {
+    if reason == Deny::Memory {
+        "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of memory_bytes. \
+         End some, or raise that."
+    } else if has_sessions_max {
+        "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max."
+    } else {
+        "The broker has no further place for its sessions, or a session has too many subscriptions. End some, or raise memory_bytes \
+         and LimitNOFILE."
+    }
+}
+
 fn find_limits(scene: &Scene<'_>, attention: &mut Attention) {
     let is_near = |used: usize, max: usize| max > 0 && used as f64 >= max as f64 * NEARLY_FULL;
     let pool = scene.tenants.memory();
     if is_near(pool.taken(), pool.bounds().node_bytes) {
-        let cause =
-            "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes.";
+        let cause = if pool.used() > pool.reserved() {
+            "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes."
+        } else {
+            "Sessions and their buffers take most of it, and leave little for queues. End some, or raise memory_bytes."
+        };
         attention.add(Problem::new(
             Level::Critical,
             "The broker's memory is nearly full",
