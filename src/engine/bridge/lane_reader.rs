@@ -5,6 +5,7 @@
 //! checks its own effective tenant set before it routes them. Frames that the peer may not send are skipped and
 //! counted. After too many of them the bridge is closed. Reading never waits for a target.
 
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -157,7 +158,8 @@ struct Lane {
     class: Class,
     buffer: LaneBuffer,
     brokers: HashMap<u32, RemoteBroker>,
-    senders: HashMap<u32, RemoteSender>,
+    /// The peer decides their number. A hash map would stop all bridges of this thread while it grows.
+    senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,
     ways: Ways,
@@ -328,7 +330,7 @@ impl LaneReader {
                 class,
                 buffer: LaneBuffer::new(limits),
                 brokers: HashMap::new(),
-                senders: HashMap::new(),
+                senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
                 ways: Ways::new(account),
                 behind: Behind::default(),
