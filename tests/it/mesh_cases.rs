@@ -105,8 +105,19 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
         a.up(edge).await;
         b.up(edge).await;
     }
+    // If both have dialled, the bridge of the lesser name replaces the other one, and the copies on that one are lost.
+    eventually("the final bridge", async || {
+        let (near, far) = (a.edge("a-b").state(), b.edge("a-b").state());
+        let has_won = near.up && near.dialled && far.up && !far.dialled;
+        (has_won || a.edge("a-b").dials.value() == 0).then_some(())
+    })
+    .await;
     a.up(EDGE_A).await;
     b.up(EDGE_B).await;
+    for (from, to) in [(&a, &b), (&b, &a)] {
+        let way = || from.way_to(&to.0.context().shared.node, "tenantA");
+        eventually("the direct route", async || way().filter(|(edge, _)| edge.starts_with("a-b"))).await;
+    }
     let nodes = [&global, &a, &b];
     let agents = ["anna", "alice", "anna"];
     let mut clients = Vec::new();
@@ -121,7 +132,6 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
         node.knows_filters("tenantA", 2).await;
     }
     let before = copies(&nodes).await;
-    // One dial may still replace the other. Acknowledged classes come first, because they lose nothing in this case.
     for class in [Class::Ctrl, Class::Live] {
         for from in 0..3 {
             for number in 0..EACH {
