@@ -64,13 +64,14 @@ HOSTILE_AGENTS=("$ALICE" tenant{2..16}/carol@region-a)
 RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
-{
-    sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml"
-    printf '[[tenant]]\nid = "%s"\nregions = ["region-a"]\n' tenant{2..16}
-    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "%s"\n' tenant{2..16}
-} >"$MESH_DIR/plan.toml"
+sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
-make_fabric
+
+add_tenants() {
+    printf '[[tenant]]\nid = "%s"\nregions = ["region-a"]\n' "$@" >>"$MESH_DIR/fabric.toml"
+    printf '[[agent]]\nname = "carol"\nregion = "region-a"\ntenant = "%s"\n' "$@" >>"$MESH_DIR/fabric.toml"
+    make_fabric
+}
 
 # memory_kib VmRSS|VmHWM: the broker's resident memory, or its peak. Pages of the program's file do not count: the kernel can drop
 # them, and their number depends on its page cache.
@@ -194,11 +195,26 @@ beside() {
     if [ ${#problems[@]} -eq 0 ]; then pass "$name"; else fail "$name" "$(printf '%s\n' "${problems[@]}" && tail -qn 1 "${OUTPUTS[@]}")"; fi
 }
 
-for threads in "${THREADS[@]}"; do
-    start_warm "$threads"
-    for flood in "${FLOODS[@]}"; do beside "$threads" "$flood"; done
-    stop_subscribers
-    stop_mesh >/dev/null
+# run_floods FLOOD…: one broker for each number of threads gets all of them.
+run_floods() {
+    local threads flood
+    [ $# -gt 0 ] || return 0
+    for threads in "${THREADS[@]}"; do
+        start_warm "$threads"
+        for flood in "$@"; do beside "$threads" "$flood"; done
+        stop_subscribers
+        stop_mesh >/dev/null
+    done
+}
+
+# A broker keeps places for each tenant. So two tenants get most sessions before the others are added.
+OF_TWO=() OF_MANY=()
+for flood in "${FLOODS[@]}"; do
+    if [[ $flood == *@* ]]; then OF_MANY+=("$flood"); else OF_TWO+=("$flood"); fi
 done
+add_tenants tenant2
+run_floods "${OF_TWO[@]}"
+add_tenants tenant{3..16}
+run_floods "${OF_MANY[@]}"
 
 summary || exit "$FAILED"
