@@ -260,7 +260,7 @@ async fn a_broker_that_stands_still_delays_every_request_that_was_due_meanwhile(
         let mut child = command.spawn().unwrap();
         let first = BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap();
         assert!(first.starts_with("requesting: "), "{first}");
-        node.signal("STOP");
+        node.freeze();
         std::thread::sleep(Duration::from_secs(1));
         node.signal("CONT");
         let output = child.wait_with_output().unwrap();

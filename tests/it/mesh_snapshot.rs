@@ -94,7 +94,7 @@ async fn windows_show_unacknowledged_messages_and_their_age() {
     alice.publish_with(publish("first")).await.unwrap();
     assert_eq!(message(&mut news).await.payload(), b"first");
     shows(&a, "edges", "an empty window", |report| report["windows"] == serde_json::json!([])).await;
-    b.signal("STOP");
+    b.freeze();
     alice.publish_with(publish("second")).await.unwrap();
     let report =
         shows(&a, "edges tenantA", "a window", |report| report["windows"][0]["oldest_ms"].as_u64() > Some(50)).await;

@@ -311,6 +311,19 @@ impl Process {
         assert!(status.success());
     }
 
+    /// Stops the process until the signal `CONT`. On a busy machine, its threads go on for a while after the signal is sent.
+    pub(crate) fn freeze(&self) {
+        self.signal("STOP");
+        let is_running = |thread: &std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(thread.path().join("stat"));
+            stat.is_ok_and(|stat| !stat.contains(") T "))
+        };
+        eventually_blocking("all threads to stop", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+            (!threads.flatten().any(|thread| is_running(&thread))).then_some(())
+        });
+    }
+
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
