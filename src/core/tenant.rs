@@ -204,7 +204,7 @@ impl State {
     }
 
     /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if the
-    /// session would take one of the node's last `places`, of which `open` are taken. They are kept for the other `tenants`.
+    /// session would take one of the node's last `places`, of which `open` are taken. The last places are kept for other `tenants`.
     #[must_use]
     pub fn enter(&self, places: Places, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;

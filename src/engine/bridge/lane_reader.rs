@@ -158,7 +158,7 @@ struct Lane {
     class: Class,
     buffer: LaneBuffer,
     brokers: HashMap<u32, RemoteBroker>,
-    /// The peer decides their number. A hash map would stop all bridges of this thread while it grows.
+    /// The peer decides how many senders it announces. The growth of a large hash map would stop all bridges of this thread.
     senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,

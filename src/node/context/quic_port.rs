@@ -37,8 +37,8 @@ pub(crate) async fn accepted(
     }
 }
 
-/// Frees a connection whose handshake has failed. It keeps its place for a moment, and answers late packets with the reason.
-/// A stateless reset could hide this reason from the peer.
+/// Frees a connection whose handshake has failed. The connection first keeps its place for a moment, and repeats the reason of
+/// the refusal. Otherwise late packets would get a stateless reset, which can hide this reason from the peer.
 pub(crate) async fn free_refused(driver: Driver, place: Box<Place>) {
     let _ = place.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
 }

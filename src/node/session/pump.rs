@@ -368,8 +368,8 @@ impl<S: Transport> Pump<S> {
         }
     }
 
-    /// Writes the greeting, and waits a moment for the client's first bytes, which are discarded. nats-py reports a connection that is
-    /// closed before it has sent them as lost, and does not read the reason.
+    /// Writes the greeting, and waits a moment for the client's first bytes, which are discarded. If the broker closes earlier, nats-py
+    /// reports a lost connection, and does not read the reason.
     pub(super) async fn await_client(&mut self) {
         let exchange = async {
             self.write_out().await?;
