@@ -11,8 +11,14 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label};
 
+use self::pasted::Pasted;
+
+mod pasted;
+
 const PREFIX: &str = "glocal";
 const VERSION: &str = "1";
+/// Number of hex digits in a secret.
+const SECRET_DIGITS: usize = 32;
 /// Number of hex digits in a token's id.
 const ID_DIGITS: usize = 12;
 
@@ -38,7 +44,7 @@ impl Secret {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         // The parser of numbers would also accept a sign.
-        if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if text.len() != SECRET_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return None;
         }
         Some(Self(u128::from_str_radix(text, 16).ok()?.to_be_bytes()))
@@ -78,7 +84,7 @@ impl fmt::Debug for Secret {
 /// Reason why a text is no token. It never quotes the text, which may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The text does not begin as a token does.
+    /// Nothing in the text begins as a token does.
     #[error("this is no token; a token is one line that begins with 'glocal1,'")]
     NoToken,
     /// The token has a later version.
@@ -87,6 +93,9 @@ pub enum TokenError {
     /// A part of the token is missing or invalid.
     #[error("the token's {0} is damaged or cut off; copy the whole line")]
     Damaged(&'static str),
+    /// The text has different tokens.
+    #[error("the text has several tokens; pass only one")]
+    Several,
 }
 
 impl Token {
@@ -107,25 +116,39 @@ impl fmt::Display for Token {
 impl FromStr for Token {
     type Err = TokenError;
 
+    /// Finds the one token in a text, such as a message from a chat.
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        // Mail and terminals break long lines, and people copy the quotes.
-        let text: String =
-            text.chars().filter(|c| !c.is_whitespace() && !matches!(c, '\u{feff}' | '"' | '\'')).collect();
-        let (version, rest) =
-            text.strip_prefix(PREFIX).and_then(|rest| rest.split_once(',')).ok_or(TokenError::NoToken)?;
-        if version != VERSION {
-            let is_later = version.parse::<u32>().is_ok_and(|version| version > 1);
-            return Err(if is_later { TokenError::Newer } else { TokenError::NoToken });
+        let pasted = Pasted::new(text);
+        let mut found = Err(TokenError::NoToken);
+        // Phones begin a message with a capital letter.
+        for (start, _) in pasted.text.to_ascii_lowercase().match_indices(PREFIX) {
+            match (&found, token_at(&pasted, start + PREFIX.len())) {
+                (Ok(first), Ok(next)) if *first != next => return Err(TokenError::Several),
+                (Ok(_), _) | (_, Err(TokenError::NoToken)) => {}
+                (Err(_), next) => found = next,
+            }
         }
-        let mut parts = rest.splitn(4, ',');
-        let mut next = || parts.next().unwrap_or_default();
-        let controller = HostPort::parse(next()).map_err(|_| TokenError::Damaged("address"))?;
-        let region = Label::parse(next()).map_err(|_| TokenError::Damaged("region"))?;
-        let pin = BASE64_STANDARD.decode(next()).ok().and_then(|bytes| bytes.try_into().ok());
-        let pin = KeyId(pin.ok_or(TokenError::Damaged("pin"))?);
-        let secret = Secret::parse(next()).ok_or(TokenError::Damaged("secret"))?;
-        Ok(Self { controller, region, pin, secret })
+        found
     }
+}
+
+/// Parses the token whose version is at `start`.
+fn token_at(pasted: &Pasted, start: usize) -> Result<Token, TokenError> {
+    let mut parts = pasted.text.get(start..).unwrap_or_default().splitn(5, ',');
+    let version = parts.next().unwrap_or_default();
+    if version != VERSION {
+        let is_later = version.parse::<u32>().is_ok_and(|version| version > 1) && parts.next().is_some();
+        return Err(if is_later { TokenError::Newer } else { TokenError::NoToken });
+    }
+    let mut next = || parts.next().unwrap_or_default();
+    let controller = HostPort::parse(next()).map_err(|_| TokenError::Damaged("address"))?;
+    let region = Label::parse(next()).map_err(|_| TokenError::Damaged("region"))?;
+    let pin = BASE64_STANDARD.decode(next()).ok().and_then(|bytes| bytes.try_into().ok());
+    let pin = KeyId(pin.ok_or(TokenError::Damaged("pin"))?);
+    let rest = next();
+    let end = pasted.text.len() - rest.len() + SECRET_DIGITS;
+    let secret = rest.get(..SECRET_DIGITS).and_then(Secret::parse).filter(|_| pasted.is_end_of_word(end));
+    Ok(Token { controller, region, pin, secret: secret.ok_or(TokenError::Damaged("secret"))? })
 }
 
 #[cfg(test)]
@@ -152,6 +175,46 @@ mod tests {
         let (start, end) = EXAMPLE.split_at(50);
         let pasted = format!("\u{feff} '{start}\r\n  {end}'\r\n");
         assert_eq!(pasted.parse::<Token>(), EXAMPLE.parse());
+    }
+
+    #[test]
+    fn a_token_is_found_in_the_text_of_a_chat() {
+        let forms = [
+            "`TOKEN`",
+            "```sh\nTOKEN\n```",
+            "\u{201c}TOKEN\u{201d}",
+            "\u{201e}TOKEN\u{201c}",
+            "> TOKEN",
+            "$ sudo glocal join TOKEN --name press",
+            "glocal join glocal1,… is the form. Yours: TOKEN.",
+            "TOKEN and be quick",
+            "\u{200b}TOKEN\u{200b}",
+            "Grüße! (**TOKEN**), <TOKEN>",
+            "GLOCAL_TOKEN=TOKEN;",
+            r#"{"id":"be45cb2605bf","token":"TOKEN","uses":1}"#,
+        ];
+        for form in forms {
+            assert_eq!(form.replace("TOKEN", EXAMPLE).parse::<Token>(), EXAMPLE.parse(), "{form}");
+        }
+        for at in 0..EXAMPLE.len() {
+            for gap in ["\u{200b}", "\u{ad}", "\r\n> > ", " \\\n  ", "\u{a0}"] {
+                let broken = format!("{}{gap}{}", &EXAMPLE[..at], &EXAMPLE[at..]);
+                assert_eq!(broken.parse::<Token>(), EXAMPLE.parse(), "{broken}");
+            }
+        }
+        assert_eq!(EXAMPLE.replace("glocal", "Glocal").parse::<Token>(), EXAMPLE.parse());
+        let with_hyphen = EXAMPLE.replace("plant", "plant-a");
+        assert_eq!(with_hyphen.replace('-', "\u{2011}").parse::<Token>(), with_hyphen.parse());
+    }
+
+    #[test]
+    fn an_unclear_text_is_refused_with_its_cause() {
+        let other = EXAMPLE.replace("0e0f", "0e0e");
+        assert_eq!(format!("{EXAMPLE}\n{other}").parse::<Token>(), Err(TokenError::Several));
+        assert_eq!(format!("{EXAMPLE}0").parse::<Token>(), Err(TokenError::Damaged("secret")));
+        assert_eq!(format!("`{}`.", &EXAMPLE[..100]).parse::<Token>(), Err(TokenError::Damaged("secret")));
+        assert_eq!(EXAMPLE.replace("hq", "hüq").parse::<Token>(), Err(TokenError::Damaged("address")));
+        assert_eq!("welcome to glocal, Anna".parse::<Token>(), Err(TokenError::NoToken));
     }
 
     #[test]

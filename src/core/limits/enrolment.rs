@@ -28,8 +28,11 @@ pub const AUTHORITY_WARNING_SECONDS: i64 = 365 * 86_400;
 pub const ENROLL_HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Largest answer of a controller, in bytes: a bundle in base64, with its addresses.
 pub const ENROLL_ANSWER_BYTES_MAX: usize = 2 * super::BUNDLE_BYTES_MAX;
-/// Largest input with a token, in bytes. A token has at most 400 characters, and may be in UTF-16.
-pub const TOKEN_INPUT_BYTES_MAX: u64 = 4_096;
+/// Largest input with a token, in bytes. The token may be part of a mail.
+pub const TOKEN_INPUT_BYTES_MAX: u64 = 64 * 1024;
+/// Largest lead of a certificate's start over an agent's clock that needs no renewal, in seconds. Brokers judge the certificate by
+/// their own clocks, and that of a device may be off by an hour of daylight saving time.
+pub const CERTIFICATE_AHEAD_SECONDS_MAX: i64 = 2 * 3_600;
 /// Longest stem of a name that a command makes, in bytes. It leaves room for a number within the 63 bytes of a name.
 pub const NAME_STEM_BYTES_MAX: usize = 56;
 /// Longest pause of an agent between two attempts to renew, in seconds. It has a month for them.

@@ -1,0 +1,42 @@
+//! Text as people paste it: with quotes, marks of mail and chat, broken lines and invisible characters.
+
+/// Text without its white space and marks.
+pub(super) struct Pasted {
+    pub(super) text: String,
+    /// Positions in `text` at which a visible gap or mark was removed, in ascending order.
+    gaps: Vec<usize>,
+}
+
+impl Pasted {
+    /// Removes only characters that no token has. Other letters stay, so a damaged address never becomes another valid one.
+    pub(super) fn new(original: &str) -> Self {
+        let mut text = String::new();
+        let mut gaps = Vec::new();
+        for character in original.chars() {
+            match character {
+                _ if is_invisible(character) => {}
+                _ if character.is_whitespace() || is_mark(character) => gaps.push(text.len()),
+                // Editors replace hyphens by dashes.
+                '\u{2010}'..='\u{2013}' | '\u{2212}' => text.push('-'),
+                _ => text.push(character),
+            }
+        }
+        Self { text, gaps }
+    }
+
+    /// Returns true if no word continues at this position.
+    pub(super) fn is_end_of_word(&self, at: usize) -> bool {
+        self.gaps.binary_search(&at).is_ok() || !self.text.as_bytes().get(at).is_some_and(u8::is_ascii_alphanumeric)
+    }
+}
+
+/// Returns true for soft hyphens, spaces without a width, and marks of the writing direction.
+const fn is_invisible(character: char) -> bool {
+    matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+/// Returns true for quotes, for marks at the start or end of a broken line, and for bytes of an unknown encoding.
+const fn is_mark(character: char) -> bool {
+    let is_quote = matches!(character, '"' | '\'' | '`' | '\u{2018}'..='\u{201f}' | '«' | '»');
+    is_quote || matches!(character, '>' | '|' | '│' | '\\' | '#' | '*' | '\u{fffd}')
+}
