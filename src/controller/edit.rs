@@ -115,6 +115,14 @@ impl Draft {
         self.document.to_string()
     }
 
+    /// Gives the controller a public address for tokens and renewals.
+    pub fn set_enroll_address(&mut self, address: &glocal_core::name::HostPort) {
+        for table in tables(&mut self.document, "node").filter(|table| table.contains_key("enroll_port")) {
+            extend(table, "hosts", [address.host()]);
+            table.insert("enroll_address", value(address.to_string()));
+        }
+    }
+
     /// Makes a broker the controller. The homes of the last `bundle` are named, because they may have been defaults.
     pub fn make_controller(&mut self, node: &NodeId, enroll_port: u16, bundle: &Bundle) {
         for table in tables(&mut self.document, "tenant").filter(|table| !table.contains_key("home")) {

@@ -21,6 +21,7 @@ mod names;
 mod omitted;
 mod parse;
 mod part;
+mod public;
 mod reach;
 mod read;
 mod sealed;
@@ -31,6 +32,7 @@ pub(crate) use homes::in_plan;
 pub use names::{BadName, label_name, node_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{parse_part, render_part};
+pub use public::PublicAddresses;
 pub use topology::loopback;
 
 /// Default validity of leaves, in days.
@@ -138,6 +140,8 @@ pub struct NodePlan {
     pub ops_listen: String,
     /// Port on which the controller enrols brokers and agents; `None` for all other brokers.
     pub enroll_port: Option<u16>,
+    /// Addresses that others dial instead of these ports.
+    pub public: PublicAddresses,
     /// True if the broker makes its own key, and gets its files from the controller.
     pub join: bool,
     /// Keys of its configuration that name the database of its cell, and the master key of its streams.
@@ -155,9 +159,12 @@ impl NodePlan {
         self.hosts.iter().min_by_key(|host| topology::loopback(host).is_some())
     }
 
-    /// Returns the address at which clients reach one of its ports. The host is the listen address if the certificate
-    /// contains it, otherwise the first one that other machines can dial. Returns `None` if the port is not fixed.
+    /// Returns the address at which clients reach one of its TCP ports. Without a public address, the host is the listen address if
+    /// the certificate contains it, otherwise the first one that other machines can dial. Returns `None` if the port is not fixed.
     pub fn client_address(&self, port: Option<u16>) -> Option<HostPort> {
+        if let Some(public) = self.public.tcp.get(&port?) {
+            return Some(public.clone());
+        }
         let listen = self.listen.to_string();
         let host = self.hosts.iter().find(|host| **host == listen).or_else(|| self.host())?;
         HostPort::new(host, port?).ok()

@@ -10,6 +10,7 @@ use rustls_pki_types::ServerName;
 use super::homes::read_store;
 use super::names::{label_name, node_name};
 use super::parse::{distinct, each, is_new, listed, word};
+use super::public::{PublicAddresses, read_public};
 use super::read::{At, Reader};
 use super::{
     BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, QUIC_PORT_DEFAULT,
@@ -120,6 +121,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         nats_ws_port: port("nats_ws_port"),
         http_port: port("http_port"),
         enroll_port: table.number("enroll_port", 1..=u16::MAX),
+        public: PublicAddresses::default(),
         join,
         store: read_store(table, join),
         ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
@@ -141,6 +143,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     if node.hosts.is_empty() {
         table.at.report_key("hosts", "missing; list the host names and addresses that clients dial");
     }
+    node.public = read_public(table, &node);
     Some((id?, node))
 }
 
@@ -248,7 +251,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         }
         let address = match address {
             Some(address) => address?.value.to_string(),
-            None if accept.bridge_port == 0 => {
+            None if accept.bridge_port == 0 && accept.public.bridge.is_none() => {
                 let text = format!(
                     "node '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
                      \"<host>:<port>\" for the edge",
@@ -270,8 +273,11 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
     })
 }
 
-/// Returns the default address for dialling a node: its listen address, or its first host.
+/// Returns the default address for dialling a node: its public address, its listen address, or its first host.
 fn default_address(node: &NodePlan) -> Option<String> {
+    if let Some(public) = &node.public.bridge {
+        return Some(public.to_string());
+    }
     let host = if node.listen.is_unspecified() { node.host()?.clone() } else { node.listen.to_string() };
     let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     Some(format!("{host}:{}", node.bridge_port))

@@ -56,3 +56,26 @@ fn a_tenants_file_keeps_the_time_of_day_at_which_a_grant_ends() {
     let shown = render_part(&TenantAnswer { version: 1, digest: [0; 32], part: part.clone() });
     assert_eq!(parse_part(&shown, "p").unwrap().1, part);
 }
+
+#[test]
+fn public_addresses_replace_the_inner_ports_and_need_their_host() {
+    let text = "fabric = 'f'\noperator = 'o'\nresigner = 'r/n'\n[[region]]\nname = 'r'\n\
+                [[node]]\nname = 'r/n'\nrole = 'region'\nhosts = ['inner', 'gate']\nenroll_port = 20\nnats_port = 22\n\
+                enroll_address = 'gate:443'\nbroker_address = 'gate:1'\nbridge_address = 'other:2'\n\
+                [[node]]\nname = 'r/m'\nrole = 'region'\nhosts = ['site']\n\
+                [[tenant]]\nid = 'a'\nregions = ['r']\n\
+                [[edge]]\nname = 'e'\ndial = 'r/m'\naccept = 'r/n'\ntenants = ['a']\n";
+    let plan = Plan::parse(text, "p").unwrap();
+    let node = &plan.nodes[0];
+    let addresses = [plan.controller_address(), node.client_address(Some(32010)), node.client_address(Some(22))];
+    assert_eq!(addresses.map(|address| address.unwrap().to_string()), ["gate:443", "gate:1", "inner:22"]);
+    assert_eq!(plan.edges[0].address, "other:2");
+    for (right, wrong, expected) in [
+        ("gate:443", "door:443", "enroll_address: the broker's certificate must name 'door'"),
+        ("gate:443", "gate", "is not <host>:<port>"),
+        ("broker_address", "nats_ws_address", "needs a nats_ws_port"),
+    ] {
+        let error = parsed(&text.replace(right, wrong)).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -45,6 +45,13 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["http_port", NUMBER, "no listener", "TCP port of [HTTP clients](HTTP.md)."],
         ["enroll_port", NUMBER, "no controller",
          "TCP port on which the re-signer [enrols brokers and agents](JOIN.md). `glocal init` and `glocal fabric adopt` set it."],
+        ["enroll_address", "`<host>:<port>`", "the first host, and `enroll_port`",
+         "Address of a [forwarded](JOIN.md#forwarded-ports) `enroll_port`, for tokens and renewals. Its host must be in `hosts`."],
+        ["broker_address", "`<host>:<port>`", "the first host, and `broker_port`", "The same for `broker_port`, in the contexts of agents."],
+        ["nats_address", "`<host>:<port>`", "the first host, and `nats_port`", "The same for `nats_port`, also in `connect_urls`."],
+        ["nats_ws_address", "`<host>:<port>`", "the first host, and `nats_ws_port`", "The same for `nats_ws_port`."],
+        ["bridge_address", "`<host>:<port>`", "the first host, and `bridge_port`",
+         "Address of a forwarded `bridge_port`, for edges without an `address`."],
         ["join", "boolean", "`false`",
          "If true, the broker makes its own key with `glocal join`, and an apply writes no files for it. It reads its ports from \
           the plan once, when it joins."],
