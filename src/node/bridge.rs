@@ -9,6 +9,7 @@ mod control_stream;
 mod conversation;
 mod dedicated;
 mod dial;
+mod duplicate;
 mod ended;
 mod follow;
 mod path;
@@ -181,7 +182,7 @@ async fn exchange_hello(
 /// Makes this bridge the holder of its edge. Returns the token that ends it, and its number.
 ///
 /// If two dials overlap, the one from the node with the lesser name wins. Otherwise the newer bridge of the same key replaces the
-/// older one at once. A bridge with another key is refused while the edge has a holder, because two brokers then use one name.
+/// older one at once. A bridge of a second broker with the same name is refused while the edge has a holder.
 fn take_edge(
     context: &Context,
     status: &EdgeStatus,
@@ -193,21 +194,10 @@ fn take_edge(
     let now = context.clock.now();
     let dial = dial_id(context, candidate, introduction);
     let dialled = candidate.dialled.is_some();
-    let key = candidate.chain.leaf_key();
+    let peer_incarnation = introduction.peer.incarnation;
     let mut holder = status.holder.lock();
-    if let Some(held) = holder.as_ref() {
-        if held.key != key {
-            context.counters.duplicate_nodes.add(1);
-            let edge = status.edge().name();
-            let peer = status.edge().peer();
-            tracing::error!(%edge, %peer, remote = %candidate.connection.remote_address(),
-                "duplicate-node: two brokers with different keys use the name {peer}; the first one stays connected");
-            return Err(Ended::new(
-                Failure::DuplicateNode,
-                "another broker with this name and a different key is \
-             connected",
-            ));
-        }
+    if let Some(held) = holder.as_mut() {
+        duplicate::check(context, status, held, candidate, peer_incarnation)?;
         let stays = if held.dialled == dialled {
             held.dial > dial
         } else {
@@ -221,7 +211,17 @@ fn take_edge(
     }
     let cancel = context.stop.child_token();
     let number = status.next_number();
-    *holder = Some(Holder { dial, dialled, cancel: cancel.clone(), since: now, number, key });
+    *holder = Some(Holder {
+        dial,
+        dialled,
+        cancel: cancel.clone(),
+        since: now,
+        number,
+        key: candidate.chain.leaf_key(),
+        peer_incarnation,
+        connection: candidate.connection.clone(),
+        acks_when_contested: None,
+    });
     Ok((cancel, number))
 }
 

@@ -4,6 +4,7 @@ pub mod accept;
 pub mod attach;
 pub mod control_queue;
 pub mod dial_requests;
+pub mod duplicates;
 pub mod edge_status;
 pub(crate) mod effects;
 pub mod enrolment;
@@ -31,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use self::attach::AttachRefusal;
 use self::control_queue::ControlHandle;
 use self::dial_requests::DialRequests;
+use self::duplicates::Duplicates;
 use self::edge_status::EdgeStatuses;
 use self::enrolment::Enrolment;
 use self::later_incarnation::LaterIncarnation;
@@ -78,6 +80,8 @@ pub struct Context {
     pub bridge_certificates: Arc<ServerCertificates>,
     /// Receiver of reports about a later incarnation of this node.
     pub later_incarnation: Arc<LaterIncarnation>,
+    /// Names that two running brokers use.
+    pub duplicates: Arc<Duplicates>,
     /// State of enrolment and renewal, for reports.
     pub enrolment: Arc<Enrolment>,
     /// Access to the operators' page.
@@ -137,7 +141,7 @@ pub struct NodeCounters {
     pub bridge_faults: Counter,
     /// Later incarnations of this node that were reported and exceeded.
     pub incarnations_exceeded: Counter,
-    /// Bridges refused because another broker has the same name.
+    /// Bridges and calls to the controller that have ended because two brokers have one name.
     pub duplicate_nodes: Counter,
     /// Tenants' connections that were not attached to a bridge, by reason.
     pub attaches_refused: [Counter; AttachRefusal::ALL.len()],

@@ -107,6 +107,7 @@ impl Node {
             shared,
             streams,
             later_incarnation: Arc::default(),
+            duplicates: Arc::default(),
             enrolment: Arc::default(),
             page_keys: Arc::new(PageKeys::new(ops_listener.as_ref().and_then(|l| l.local_addr().ok()))),
             clock,

@@ -222,8 +222,20 @@ impl Trust {
         self.identity_ends
     }
 
-    /// Returns advice about this node's certificate in the last third of its validity.
+    /// Returns the start of this node's certificate if it lies after `now`. A clock was wrong then, or is wrong.
+    pub(crate) fn identity_ahead(&self, now: UnixTime) -> Option<UnixTime> {
+        let leaf = self.identity.chain().first()?;
+        let begins = glocal_core::access::identity::certificate_facts(leaf).ok()?.not_before;
+        (begins > now).then_some(begins)
+    }
+
+    /// Returns advice about this node's certificate before its start, and in the last third of its validity.
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
+        if let Some(begins) = self.identity_ahead(now) {
+            return Some(format!(
+                "this node's certificate begins at {begins}, but the clock shows {now}: set the clock, or renew the certificate"
+            ));
+        }
         let ends = self.identity_ends;
         let identity = &self.identity;
         let controller = identity.chain().first().and_then(|leaf| glocal_pki::controller::of(leaf));

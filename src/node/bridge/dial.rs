@@ -12,15 +12,13 @@ use glocal_core::name::HostPort;
 use glocal_engine::bridge::redial::Redial;
 
 use super::ended::{Ended, failure_of, refusal};
-use super::{Candidate, Dialled, note, run};
+use super::{Candidate, Dialled, duplicate, note, run};
 use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::net::sockets::misfit;
 use crate::os::random::rand_u64;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage, unix_now};
-
-const NO_ANSWER: &str = "no answer; check that the peer runs, that the port is its bridge_port, and that UDP passes";
 
 /// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
 static DIALS: AtomicU64 = AtomicU64::new(1);
@@ -73,6 +71,9 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
             let before = context.clock.now();
             let Attempt { ended, remote } = dial_any(&context, status, &addresses).await;
             note(&context, status, &ended, remote);
+            if ended.failure == Failure::DuplicateNode && !status.edge().is_up() {
+                duplicate::note_refusal(&context, status);
+            }
             let lived_ms = context.clock.now().micros_since(before) / 1000;
             redial.ended(ended.failure == Failure::DuplicateNode, lived_ms);
         }
@@ -194,7 +195,11 @@ pub(super) async fn connect(
     match connected {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(refusal(&error)),
-        Err(_elapsed) => Err(unreachable(&NO_ANSWER)),
+        Err(_elapsed) => Err(unreachable(&format!(
+            "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass",
+            remote.port(),
+            remote.ip()
+        ))),
     }
 }
 

@@ -93,11 +93,9 @@ pub(super) fn refusal(error: &quinn::ConnectionError) -> Ended {
 pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
     use quinn::ConnectionError as E;
     match error {
-        E::ApplicationClosed(close) if close.reason == Failure::DuplicateNode.code().as_bytes() => Ended::new(
-            Failure::DuplicateNode,
-            "the peer is connected to another broker with this name and a \
-             different key",
-        ),
+        E::ApplicationClosed(close) if close.reason == Failure::DuplicateNode.code().as_bytes() => {
+            Ended::new(Failure::DuplicateNode, "the peer is connected to another broker with this name")
+        }
         E::ApplicationClosed(close) if close.reason == Failure::EdgeMode.code().as_bytes() => {
             Ended::new(Failure::EdgeMode, "edge-mode: the other end has a different mode for this edge")
         }

@@ -12,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::Config;
-use crate::os::state::read_bounded;
+use crate::os::state::{read_bounded, unix_ms};
 
 /// File with the addresses that the broker dials, one per line: `<edge> <host>:<port>`.
 pub const ADDRESSES: &str = "addresses";
@@ -23,10 +23,10 @@ pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
 pub(super) fn complete(config: &mut Config) {
     config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
     let renewed = config.state_dir.join(RENEWED_CERTIFICATE);
-    if let Some((key, ends)) = key_and_end(&renewed)
-        && let Some((configured_key, configured_ends)) = key_and_end(&config.node_certificate)
+    if let Some((key, rank)) = key_and_rank(&renewed)
+        && let Some((configured_key, configured_rank)) = key_and_rank(&config.node_certificate)
         && key == configured_key
-        && ends > configured_ends
+        && rank > configured_rank
     {
         config.node_certificate = renewed;
     }
@@ -42,10 +42,12 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
 }
 
-fn key_and_end(file: &Path) -> Option<(KeyId, UnixTime)> {
+/// A certificate that has begun ranks above one from a clock that was ahead. Otherwise the later end decides.
+fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
+    let now = UnixTime::of_millis(unix_ms());
     let text = glocal_core::access::pem::certificates(&read_bounded(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();
     CertificateDer::pem_slice_iter(text.as_bytes()).flatten().find_map(|der| {
         let facts = certificate_facts(&der).ok().filter(|facts| !facts.authority)?;
-        Some((glocal_pki::key_of(&der)?, facts.not_after))
+        Some((glocal_pki::key_of(&der)?, (facts.not_before <= now, facts.not_after)))
     })
 }

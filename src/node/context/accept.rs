@@ -35,6 +35,6 @@ pub async fn accepted(
 }
 
 /// Converts an IPv4-mapped IPv6 address to the IPv4 address.
-pub(super) fn canonical(remote: SocketAddr) -> SocketAddr {
+pub(crate) fn canonical(remote: SocketAddr) -> SocketAddr {
     SocketAddr::new(remote.ip().to_canonical(), remote.port())
 }

@@ -35,7 +35,7 @@ reasons! {
         Fault = "fault",
         /// The peer closed the bridge.
         Closed = "closed",
-        /// Another running broker has the same name, but another key.
+        /// Another running broker has the same name.
         DuplicateNode = "duplicate-node",
         /// The two ends are configured with different modes for the edge.
         EdgeMode = "edge-mode",
@@ -77,6 +77,11 @@ impl State {
         if self.up { "up" } else { self.failure.map_or("connecting", |failure| failure.code()) }
     }
 
+    /// Returns true if the edge is down, and its reason does not show that packets of the peer arrive.
+    pub const fn lacks_packets(&self) -> bool {
+        !self.up && matches!(self.failure, None | Some(Failure::Unreachable | Failure::Silent | Failure::Closed))
+    }
+
     /// Records a failure. Returns true if its reason differs from the last one, so it should be logged.
     pub(crate) fn fail(&mut self, failure: Failure, detail: &str, now: Time) -> bool {
         let is_new = self.failure != Some(failure);
@@ -101,6 +106,12 @@ pub struct Holder {
     pub number: u64,
     /// Key in the peer's certificate.
     pub key: Option<KeyId>,
+    /// Incarnation in the peer's hello.
+    pub peer_incarnation: u64,
+    /// Connection of the bridge.
+    pub connection: quinn::Connection,
+    /// Number of acknowledgements that had arrived on it when an earlier incarnation of the peer first dialled.
+    pub acks_when_contested: Option<u64>,
 }
 
 /// State and counters of one edge.
@@ -114,6 +125,8 @@ pub struct EdgeStatus {
     pub turn: tokio::sync::Mutex<()>,
     /// Incarnation in which the peer has turned out to be of a release that is too old.
     pub(crate) outdated_peer: Mutex<Option<u64>>,
+    /// Text for a peer that is known to run, although no packet of it arrives.
+    blocked: Mutex<Option<String>>,
     /// Attempts to dial.
     pub dials: Counter,
     /// Bridges that came up.
@@ -142,7 +155,19 @@ impl EdgeStatus {
 
     /// Returns the current state.
     pub fn state(&self) -> State {
-        State { up: self.edge.is_up(), ..self.state.lock().clone() }
+        let state = State { up: self.edge.is_up(), ..self.state.lock().clone() };
+        match self.blocked.lock().clone() {
+            Some(detail) if state.lacks_packets() => State { failure: Some(Failure::Unreachable), detail, ..state },
+            _ => state,
+        }
+    }
+
+    /// Sets or ends the explanation for a peer that is known to run. It is shown while no packets arrive. Logs a new one.
+    pub fn set_blocked(&self, detail: Option<String>) {
+        let earlier = std::mem::replace(&mut *self.blocked.lock(), detail.clone());
+        if let (None, Some(detail)) = (earlier, detail) {
+            tracing::warn!(edge = %self.edge.name(), peer = %self.edge.peer(), "{detail}");
+        }
     }
 
     /// Records that a bridge is up.
@@ -220,6 +245,7 @@ impl EdgeStatuses {
             holder: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             outdated_peer: Mutex::default(),
+            blocked: Mutex::default(),
             dials: Counter::default(),
             ups: Counter::default(),
             sent_bytes: Counter::default(),

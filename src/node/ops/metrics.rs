@@ -106,7 +106,7 @@ impl NodeCollector {
         let duplicates = one(node.duplicate_nodes.value());
         let incarnations = one(node.incarnations_exceeded.value());
         counters(e, "lives_exceeded", "Later incarnations of this broker that it had to replace", incarnations)?;
-        counters(e, "duplicate_nodes", "Bridges refused because another broker has the same name", duplicates)?;
+        counters(e, "duplicate_nodes", "Connections ended because two brokers have one name", duplicates)?;
         self.trust(e)
     }
 

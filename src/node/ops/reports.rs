@@ -79,6 +79,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "certificate": trust.identity_remark(unix_now()),
         // Problems of the controller, or of the contact to it. Empty in a report for one tenant.
         "enrolment": if one.is_none() { context.enrolment.warnings() } else { Vec::new() },
+        // Names that two running brokers use. Empty in a report for one tenant.
+        "duplicates": if one.is_none() { context.duplicates.texts(context.clock.now()) } else { Vec::new() },
         // True while a controller waits for a neighbour's bundle after its start.
         "settling": context.enrolment.is_settling(),
         // A line for each tenant whose streams this home cannot serve, as in `/readyz`.

@@ -16,6 +16,9 @@ const PINGS: u32 = 4;
 /// Time that a stop may take after `lame_duck_ms`, for the end of all tasks and the last commit.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
+/// Time by which a start that waits extends its limit, again and again.
+const START_EXTENSION: Duration = Duration::from_secs(60);
+
 /// Socket of the service manager. It is opened at the start, because clients may later use all file descriptors.
 #[derive(Debug)]
 pub struct ServiceManager {
@@ -51,6 +54,14 @@ impl ServiceManager {
         while !self.notify(state) {
             tokio::time::sleep(pause).await;
             pause = pause.saturating_mul(2);
+        }
+    }
+
+    /// Keeps the manager from ending a start that waits for `what`. Never returns: drop it when the wait is over.
+    pub async fn waiting(&self, what: &str) -> std::convert::Infallible {
+        loop {
+            self.notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=Waiting for {what}", START_EXTENSION.as_micros()));
+            tokio::time::sleep(START_EXTENSION / PINGS).await;
         }
     }
 

@@ -10,6 +10,9 @@ use crate::ops::page::tenants::name;
 const NAMED: usize = 6;
 
 pub(super) fn find(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attention) {
+    attention.add_first(scene.context.duplicates.texts(scene.now), |text| {
+        Problem::new(Level::Critical, "Two brokers have one name", text, scene.command("status"))
+    });
     find_own(scene, reached, attention);
 
     let samples = scene.samples;
@@ -50,7 +53,7 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
         };
         // An edge that was never up may be a new one.
         let since_s = own.state.failure.map(|_| scene.seconds_since(own.state.since));
-        Problem { since_s, ..Problem::new(level, title, explain(&own.state), scene.command("edges")) }
+        Problem { since_s, ..Problem::new(level, title, explain(scene, &own.state), scene.command("edges")) }
     });
 
     let failed = edges.iter().flat_map(|(edge, own)| own.failed.iter().map(move |failed| (edge, failed)));
@@ -58,7 +61,7 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
         let tenant = name(scene.tenants, *tenant);
         let title = format!("The connection of {tenant} on edge {edge} is down");
         let command = scene.command(&format!("edges --tenant {tenant}"));
-        Problem::new(Level::Critical, title, explain(state), command).since(scene.seconds_since(state.since))
+        Problem::new(Level::Critical, title, explain(scene, state), command).since(scene.seconds_since(state.since))
     });
 
     attention.add_first(edges.iter().filter_map(|(edge, own)| Some((edge, own, own.filled_by?))), |(edge, own, tenant)| {
@@ -70,14 +73,15 @@ fn find_own(scene: &Scene<'_>, reached: &BTreeSet<&str>, attention: &mut Attenti
 }
 
 /// Returns the cause of a connection that is down, with its repair.
-fn explain(state: &State) -> String {
+fn explain(scene: &Scene<'_>, state: &State) -> String {
     let Some(failure) = state.failure else {
-        return "The peer has not connected yet. Has it joined, and does it run? Its log has the reason.".to_owned();
+        let port = scene.context.bridges.local_addr().map_or(0, |address| address.port());
+        return format!(
+            "The peer has not connected yet. Has it joined, and does it run? Do firewalls let it reach UDP port {port} here? Its status has the reason."
+        );
     };
     let cause = match failure {
-        Failure::Unreachable => {
-            "The peer does not answer. Does it run? Does the firewall let UDP pass to its bridge_port?"
-        }
+        Failure::Unreachable => "No packets of the peer arrive. Does it run? Do firewalls let UDP pass?",
         Failure::WrongCa => "The certificates belong to different fabrics.",
         Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
         Failure::WrongName => "Another broker answers at the peer's address.",

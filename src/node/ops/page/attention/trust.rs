@@ -37,11 +37,14 @@ fn find_expiries(scene: &Scene<'_>, attention: &mut Attention) {
     let level = |ends: i64| if ends.saturating_sub(now.0) < URGENT_S { Level::Critical } else { Level::Warning };
     if let Some(remark) = trust.identity_remark(now) {
         let ends = trust.identity_ends();
-        let title =
-            if now > ends { "This broker's certificate has expired" } else { "This broker's certificate ends soon" };
+        let (level, title) = match trust.identity_ahead(now) {
+            Some(_) => (Level::Critical, "This broker's certificate is not valid yet"),
+            None if now > ends => (Level::Critical, "This broker's certificate has expired"),
+            None => (level(ends.0), "This broker's certificate ends soon"),
+        };
         let has_controller =
             trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_some();
-        let problem = |command: &str| Problem::new(level(ends.0), title, &remark, command);
+        let problem = |command: &str| Problem::new(level, title, &remark, command);
         attention.add(if has_controller {
             problem("glocal status").place("at the controller")
         } else {

@@ -1,0 +1,46 @@
+//! Detection of two brokers that hold and dial one edge under one name.
+//!
+//! With two keys, this is plain at once. With one key, as after a copy of a directory, the later start takes the edge like any
+//! restart. The earlier one then dials again. A broker that has restarted with its clock set back does the same, so the earlier
+//! incarnation counts as a duplicate only if the holder has answered since its first dial.
+
+use super::Candidate;
+use super::ended::Ended;
+use crate::context::Context;
+use crate::context::accept::canonical;
+use crate::context::edge_status::{EdgeStatus, Failure, Holder};
+
+/// Refuses a candidate that is another running broker than the edge's holder.
+pub(super) fn check(
+    context: &Context,
+    status: &EdgeStatus,
+    held: &mut Holder,
+    candidate: &Candidate,
+    incarnation: u64,
+) -> Result<(), Ended> {
+    let keys = if held.key != candidate.chain.leaf_key() {
+        "different keys"
+    } else if incarnation < held.peer_incarnation && has_answered_since_contest(held) {
+        "the same key"
+    } else {
+        return Ok(());
+    };
+    let [holder, refused] =
+        [&held.connection, &candidate.connection].map(|connection| canonical(connection.remote_address()));
+    let sign = format!("the one at {holder} has the edge, and the one at {refused} is refused; they have {keys}");
+    context.counters.duplicate_nodes.add(1);
+    context.duplicates.note(status.edge().peer(), &sign, context.clock.now());
+    Err(Ended::new(Failure::DuplicateNode, sign))
+}
+
+/// Notes that the peer has refused this broker, because another one with its name holds the edge.
+pub(super) fn note_refusal(context: &Context, status: &EdgeStatus) {
+    let sign = format!("{} is connected to the other one, and refuses this one", status.edge().peer());
+    context.counters.duplicate_nodes.add(1);
+    context.duplicates.note(&context.shared.node, &sign, context.clock.now());
+}
+
+fn has_answered_since_contest(held: &mut Holder) -> bool {
+    let acks = held.connection.stats().frame_rx.acks;
+    acks > *held.acks_when_contested.get_or_insert(acks)
+}

@@ -1,0 +1,34 @@
+//! Names that two running brokers use, as after a copy of a broker's directory.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::DUPLICATE_NODE_MS;
+use glocal_core::name::NodeId;
+use glocal_core::time::Time;
+use parking_lot::Mutex;
+
+/// Time for which one sign of a duplicate is reported, in milliseconds. A refused broker dials again within this time.
+const SHOWN_MS: u64 = 2 * DUPLICATE_NODE_MS;
+
+/// The last sign of a duplicate for this broker and for each of its neighbours.
+#[derive(Debug, Default)]
+pub struct Duplicates(Mutex<BTreeMap<NodeId, (Time, String)>>);
+
+impl Duplicates {
+    /// Notes a sign that two brokers have one name. Logs the first one.
+    pub fn note(&self, node: &NodeId, sign: &str, now: Time) {
+        let text = format!(
+            "two running brokers have the name {node}: {sign}. Stop one of them. A further machine needs its own name and key, so \
+             never copy a broker's directory"
+        );
+        let earlier = self.0.lock().insert(node.clone(), (now.plus_millis(SHOWN_MS), text.clone()));
+        if earlier.is_none_or(|(until, _)| until <= now) {
+            tracing::error!("duplicate-node: {text}");
+        }
+    }
+
+    /// Returns a text for each recent duplicate.
+    pub fn texts(&self, now: Time) -> Vec<String> {
+        self.0.lock().values().filter(|(until, _)| now < *until).map(|(_, text)| text.clone()).collect()
+    }
+}
