@@ -46,6 +46,7 @@ mod seal;
 mod sealing;
 mod sessions;
 mod site;
+mod spare;
 mod status;
 mod stream;
 mod subscribe;

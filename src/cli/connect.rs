@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::context::{self, Saved, Store};
 use super::output::{complain, escape};
 use super::units::seconds;
-use super::{WithHint as _, usage};
+use super::{WithHint as _, spare, usage};
 
 /// Connection flags.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -149,7 +149,7 @@ impl ConnectArgs {
             options.expected_node = Some(node.clone());
         }
         options.timeouts.connect = self.connect_timeout;
-        Ok(options)
+        Ok(spare::select(options, false))
     }
 
     /// Connects once. With `reconnect`, the client survives a restart of the broker.
@@ -181,7 +181,8 @@ pub(crate) fn saved_options(name: &str, saved: Saved) -> anyhow::Result<ConnectO
 
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
-    super::renew::before_use(&options).await;
+    let may_renew_later = options.reconnect.enabled;
+    let options = super::renew::usable(spare::select(options, may_renew_later)).await;
     let error = match Client::connect(options.clone()).await {
         Ok(client) => {
             if options.reconnect.enabled {
@@ -192,19 +193,40 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
         }
         Err(error) => error,
     };
-    match advice_on_hosts(&options, &error).await.or_else(|| advice(&error).map(str::to_owned)) {
+    let specific = advice_on_hosts(&options, &error).await.or_else(|| advice_on_chain(&options, &error));
+    match specific.or_else(|| advice(&error).map(str::to_owned)) {
         Some(text) => Err(error).hint(text),
         None => Err(error.into()),
     }
 }
 
-/// Lists the hosts in the certificate of a broker that was dialled by another name.
-async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
-    let errors = match error {
+/// Returns the error of each address.
+fn each_error(error: &ConnectError) -> &[ConnectError] {
+    match error {
         ConnectError::Exhausted(errors) => errors.as_slice(),
         one => std::slice::from_ref(one),
+    }
+}
+
+/// Names the CA that a refused leaf lacks. A leaf of a tenant's own CA needs none.
+fn advice_on_chain(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
+    each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
+    let chain = glocal_enroll::Chain::of(options).ok()?;
+    let [leaf] = <[_; 1]>::try_from(chain.certificates()).ok()?;
+    let region = chain.name().region.as_ref()?;
+    let issuer = glocal_fabric::inspect::inspect(&leaf).ok()?.issuer;
+    issuer.iter().find(|attribute| attribute.value == format!("{region} CA"))?;
+    let source = match chain.controller() {
+        Some(controller) => format!("which is in {}/cacerts", glocal_pki::controller::url(&controller, region)),
+        None => format!("regions/{region}/ca.pem in the fabric's directory"),
     };
-    let address = errors.iter().find_map(|error| match error {
+    let file = &options.identity.as_ref()?.certificate;
+    Some(format!("{file} has the certificate without its CA; append the CA of region '{region}', {source}"))
+}
+
+/// Lists the hosts in the certificate of a broker that was dialled by another name.
+async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
+    let address = each_error(error).iter().find_map(|error| match error {
         ConnectError::Server { address, source: ServerError::Host(_) } => Some(address),
         _ => None,
     })?;

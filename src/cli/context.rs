@@ -404,6 +404,7 @@ fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let mut file =
         tempfile::NamedTempFile::new_in(dir).with_context(|| format!("cannot write in '{}'", dir.display()))?;
     file.write_all(text.as_bytes()).with_context(|| format!("cannot write '{shown}'"))?;
+    file.as_file().sync_all().with_context(|| format!("cannot write '{shown}'"))?;
     file.persist(path).map_err(|error| error.error).with_context(|| format!("cannot write '{shown}'"))?;
     Ok(())
 }

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_controller::directory::{Change, FABRIC};
-use glocal_controller::edit::{NewBroker, NewTenant, first_plan};
+use glocal_controller::edit::{Draft, NewBroker, NewTenant, first_plan};
 use glocal_controller::settings_of;
-use glocal_core::name::{Label, NodeId, TenantId, check_host};
+use glocal_core::name::{HostPort, Label, NodeId, TenantId, check_host};
 use glocal_enroll::Token;
 use glocal_enroll::api::Purpose;
 use glocal_fabric::Plan;
@@ -28,6 +28,7 @@ Examples:
   glocal init                                      a fabric on this machine only, to try things
   glocal init --host hq.example --tenant acme      a fabric that other machines can join
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
+  glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
 
 It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
 As root with the package's service, it starts the service. Otherwise the broker runs in the foreground.
@@ -58,6 +59,9 @@ pub(crate) struct Args {
     /// TCP port on which machines join and renew.
     #[arg(long, value_name = "PORT", default_value_t = ENROLL_PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     enroll_port: u16,
+    /// Address that other machines dial instead of --enroll-port, if a router or a container forwards it.
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    enroll_address: Option<HostPort>,
     #[command(flatten)]
     site: SiteArgs,
     /// Only writes the files.
@@ -88,6 +92,12 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
         );
     }
     Ok(host.to_owned())
+}
+
+fn address(text: &str) -> Result<HostPort, String> {
+    let address = HostPort::parse(text).map_err(|_| "<host>:<port> is needed, such as hq.example:443")?;
+    host(address.host())?;
+    Ok(address)
 }
 
 /// Runs the command.
@@ -145,8 +155,17 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         first.administrators.push(NodeId::new(region.clone(), label_name(ADMINISTRATOR)?));
     }
     let PortArgs { port, nats_port } = args.ports;
-    let broker = NewBroker { id: args.name.clone(), hosts: args.hosts.clone(), port, nats_port };
-    let text = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
+    let mut hosts = args.hosts.clone();
+    if hosts.is_empty() {
+        hosts.extend(args.enroll_address.iter().map(|address| address.host().to_owned()));
+    }
+    let broker = NewBroker { id: args.name.clone(), hosts, port, nats_port };
+    let mut text = first_plan(&args.fabric, &broker, args.enroll_port, &tenants);
+    if let Some(address) = &args.enroll_address {
+        let mut draft = Draft::new(&text, control.directory.parse(&text).map_err(advised)?)?;
+        draft.set_enroll_address(address);
+        text = draft.text();
+    }
 
     let plan = control.directory.parse(&text).map_err(advised)?;
     if !args.no_start {
@@ -188,6 +207,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let differences = [
         ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
         ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
+        ("--enroll-address", args.enroll_address.is_some() && args.enroll_address != plan.controller_address()),
         ("--port", args.ports.port.is_some_and(|port| port != node.broker_port)),
         ("--nats-port", args.ports.nats_port.is_some_and(|port| Some(port) != node.nats_port)),
     ];
@@ -227,6 +247,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         "init-{}",
         glocal_fabric::inspect::hex(glocal_pki::sha256(root.as_bytes()).get(..6).unwrap_or_default())
     );
+    let _turn = keys.turn()?;
     if let Some(stored) = keys.find(&origin, None)? {
         return Ok(Some(stored));
     }
@@ -251,7 +272,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         .find(|host| loopback(host).is_some())
         .or(node.hosts.first())
         .context("the broker has no host")?;
-    let address = |port| glocal_core::name::HostPort::new(host, port).map(|address| address.to_string());
+    let address = |port| HostPort::new(host, port).map(|address| address.to_string());
     let brokers = glocal_enroll::api::Brokers {
         servers: vec![address(node.broker_port)?],
         nats: node.nats_port.map(address).transpose()?.into_iter().collect(),

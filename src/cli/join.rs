@@ -15,7 +15,9 @@ use super::{context, usage};
 
 mod agent;
 mod broker;
+mod checks;
 pub(super) mod keys;
+mod turn;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -25,6 +27,7 @@ Examples:
 
 An agent's token gives a context, and PEM files for NATS libraries. A broker's token starts a broker: the service, if you are root
 and have the package, otherwise in the foreground. The private key is made here, and never leaves this machine.
+It warns if renewals cannot reach the controller, or if a broker's peers do not answer over UDP.
 You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
 
 /// Time for which a controller may be out of reach.
@@ -37,8 +40,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The token, or '-' to read it from standard input.
-    token: String,
+    /// The token, a text that contains it, or '-' to read that from standard input.
+    #[arg(required = true)]
+    token: Vec<String>,
     /// Name of an agent's context; the agent's name by default.
     #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
     name: Option<String>,
@@ -60,22 +64,29 @@ impl std::fmt::Debug for Args {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let token = read_token(&args.token)?;
+    let token = read_token(&args.token.join(" "))?;
     let id = token.secret.id();
     // A machine that has joined needs no controller to start again.
     if let Ok(site) = args.site.site()
         && broker::has_joined(&site, &id)
     {
-        return broker::start(&site, &args, false);
+        return broker::start(&site, &args, false, &[]);
     }
     if let Ok(keys) = keys::Keys::open()
         && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
-        return agent::show(&stored, args.json);
+        return agent::show(&stored, args.json, &[]);
     }
 
     let applicant = block_on(patiently(|| Applicant::new(token.clone())))?;
     if applicant.purpose().broker { broker::join(&applicant, &id, &args) } else { agent::join(&applicant, &id, &args) }
+}
+
+/// Prints the warnings of the checks. The machine has joined, so they are no errors.
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        complain("warning", warning);
+    }
 }
 
 fn read_token(argument: &str) -> anyhow::Result<Token> {
@@ -83,7 +94,9 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
     if argument == "-" {
         let mut bytes = Vec::new();
         std::io::stdin().take(TOKEN_INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
-        text = glocal_core::text::decode(&bytes).map(|decoded| decoded.text).unwrap_or_default();
+        // A token is ASCII, so the encoding of the text around it need not be known.
+        let decoded = glocal_core::text::decode(&bytes);
+        text = decoded.map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), |decoded| decoded.text);
     }
     text.parse().map_err(|error: glocal_enroll::TokenError| {
         usage(error.to_string(), "'glocal token create' prints a token; 'glocal join - < FILE' reads one from a file")

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::ConnectOptions;
-use glocal_enroll::{Chain, Controller, Renewal, api, keep_renewed, renew, renew_if_due};
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_enroll::{
+    Chain, Controller, Renewal, api, check_writable, keep_renewed, renew, renew_if_due, request_renewal,
+};
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::date;
 use serde_json::json;
@@ -14,7 +16,7 @@ use super::context::{self, Store};
 use super::join::keys::Keys;
 use super::join::when_ready;
 use super::output::{Out, complain, note};
-use super::usage;
+use super::{spare, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,6 +53,30 @@ pub(crate) struct Args {
     /// Prints one JSON object per context.
     #[arg(long)]
     json: bool,
+}
+
+/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in memory.
+pub(super) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
+    let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
+    let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
+    if !is_read_only {
+        before_use(&options).await;
+        return options;
+    }
+    let renewed = when_ready(|| request_renewal(&options)).await;
+    match (renewed, &mut options.identity) {
+        (Ok(chain), Some(identity)) => {
+            let file = &identity.certificate;
+            let text = format!(
+                "{file} has expired and is read-only, so its renewal lasts for this command only; set GLOCAL_CONFIG_DIR to a writable directory"
+            );
+            complain("warning", &text);
+            identity.certificate = PemSource::Text(chain.to_pem());
+        }
+        (Ok(_), None) => {}
+        (Err(error), _) => complain("warning", &format!("the certificate has expired, and was not renewed: {error}")),
+    }
+    options
 }
 
 /// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it matters.
@@ -97,7 +123,7 @@ async fn watch(store: &Store, names: impl Fn() -> anyhow::Result<Vec<String>>) -
         let mut tasks = tokio::task::JoinSet::new();
         for name in names()? {
             if let Ok(options) = store.load(&name).and_then(|saved| saved_options(&name, saved)) {
-                tasks.spawn(keep_renewed(options));
+                tasks.spawn(keep_renewed(spare::select(options, true)));
             }
         }
         tokio::time::sleep(NEW_CONTEXTS).await;
@@ -105,7 +131,19 @@ async fn watch(store: &Store, names: impl Fn() -> anyhow::Result<Vec<String>>) -
 }
 
 async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Renewal> {
-    let options = saved_options(name, store.load(name)?)?;
+    let saved = saved_options(name, store.load(name)?)?;
+    let options = spare::select(saved.clone(), force);
+    if let Some((original, copy)) =
+        spare::file_of(&saved).zip(spare::file_of(&options)).filter(|(one, other)| one != other)
+    {
+        let (original, copy) = (original.display(), copy.display());
+        complain(
+            "warning",
+            &format!(
+                "{name}: '{original}' was read-only, so commands renew and use '{copy}'; other programs must read that file"
+            ),
+        );
+    }
     let attempt = || async {
         match renew_if_due(&options).await? {
             Renewal::NotDue(_) if force => renew(&options).await.map(Renewal::Renewed),

@@ -67,7 +67,11 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     switch_guards_off()?;
     descriptors::raise_limit();
     let threads = loaded.config.runtime_threads;
-    let Some(config) = caught_up(loaded.config, &define, &mut signals)? else { return Ok(ExitCode::SUCCESS) };
+    let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
+    let manager = manager.transpose().context("NOTIFY_SOCKET")?;
+    let Some(config) = caught_up(loaded.config, &define, &mut signals, manager.as_deref())? else {
+        return Ok(ExitCode::SUCCESS);
+    };
     let prepared = glocal_node::prepare(config)?.with_overrides(define);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {
@@ -75,8 +79,6 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     }
     let runtime = runtime.enable_all().build()?;
 
-    let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
-    let manager = manager.transpose().context("NOTIFY_SOCKET")?;
     runtime.block_on(async {
         let node = Node::start(prepared).await?;
         glocal_controller::start(node.context())?;
@@ -120,16 +122,31 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the controller.
-fn caught_up(config: Config, define: &[(String, String)], signals: &mut Signals) -> anyhow::Result<Option<Config>> {
+fn caught_up(
+    config: Config,
+    define: &[(String, String)],
+    signals: &mut Signals,
+    manager: Option<&ServiceManager>,
+) -> anyhow::Result<Option<Config>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut has_waited = false;
+    let extend_start = async {
+        let Some(manager) = manager else { return std::future::pending().await };
+        has_waited = true;
+        manager.waiting("the controller to renew this broker's files").await
+    };
     let has_changed = runtime.block_on(async {
         tokio::select! {
             // Without anything to wait for, no signal is taken from the running broker.
             biased;
             result = glocal_controller::catch_up(&config) => result.map(Some),
             () = signals.leave() => Ok(None),
+            never = extend_start => match never {},
         }
     })?;
+    if let Some(manager) = manager.filter(|_| has_waited) {
+        manager.notify("STATUS=");
+    }
     Ok(match has_changed {
         Some(true) => Some(Config::load(&config.file, define, config::environment())?.config),
         Some(false) => Some(config),

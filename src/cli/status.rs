@@ -232,6 +232,7 @@ fn troubles(status: &Value) -> Vec<String> {
     if let Some(advice) = status.get("certificate").and_then(Value::as_str) {
         lines.push(escape(advice.as_bytes()));
     }
+    lines.extend(texts(status, "duplicates"));
     lines.extend(texts(status, "enrolment"));
     lines.extend(stream_troubles(&texts(status, "refused_streams")));
     let Some(bundle) = status.get("bundle") else { return lines };

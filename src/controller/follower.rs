@@ -33,25 +33,47 @@ pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
     BASE64_STANDARD.decode(&files.bundle).map_err(|error| EnrollError::BadAnswer(error.to_string()))
 }
 
-/// Renews and fetches if the certificate or all bundles have expired. Returns true if they had.
+/// Renews and fetches while the certificate is not valid or all bundles have expired. Returns true if that was so.
 pub(crate) async fn catch_up(config: &Config) -> Result<bool, EnrollError> {
+    let mut pause = LOOK;
+    let mut has_waited = false;
+    loop {
+        // Each attempt reads the clock again. The files may be right, and the clock not yet set.
+        match replace_invalid_files(config).await {
+            Ok(has_changed) => return Ok(has_changed || has_waited),
+            Err(error) if error.is_transient() || may_pass(&error) => {
+                tracing::warn!("{error}; trying again in {} s", pause.as_secs());
+            }
+            Err(error) => return Err(error),
+        }
+        has_waited = true;
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// The controller may be renewing its own certificate, a clock may be set, and a copy of this broker may be stopped.
+const fn may_pass(error: &EnrollError) -> bool {
+    matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
+}
+
+async fn replace_invalid_files(config: &Config) -> Result<bool, EnrollError> {
     // The start itself reports files that cannot be read.
     let Ok(mut options) = credentials(config) else { return Ok(false) };
     let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else { return Ok(false) };
-    let needs_certificate = unix_now() > chain.ends();
+    let (begins, ends) = (chain.name().not_before, chain.ends());
+    let needs_certificate = !(begins..=ends).contains(&unix_now());
     let needs_bundle = has_only_expired_bundles(config);
     if needs_certificate {
-        tracing::warn!("the certificate expired at {}: asking the controller for a new one", chain.ends());
-        let chain = patiently(|| request_renewal(&options)).await?;
-        store_certificate(config, &chain)?;
+        tracing::warn!("the certificate is valid only from {begins} to {ends}: asking the controller for a new one");
+        let chain = new_certificate(config, &options).await?;
         if let Some(identity) = &mut options.identity {
             identity.certificate = PemSource::Text(chain.to_pem());
         }
     }
     if needs_bundle {
         tracing::warn!("the bundle has expired: asking the controller for a new one");
-        let controller = Controller::of(&options)?;
-        let files: NodeFiles = patiently(|| controller.get(api::NODE)).await?;
+        let files: NodeFiles = Controller::of(&options)?.get(api::NODE).await?;
         let bundle = bundle_of(&files)?;
         write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
         store_files(config, &files, &bundle)?;
@@ -66,21 +88,6 @@ fn has_only_expired_bundles(config: &Config) -> bool {
     let has_expired = |path: &Path| matches!(read(path), Err(BundleFileError::Expired(_) | BundleFileError::Head(_)));
     let stored = config.state_dir.join("bundle.glocal");
     has_expired(&config.bundle) && (has_expired(&stored) || !stored.exists())
-}
-
-/// Repeats a call until the controller answers. It may itself be renewing its certificate.
-async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(call: impl Fn() -> F) -> Result<T, EnrollError> {
-    let mut pause = LOOK;
-    loop {
-        match call().await {
-            Err(error) if error.is_transient() || matches!(error, EnrollError::Untrusted { .. }) => {
-                tracing::warn!("{error}; trying again in {} s", pause.as_secs());
-            }
-            result => return result,
-        }
-        tokio::time::sleep(pause).await;
-        pause = PAUSE_MAX.min(pause * 2);
-    }
 }
 
 /// Starts the calls of a running broker. They wait until its certificate names a controller.
@@ -115,8 +122,12 @@ async fn keep_fetching(context: &Context) {
     let mut pause = LOOK;
     loop {
         let mut changes = context.changes.subscribe();
-        let failure = fetch(context, &mut fetched).await.err();
+        let mut failure = fetch(context, &mut fetched).await.err();
         let has_failed = failure.is_some();
+        if let Some(duplicate) = failure.take_if(|error| matches!(error, EnrollError::Duplicate(_))) {
+            context.counters.duplicate_nodes.add(1);
+            context.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
+        }
         context
             .enrolment
             .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));
@@ -188,7 +199,8 @@ async fn keep_renewing(context: &Context) {
     let mut pause = LOOK;
     let mut not_before = Time::IMMEDIATELY;
     loop {
-        let is_due = own_chain(context).is_some_and(|chain| unix_now() >= chain.due());
+        let now = unix_now();
+        let is_due = own_chain(context).is_some_and(|chain| now >= chain.due() || now < chain.name().not_before);
         if !is_due {
             context.enrolment.set_warning("renewal", None);
             pause = LOOK;
@@ -206,11 +218,21 @@ async fn keep_renewing(context: &Context) {
 
 async fn renew(context: &Context) -> Result<(), EnrollError> {
     let config = context.config();
-    let chain = request_renewal(&credentials(&config)?).await?;
-    store_certificate(&config, &chain)?;
+    let chain = new_certificate(&config, &credentials(&config)?).await?;
     context.reloader.reload(context).await;
     tracing::info!("the certificate was renewed until {}", chain.ends());
     Ok(())
+}
+
+/// Fetches and stores a certificate, unless the broker could not start with it.
+async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    let chain = request_renewal(options).await?;
+    let (here, begins) = (unix_now(), chain.name().not_before);
+    if here < begins {
+        return Err(EnrollError::NotValidYet { here, begins });
+    }
+    store_certificate(config, &chain)?;
+    Ok(chain)
 }
 
 /// Replaces the configured certificate. A service cannot write to its configuration, so it uses `state_dir` instead.

@@ -49,6 +49,15 @@ impl Issuer<'_> {
         Ok([read("root/root.pem")?, read(&format!("regions/{region}/ca.pem"))?].concat())
     }
 
+    /// Returns the root, and then the CAs of all regions.
+    pub(crate) fn all_authorities(&self) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+        let mut all = read_certificates(&self.directory.path("root/root.pem"))?;
+        for region in &self.plan.regions {
+            all.extend(read_certificates(&self.directory.path(format!("regions/{region}/ca.pem")))?);
+        }
+        Ok(all)
+    }
+
     /// Issues a first certificate for a key.
     ///
     /// # Errors
@@ -84,11 +93,14 @@ impl Issuer<'_> {
             .ok_or_else(|| forbidden("the certificate is of another region"))?;
         let holder =
             if name.node.is_some() { Holder::Broker(place) } else { Holder::Agent(name.tenant.clone(), place) };
-        // Expiry is the only check that a renewal passes over.
-        self.admit(&LeafName { not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
+        // The start of a certificate from a clock that was ahead does not tell when it was issued. So every revocation of its name
+        // covers it.
+        let issued = if name.not_before > self.now { UnixTime(0) } else { name.not_before };
+        // The dates are the only check that a renewal passes over.
+        self.admit(&LeafName { not_before: issued, not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
 
         // A revocation that is on its way to the controller covers all that start five minutes ago, and so this one, too.
-        let start = name.not_before.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
+        let start = issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS));
         let chain = self.sign(&ca, &self.request(&holder)?, key, start)?;
         self.note(&chain);
         Ok((holder, chain))
@@ -96,10 +108,11 @@ impl Issuer<'_> {
 
     /// Returns the names in a leaf that `ca` has issued. The peer's own copy of the CA's certificate may be outdated.
     fn verify_for_renewal(&self, leaf: &CertificateDer<'static>, ca: &Ca) -> Result<LeafName, Refusal> {
-        let ended = glocal_core::access::identity::certificate_facts(leaf).map_err(Refusal::of_certificate)?.not_after;
+        let facts = glocal_core::access::identity::certificate_facts(leaf).map_err(Refusal::of_certificate)?;
+        let ended = facts.not_after;
+        let while_valid = self.now.max(facts.not_before).min(ended);
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
-        let verified =
-            glocal_pki::verify(&roots, &[leaf.clone(), ca.der().clone()], Usage::Client, self.now.min(ended));
+        let verified = glocal_pki::verify(&roots, &[leaf.clone(), ca.der().clone()], Usage::Client, while_valid);
         let verified = verified.map_err(Refusal::of_certificate)?;
         if verified.issuer != key_id(ca)? {
             return Err(Refusal::of_certificate(Deny::IssuerBinding));

@@ -50,12 +50,14 @@ pub enum StartError {
         source: std::io::Error,
     },
     /// The broker has expired files, and the controller gives it no new ones.
-    #[error("the files of this broker have expired; join again with a new token, unless this can be repaired")]
+    #[error(
+        "the files of this broker have expired, or are not valid yet; join again with a new token, unless this can be repaired"
+    )]
     Expired(#[from] glocal_enroll::EnrollError),
 }
 
-/// Replaces a certificate or a bundle that has expired while the broker was off. Waits for the controller as long as needed.
-/// Returns true if a file has changed.
+/// Replaces a certificate or a bundle that has expired while the broker was off, or a certificate from a clock that was ahead. Waits
+/// for the controller as long as needed. Returns true if a file has changed.
 ///
 /// # Errors
 /// [`StartError`].

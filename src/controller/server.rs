@@ -8,8 +8,9 @@ mod agents;
 mod brokers;
 mod call;
 mod est;
+mod fetches;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -61,8 +62,8 @@ pub(crate) struct Controller {
     is_settled: AtomicBool,
     /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
     pub(crate) has_new_leaf: AtomicBool,
-    /// The open connection of each broker. A newer one closes it, so unread bundles do not pile up.
-    fetches: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    fetches: fetches::Fetches,
+    authorities: est::Authorities,
     /// Tenants with an open request of an administrator.
     busy: Mutex<BTreeSet<TenantId>>,
 }
@@ -87,7 +88,8 @@ impl Controller {
             is_settled: AtomicBool::new(!has_neighbour),
             // The controller may have stopped between a join and the apply.
             has_new_leaf: AtomicBool::new(true),
-            fetches: Mutex::default(),
+            fetches: fetches::Fetches::default(),
+            authorities: est::Authorities::default(),
             busy: Mutex::default(),
         }
     }
@@ -211,7 +213,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         Ok(Some(Ok(()))) => {}
         Ok(None) => {
             drop(place);
-            // A peer that has disconnected or is too slow needs no answer.
+            // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and says why it ends.
             let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.replaced.run_until_cancelled(http)).await;
         }
         Ok(Some(Err(_))) | Err(_) => controller.context.enrolment.refused.add(1),

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
-use glocal_core::limits::AUTHORITY_WARNING_SECONDS;
+use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_MAX};
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
 use glocal_fabric::issue::read_certificates;
@@ -31,13 +31,18 @@ pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, S
     let now = unix_now();
     // The start itself reports files that cannot be read.
     let chain = read_certificates(&config.node_certificate).ok().and_then(Chain::new);
-    let has_expired = chain.is_some_and(|chain| now > chain.ends())
+    let is_invalid = chain.is_some_and(|chain| !is_valid(&chain, now))
         || directory.bundle().is_ok_and(|bundle| now >= bundle.head().expires);
-    if has_expired {
-        tracing::warn!("the controller's certificate or bundle has expired: renewing them");
+    if is_invalid {
+        tracing::warn!("the controller's certificate or bundle is not valid at {now}: renewing them");
         renew(directory)?;
     }
-    Ok(has_expired)
+    Ok(is_invalid)
+}
+
+/// A certificate begins in the future if the clock was ahead at its renewal.
+fn is_valid(chain: &Chain, now: UnixTime) -> bool {
+    (chain.name().not_before..=chain.ends()).contains(&now)
 }
 
 /// An apply renews all that is old: the certificates in the directory, and the bundle.
@@ -78,6 +83,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
             context.enrolment.set_warning("restore", missed.map(|missed| ChangeError::from(missed).to_string()));
         }
+        controller.explain_silent_edges();
         if now >= next_warnings {
             next_warnings = now.plus_millis(WARNINGS_MS);
             let found = controller.decide(|issuer| {
@@ -106,8 +112,10 @@ fn needs_renewal(controller: &Controller) -> bool {
     let trust = controller.context.trust();
     let Some(chain) = Chain::new(trust.identity().chain().to_vec()) else { return false };
     // With expired files there are no bridges, so no neighbour can bring a newer bundle first.
-    let has_expired = now > chain.ends() || trust.bundle().state(now) > BundleState::Ageing;
-    has_expired || (now >= chain.due() && !controller.context.enrolment.is_settling())
+    let is_invalid = !is_valid(&chain, now) || trust.bundle().state(now) > BundleState::Ageing;
+    // The node signs nothing before the date of its bundle.
+    let is_bundle_ahead = trust.bundle().head().issued.0.saturating_sub(now.0) > CERTIFICATE_AHEAD_SECONDS_MAX;
+    is_invalid || ((now >= chain.due() || is_bundle_ahead) && !controller.context.enrolment.is_settling())
 }
 
 /// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the tenant key.

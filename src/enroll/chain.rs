@@ -2,6 +2,7 @@
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::{KeyId, LeafName, certificate_facts, leaf_name, put_leaf_first};
+use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
 use glocal_core::name::HostPort;
 use glocal_core::time::UnixTime;
 use rustls_pki_types::CertificateDer;
@@ -69,6 +70,16 @@ impl Chain {
     /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA has ended.
     pub fn due(&self) -> UnixTime {
         renewal_time(&self.name).min(self.ends())
+    }
+
+    /// Returns true if the leaf should be renewed: it is [due](Self::due), or from a controller whose clock was ahead.
+    pub fn is_due(&self, now: UnixTime) -> bool {
+        now >= self.due() || self.is_ahead(now)
+    }
+
+    /// Returns true if the leaf begins so late that brokers will refuse it, too.
+    pub(crate) const fn is_ahead(&self, now: UnixTime) -> bool {
+        self.name.not_before.0.saturating_sub(now.0) > CERTIFICATE_AHEAD_SECONDS_MAX
     }
 
     /// Returns the chain as the text of a PEM file.

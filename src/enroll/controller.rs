@@ -71,6 +71,13 @@ impl Controller {
         Ok(Self { address: token.controller.clone(), tls: Arc::new(tls), secret: Some(token.secret) })
     }
 
+    /// Returns the controller that a token names, for calls with a certificate. The token's host may be that of a tunnel.
+    pub(crate) fn of_token_as(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
+        let mut tls = options.tls()?;
+        pin::restrict(&mut tls, token.pin);
+        Ok(Self { address: token.controller.clone(), tls: Arc::new(tls), secret: None })
+    }
+
     /// Reads a JSON document. Returns `None` if the answer is empty, because nothing has changed.
     ///
     /// # Errors
@@ -143,6 +150,9 @@ impl Controller {
         let text = printable(answer.body.trim_ascii());
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return Err(EnrollError::NotReady(text));
+        }
+        if status == StatusCode::CONFLICT && path.starts_with(crate::api::NODE) {
+            return Err(EnrollError::Duplicate(text));
         }
         Err(EnrollError::Refused(text))
     }

@@ -40,6 +40,9 @@ pub enum EnrollError {
     /// The controller has refused the request.
     #[error("the controller refuses: {0}")]
     Refused(String),
+    /// Another process has called with this broker's name.
+    #[error("{0}")]
+    Duplicate(String),
     /// The answer is not what the protocol requires.
     #[error("the controller's answer is invalid: {0}")]
     BadAnswer(String),
@@ -50,6 +53,16 @@ pub enum EnrollError {
         here: UnixTime,
         /// Time of the controller.
         there: UnixTime,
+    },
+    /// The new certificate is not valid yet, so the old one was kept.
+    #[error(
+        "the new certificate begins at {begins}, but this machine's clock shows {here}; set this clock or the controller's"
+    )]
+    NotValidYet {
+        /// Time of this machine.
+        here: UnixTime,
+        /// Start of the new certificate.
+        begins: UnixTime,
     },
     /// The certificate names no controller, or is not in a file.
     #[error("the certificate cannot be renewed: {0}")]

@@ -8,7 +8,8 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::der_parser::asn1_rs::Any;
 use x509_parser::prelude::FromDer as _;
-use x509_parser::public_key::PublicKey;
+
+mod proof;
 
 /// Start of all paths of EST.
 pub const PREFIX: &str = "/.well-known/est/";
@@ -27,8 +28,8 @@ const SET: u8 = 0x31;
 const FIRST_OPTION: u8 = 0xa0;
 const DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
 const SIGNED_DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
-/// Brokers refuse shorter keys in handshakes.
-const RSA_BITS_MIN: usize = 2048;
+/// Brokers refuse other sizes in handshakes.
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 /// Returns the path of an operation.
 #[must_use]
@@ -43,11 +44,20 @@ pub enum RequestError {
     #[error("the body is not a certificate request (PKCS #10) in base64")]
     Malformed,
     /// The sender has not proved that it has the key.
-    #[error("the signature of the certificate request is wrong, or its key is not P-256, P-384, Ed25519 or RSA")]
+    #[error("the signature of the certificate request is wrong")]
     Signature,
-    /// The key is too short.
-    #[error("an RSA key needs at least {RSA_BITS_MIN} bits")]
-    WeakKey,
+    /// As [`Self::Signature`], or the salt has a length that cannot be verified.
+    #[error("the RSA-PSS signature of the certificate request is wrong, or its salt is not as long as its hash")]
+    PssSignature,
+    /// The signature cannot be verified.
+    #[error("the certificate request is signed with an unsupported hash; use SHA-256, SHA-384 or SHA-512")]
+    Algorithm,
+    /// The key is of another kind.
+    #[error("the key of the certificate request is not P-256, P-384, Ed25519 or RSA")]
+    KeyKind,
+    /// The key is too short or too long.
+    #[error("an RSA key needs at least {} bits, and at most {}", RSA_BITS.start(), RSA_BITS.end())]
+    RsaSize,
 }
 
 /// Returns the public key of a request, as a `SubjectPublicKeyInfo` in DER. Names and extensions in the request are never read.
@@ -57,12 +67,8 @@ pub enum RequestError {
 pub fn requested_key(body: &[u8]) -> Result<Vec<u8>, RequestError> {
     let bytes = decode_base64(body).ok_or(RequestError::Malformed)?;
     let Ok(([], request)) = X509CertificationRequest::from_der(&bytes) else { return Err(RequestError::Malformed) };
-    let key = &request.certification_request_info.subject_pki;
-    if matches!(key.parsed(), Ok(PublicKey::RSA(rsa)) if rsa.key_size() < RSA_BITS_MIN) {
-        return Err(RequestError::WeakKey);
-    }
-    request.verify_signature().map_err(|_| RequestError::Signature)?;
-    Ok(key.raw.to_vec())
+    proof::check(&request)?;
+    Ok(request.certification_request_info.subject_pki.raw.to_vec())
 }
 
 /// Returns a request for a key. It has no names, because the controller would ignore them.

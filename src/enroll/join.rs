@@ -3,6 +3,7 @@
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::access::pem;
 use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
+use glocal_core::name::Label;
 use glocal_pki::Roots;
 use hyper::Method;
 use rcgen::{KeyPair, PublicKeyData as _};
@@ -37,6 +38,23 @@ pub struct Enrolled {
     pub chain: Chain,
     /// The controller, for calls with the new certificate.
     pub controller: Controller,
+    /// The controller as a renewal finds it: at the address in the certificate, which may differ from the token's.
+    renewer: Controller,
+    region: Label,
+}
+
+impl Enrolled {
+    /// Checks that this machine can reach and verify the controller as a renewal will.
+    ///
+    /// # Errors
+    /// The error that a renewal would have now.
+    pub async fn check_renewal(&self) -> Result<(), EnrollError> {
+        match self.renewer.call(Method::GET, &est::path(&self.region, est::CA_CERTIFICATES), None).await {
+            // The controller has answered, and is only busy.
+            Ok(_) | Err(EnrollError::NotReady(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl Applicant {
@@ -83,7 +101,8 @@ impl Applicant {
         let chain = certify(&self.controller, &path, key_pem.as_bytes()).await?;
         let options = ConnectOptions::new(Vec::new(), PemSource::Text(self.root_pem()))
             .identity(PemSource::Text(chain.to_pem()), PemSource::Text(key_pem.to_owned()));
-        Ok(Enrolled { chain, controller: Controller::at(self.token.controller.clone(), &options)? })
+        let controller = Controller::of_token_as(&self.token, &options)?;
+        Ok(Enrolled { chain, controller, renewer: Controller::of(&options)?, region: self.token.region.clone() })
     }
 }
 

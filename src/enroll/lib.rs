@@ -13,7 +13,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The client reads its files for every connection, so it uses a renewed certificate from the next one on.
+//! The client reads its files for every connection, so it uses a renewed certificate from the next one on. The file of the certificate
+//! must be writable: at its first start, a program copies one that is not.
 //! An [`AddressBook`] finds the recipients of sealed messages by name.
 
 mod address_book;
@@ -24,6 +25,7 @@ mod controller;
 mod error;
 #[doc(hidden)]
 pub mod est;
+mod file;
 mod join;
 mod pin;
 mod renew;
@@ -33,8 +35,9 @@ pub use address_book::AddressBook;
 pub use chain::Chain;
 pub use controller::Controller;
 pub use error::EnrollError;
+pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};
-pub use renew::{Renewal, keep_renewed, renew, renew_if_due, replace_file, request_renewal};
+pub use renew::{Renewal, keep_renewed, renew, renew_if_due, request_renewal};
 pub use token::{Secret, Token, TokenError};
 
 /// Returns the system time.

@@ -25,6 +25,12 @@ pub(crate) fn config(pin: KeyId) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
+/// Makes a configuration with a client's certificate accept only a server with this key, under any host name.
+pub(crate) fn restrict(config: &mut ClientConfig, pin: KeyId) {
+    let algorithms = config.crypto_provider().signature_verification_algorithms;
+    config.dangerous().set_certificate_verifier(Arc::new(Pinned { pin, algorithms }));
+}
+
 #[derive(Debug)]
 struct Pinned {
     pin: KeyId,

@@ -1,8 +1,5 @@
 //! Renewal of a certificate. Key and names stay, so only one file changes.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +8,7 @@ use glocal_core::limits::{EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
 
 use crate::join::certify;
-use crate::{Chain, Controller, EnrollError, est};
+use crate::{Chain, Controller, EnrollError, est, file};
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);
@@ -79,7 +76,7 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     if chain.controller().is_none() || certificate_file(options).is_none() {
         return Ok(Renewal::NotRenewable);
     }
-    if crate::now() < chain.due() {
+    if !chain.is_due(crate::now()) {
         return Ok(Renewal::NotDue(chain));
     }
     renew(options).await.map(Renewal::Renewed)
@@ -91,9 +88,11 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
 /// [`EnrollError`]. The file is then unchanged.
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let path = certificate_file(options).ok_or(EnrollError::NotRenewable("it is not in a file"))?;
+    let of_file = |cause| EnrollError::File { path: path.to_owned(), cause };
+    // The controller must not issue certificates that are thrown away.
+    file::check_writable(path).map_err(of_file)?;
     let chain = request_renewal(options).await?;
-    let replaced = replace_file(path, chain.to_pem().as_bytes());
-    replaced.map_err(|cause| EnrollError::File { path: path.to_owned(), cause })?;
+    file::store(path, &chain.to_pem()).map_err(of_file)?;
     tracing::info!("the certificate in {} was renewed until {}", path.display(), chain.ends());
     Ok(chain)
 }
@@ -117,7 +116,13 @@ pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollEr
             std::fs::read(path).map_err(|cause| EnrollError::File { path: path.clone(), cause })?
         }
     };
-    certify(&controller, &est::path(region, est::RENEW), &key).await
+    let new = certify(&controller, &est::path(region, est::RENEW), &key).await?;
+    let here = crate::now();
+    // A controller whose clock is ahead must not end a certificate that works.
+    if new.is_ahead(here) && here <= old.ends() {
+        return Err(EnrollError::NotValidYet { here, begins: new.name().not_before });
+    }
+    Ok(new)
 }
 
 fn certificate_file(options: &ConnectOptions) -> Option<&Path> {
@@ -125,22 +130,4 @@ fn certificate_file(options: &ConnectOptions) -> Option<&Path> {
         PemSource::File(path) => Some(path),
         PemSource::Text(_) => None,
     }
-}
-
-/// Replaces an existing file atomically. Its mode and owner stay, and so does a link to it.
-///
-/// # Errors
-/// The error of the file system. The file is then unchanged.
-pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let path = path.canonicalize()?;
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    let old = path.metadata()?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(bytes)?;
-    // Only root can give a file away. For other users, the mode decides who can read it.
-    let _ = std::os::unix::fs::fchown(file.as_file(), Some(old.uid()), Some(old.gid()));
-    file.as_file().set_permissions(old.permissions())?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    File::open(directory)?.sync_all()
 }

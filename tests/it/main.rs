@@ -18,6 +18,7 @@ mod docs;
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
 mod isolation_matrix;
+mod joining;
 mod mesh_addresses;
 mod mesh_attacks;
 mod mesh_bad_input;

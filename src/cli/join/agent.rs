@@ -9,30 +9,39 @@ use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::keys::{Keys, Stored, agent_name, urls};
-use super::{Args, patiently};
+use super::{Args, checks, patiently, warn};
 use crate::cli::connect::block_on;
-use crate::cli::output::{self, complain};
+use crate::cli::output;
 use crate::cli::site::quoted;
 
 pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;
+    let turn = keys.turn()?;
+    // The same command may have run meanwhile.
+    if let Some(stored) = keys.find(id, args.name.as_deref())? {
+        return show(&stored, args.json, &[]);
+    }
     let root = applicant.root_pem();
     if let Some(name) = &args.name {
         keys.check_name(name, &root, &applicant.purpose().name)?;
     }
     let key = keys.key(id)?;
-    let (chain, brokers) = block_on(async {
+    let (enrolled, brokers) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
         let brokers: Brokers = patiently(|| enrolled.controller.get(api::BROKERS)).await?;
-        Ok((enrolled.chain, brokers))
+        Ok((enrolled, brokers))
     })?;
+    let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &brokers)?;
+    drop(turn);
+
+    let mut warnings = Vec::from_iter(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
     if brokers.servers.is_empty() {
-        complain("warning", "no region of this tenant has a broker yet, so commands need --server");
+        warnings.push("no region of this tenant has a broker yet, so commands need --server".to_owned());
     }
-    show(&keys.store(id, args.name.as_deref(), &root, &chain, &brokers)?, args.json)
+    show(&stored, args.json, &warnings)
 }
 
-pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
     let name = stored.chain.name();
     let nats = urls(&stored.brokers.nats);
     let document = json!({
@@ -46,8 +55,9 @@ pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
         "key": stored.key,
         "servers": urls(&stored.brokers.servers),
         "nats": nats,
+        "warnings": warnings,
     });
-    output::print(json, &document, |out| {
+    let code = output::print(json, &document, |out| {
         out.line(&format!(
             "Joined as {}, with the context '{}'. Try 'glocal whoami'.",
             agent_name(&stored.chain),
@@ -61,7 +71,9 @@ pub(super) fn show(stored: &Stored, json: bool) -> anyhow::Result<ExitCode> {
              For other programs, run 'glocal renew' daily, or keep 'glocal renew --watch' running.",
             date(name.not_after)
         ))
-    })
+    })?;
+    warn(warnings);
+    Ok(code)
 }
 
 fn nats_lines(stored: &Stored, url: &str) -> String {

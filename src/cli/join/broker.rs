@@ -15,7 +15,8 @@ use glocal_fabric::apply::now;
 use serde_json::json;
 
 use super::keys::key_in;
-use super::{Args, patiently};
+use super::turn::Turn;
+use super::{Args, checks, patiently, warn};
 use crate::cli::connect::block_on;
 use crate::cli::failure::with_hint;
 use crate::cli::site::{Paths, Port, Site, ports};
@@ -23,6 +24,8 @@ use crate::cli::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
 const JOINED: &str = "joined";
+/// File that a join locks. A running broker locks the directory itself.
+const LOCK: &str = ".join";
 const ROOT: &str = "root.pem";
 
 pub(super) fn has_joined(site: &Site, id: &str) -> bool {
@@ -34,15 +37,23 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
     let node = NodeId::parse(&applicant.purpose().name).context("the controller names no broker")?;
     let root = applicant.root_pem();
     check_site(&site, &node, &root)?;
-    let is_first = !site.config().exists();
     site.create()?;
+    let turn = site.as_owner(|| Ok(Turn::take(std::fs::File::create(site.dir.join(LOCK))?)?))?;
+    // Another join may have run meanwhile.
+    if has_joined(&site, id) {
+        drop(turn);
+        return start(&site, args, false, &[]);
+    }
+    check_site(&site, &node, &root)?;
+    let is_first = !site.config().exists();
     let new_key = site.dir.join(format!("joining-{id}.key"));
     let key = site.as_owner(|| key_in(&new_key))?;
-    let (chain, files) = block_on(async {
+    let (enrolled, files) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
         let files: NodeFiles = patiently(|| enrolled.controller.get(api::NODE)).await?;
-        Ok((enrolled.chain, files))
+        Ok((enrolled, files))
     })?;
+    let chain = &enrolled.chain;
 
     let paths = Paths {
         root: ROOT.into(),
@@ -63,12 +74,19 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
         Ok(std::fs::remove_file(&new_key)?)
     })?;
 
+    drop(turn);
+
+    let warnings = block_on(async {
+        let (of_renewal, of_edges) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files.addresses));
+        Ok(of_renewal.into_iter().chain(of_edges).collect::<Vec<_>>())
+    })?;
     // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
     while now() < chain.name().not_before {
         std::thread::sleep(Duration::from_millis(200));
     }
     let taken = ports(&files.settings).into_iter().find(|port| port.is_taken(files.settings.listen));
     if let Some(Port { key, number, .. }) = taken.filter(|_| is_first && !args.no_start) {
+        warn(&warnings);
         let config = site.config();
         let hint = format!(
             "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",
@@ -76,7 +94,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args) -> anyhow::Resu
         );
         return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
     }
-    start(&site, args, true)
+    start(&site, args, true, &warnings)
 }
 
 /// Refuses a directory with another broker, before the token is used.
@@ -100,13 +118,14 @@ fn check_site(site: &Site, node: &NodeId, root: &str) -> anyhow::Result<()> {
     }
 }
 
-pub(super) fn start(site: &Site, args: &Args, has_new_files: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn start(site: &Site, args: &Args, has_new_files: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
     let config = site.config();
     let node = site.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
-    let document = json!({"broker": node.to_string(), "dir": site.dir, "config": config});
+    let document = json!({"broker": node.to_string(), "dir": site.dir, "config": config, "warnings": warnings});
     output::print(args.json, &document, |out| {
         out.line(&format!("Joined as the broker {node}. Its configuration is {}.", config.display()))
     })?;
+    warn(warnings);
     if args.no_start {
         site.tell_start();
         return Ok(ExitCode::SUCCESS);

@@ -1,7 +1,7 @@
 //! Keys and certificates of agents that have joined, in `keys/<context>/` beside the contexts.
 //!
 //! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is complete. So
-//! an interrupted join finds its key again, and a repeated one finds its result.
+//! an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the [`Turn`] makes and stores a key.
 
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use glocal_fabric::files::{self, SECRET, SECRET_DIRECTORY};
 use glocal_fabric::issue::read_certificates;
 use serde::{Deserialize, Serialize};
 
+use super::turn::Turn;
 use crate::cli::context::{Saved, Store};
 use crate::cli::output::note;
 use crate::cli::{owner, usage};
@@ -55,7 +56,7 @@ pub(crate) struct Stored {
 pub(super) fn key_in(file: &Path) -> anyhow::Result<String> {
     let make = || {
         files::make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
-        // Of two commands with one token, the first one's key stays.
+        // The key of an interrupted command stays.
         match files::write(file, glocal_enroll::new_key()?.as_bytes(), SECRET, false) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error.into()),
             _ => anyhow::Ok(std::fs::read_to_string(file)?),
@@ -89,6 +90,15 @@ impl Keys {
             return Ok(Some(stored));
         }
         Ok(None)
+    }
+
+    /// Waits until no other join uses this folder.
+    pub(crate) fn turn(&self) -> anyhow::Result<Turn> {
+        let take = || {
+            files::make_directory(&self.dir, SECRET_DIRECTORY)?;
+            Turn::take(std::fs::File::open(&self.dir)?)
+        };
+        self.as_owner(|| take().with_context(|| format!("cannot write '{}'", self.dir.display())))
     }
 
     /// Returns the key for a token.

@@ -27,7 +27,11 @@ pub(crate) fn note(directory: &Directory, tenant: &TenantId, agent: &NodeId, new
     let path = path(directory, tenant, agent);
     // A damaged file is replaced, so a renewal repairs it.
     let mut leaves = read(&path).unwrap_or_default();
-    let is_as_good = |old: &Chain| new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS;
+    // A leaf from a clock that was ahead ends later, but is not valid yet.
+    let is_as_good = |old: &Chain| {
+        new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
+            && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
+    };
     if leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
         return Ok(());
     }

@@ -22,7 +22,8 @@ use glocal_node::trust::{Usage, unix_now};
 use glocal_wire::bundle::Envelope;
 use hyper::StatusCode;
 
-use super::call::{Call, Response, json};
+use super::call::{Call, Response, json, respond};
+use super::fetches::Open;
 use crate::directory::reports::{self, Report};
 use crate::directory::{addresses_of, settings_of};
 use crate::issuer::Refusal;
@@ -36,12 +37,18 @@ const LOOK: Duration = Duration::from_secs(2);
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = admitted_broker(&call)?;
-    if let Some(older) = call.controller.fetches.lock().insert(node.clone(), call.peer.replaced.clone()) {
-        older.cancel();
-    }
+    let open = Open::new(&call.controller, &node, call.peer.remote, &call.peer.replaced);
     call.peer.known.cancel();
-    let changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node));
-    let Ok(files) = changed.await else {
+    let changed = tokio::select! {
+        biased;
+        text = open.replaced() => {
+            let mut duplicate = respond("text/plain; charset=utf-8", text);
+            *duplicate.status_mut() = StatusCode::CONFLICT;
+            return Ok(duplicate);
+        }
+        changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node)) => changed,
+    };
+    let Ok(files) = changed else {
         let mut unchanged = Response::default();
         *unchanged.status_mut() = StatusCode::NO_CONTENT;
         return Ok(unchanged);

@@ -1,14 +1,31 @@
 //! The operations of EST (RFC 7030), and the description of a token.
 
+use bytes::Bytes;
 use glocal_core::limits::ENROLL_REQUEST_BYTES_MAX;
 use glocal_core::name::Label;
+use glocal_core::time::Time;
 use glocal_enroll::est;
 use glocal_fabric::pki::PublicKey;
 use hyper::Method;
+use hyper::header::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
 use super::call::{Call, Response, json, respond};
 use crate::issuer::Refusal;
+
+/// Time for which the answer with all CAs is used again, in milliseconds.
+const AUTHORITIES_MS: u64 = 2_000;
+
+/// The last answer with all CAs. Anybody may ask for it, and must not cause a read for each region every time.
+#[derive(Debug, Default)]
+pub(super) struct Authorities(tokio::sync::Mutex<Option<KnownAuthorities>>);
+
+#[derive(Debug)]
+struct KnownAuthorities {
+    regions: Vec<Label>,
+    until: Time,
+    body: Bytes,
+}
 
 /// Says what a token is for.
 pub(super) async fn purpose(call: Call) -> Result<Response, Refusal> {
@@ -16,43 +33,97 @@ pub(super) async fn purpose(call: Call) -> Result<Response, Refusal> {
     Ok(json(&call.controller.decide(move |issuer| issuer.purpose(&secret)).await?))
 }
 
-/// Answers a request below `/.well-known/est/<region>/`.
+/// Answers a request below `/.well-known/est/`.
 pub(super) async fn operation(call: Call) -> Result<Response, Refusal> {
-    let unknown = || Refusal::NotFound(format!("no such route; EST is at {}<region>/", est::PREFIX));
     let path = call.request.uri().path().to_owned();
-    let (region, operation) =
-        path.strip_prefix(est::PREFIX).and_then(|rest| rest.split_once('/')).ok_or_else(unknown)?;
-    let region = Label::parse(region).map_err(|_| unknown())?;
+    let route = path.strip_prefix(est::PREFIX).ok_or_else(unknown_route)?;
+    match route.split_once('/') {
+        Some((region, operation)) => {
+            of_region(call, Label::parse(region).map_err(|_| unknown_route())?, operation).await
+        }
+        None => of_fabric(call, route).await,
+    }
+}
+
+fn unknown_route() -> Refusal {
+    Refusal::NotFound(format!("no such route; EST is at {}", est::PREFIX))
+}
+
+/// Answers with whole chains, because released joiners save an answer as it comes.
+async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let certificates = match (call.request.method().clone(), operation) {
         (Method::GET, est::CA_CERTIFICATES) => {
             call.controller.decide(move |issuer| issuer.authorities(&region)).await?
         }
-        (Method::POST, est::ENROL) => enrol(call, region).await?,
-        (Method::POST, est::RENEW) => renew(call, region).await?,
-        _ => return Err(unknown()),
+        (Method::POST, est::ENROL) => enrol(call, Some(region)).await?,
+        (Method::POST, est::RENEW) => renew(call, Some(region)).await?,
+        _ => return Err(unknown_route()),
     };
     Ok(respond(est::CERTIFICATES_TYPE, est::encode_certificates(&certificates)))
 }
 
-async fn enrol(mut call: Call, region: Label) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+/// Answers as RFC 7030 requires: with all CAs (section 4.1.3), or with the issued certificate alone (section 4.2.3).
+async fn of_fabric(call: Call, operation: &str) -> Result<Response, Refusal> {
+    let leaf =
+        |chain: Vec<CertificateDer<'static>>| Bytes::from(est::encode_certificates(chain.get(..1).unwrap_or_default()));
+    let body = match (call.request.method().clone(), operation) {
+        (Method::GET, est::CA_CERTIFICATES) => all_authorities(&call).await?,
+        (Method::POST, est::ENROL) => leaf(enrol(call, None).await?),
+        (Method::POST, est::RENEW) => leaf(renew(call, None).await?),
+        _ => return Err(unknown_route()),
+    };
+    let mut response = respond(est::CERTIFICATES_TYPE, body);
+    // Clients from before RFC 8951 need this header.
+    response.headers_mut().insert("content-transfer-encoding", HeaderValue::from_static("base64"));
+    Ok(response)
+}
+
+async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
+    let controller = &call.controller;
+    let now = controller.context.clock.now();
+    let regions = controller.plan().regions.clone();
+    let mut known = controller.authorities.0.lock().await;
+    if let Some(known) = known.as_ref().filter(|known| now < known.until && known.regions == regions) {
+        return Ok(known.body.clone());
+    }
+    let body = Bytes::from(est::encode_certificates(&controller.decide(|issuer| issuer.all_authorities()).await?));
+    *known = Some(KnownAuthorities { regions, until: now.plus_millis(AUTHORITIES_MS), body: body.clone() });
+    Ok(body)
+}
+
+/// Without a region, that of the token counts.
+async fn enrol(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateDer<'static>>, Refusal> {
     let key = requested_key(&mut call).await;
     let secret = call.secret()?;
     let key = key?;
     call.controller.require_settled()?;
     let remote = call.peer.remote;
     let from = remote.ip().to_string();
-    let (name, chain) = call.controller.decide(move |issuer| issuer.enrol(&secret, &region, &key, &from)).await?;
+    let (name, chain) = call
+        .controller
+        .decide(move |issuer| {
+            let region = region.map_or_else(|| region_of(&issuer.purpose(&secret)?), Ok)?;
+            issuer.enrol(&secret, &region, &key, &from)
+        })
+        .await?;
     call.controller.context.enrolment.enrolled.add(1);
     // A line for each certificate is the operator's record. Only holders of a token can cause one.
     tracing::info!(parent: None, %remote, token = secret.id(), "enrolled {name} until {}", chain.name().not_after);
     Ok(chain.certificates())
 }
 
-async fn renew(mut call: Call, region: Label) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+fn region_of(purpose: &glocal_enroll::api::Purpose) -> Result<Label, Refusal> {
+    Ok(crate::names::holder_of(purpose).map_err(Refusal::Invalid)?.place().region().clone())
+}
+
+/// Without a region, that of the old certificate counts. Its CA then verifies the certificate.
+async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateDer<'static>>, Refusal> {
     let key = requested_key(&mut call).await?;
     let old = call.peer.chain.first().cloned();
     let old =
         old.ok_or_else(|| Refusal::Forbidden("a renewal needs the old certificate as the client's".to_owned()))?;
+    let region = region.or_else(|| glocal_core::access::identity::leaf_name(&old).ok()?.region);
+    let region = region.ok_or_else(|| Refusal::Forbidden("the certificate names no region".to_owned()))?;
     call.controller.require_settled()?;
     let (holder, chain) = call.controller.decide(move |issuer| issuer.renew(&old, &region, &key)).await?;
     let context = &call.controller.context;
@@ -67,5 +138,5 @@ async fn renew(mut call: Call, region: Label) -> Result<Vec<CertificateDer<'stat
 async fn requested_key(call: &mut Call) -> Result<PublicKey, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
     let key = est::requested_key(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
-    PublicKey::from_der(&key).map_err(|_| Refusal::Invalid(est::RequestError::Signature.to_string()))
+    PublicKey::from_der(&key).map_err(|_| Refusal::Invalid(est::RequestError::KeyKind.to_string()))
 }

@@ -178,3 +178,16 @@ fn renewed_authorities_keep_all_certificates_valid() {
     let roots = read_roots(&directory.join("root/root.pem")).unwrap();
     glocal_pki::verify(&roots, &old.certificates(), glocal_pki::Usage::Client, now()).unwrap();
 }
+
+#[test]
+fn a_certificate_from_a_clock_that_was_ahead_is_renewed_unless_its_name_is_revoked() {
+    let fabric = Fabric::new();
+    let own = key();
+    let first = fabric.enrol(0, &fabric.token("acme/hq/press"), &own).unwrap();
+    let ahead = fabric.renew(70 * DAY, &first, &own).unwrap();
+    assert!(ahead.is_due(now()));
+    let repaired = fabric.renew(0, &ahead, &own).unwrap();
+    assert!(repaired.name().not_before <= now() && !repaired.is_due(now()));
+    fabric.revoke("press", UnixTime(now().0 + 1));
+    assert_refused(fabric.renew(DAY, &ahead, &own), "cert-revoked");
+}

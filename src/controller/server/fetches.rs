@@ -1,0 +1,108 @@
+//! The open request of each broker, and what it tells about the broker.
+//!
+//! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two brokers with one
+//! name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not pass.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use glocal_core::name::NodeId;
+use glocal_core::time::Time;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::Controller;
+
+/// Longest gap between two requests of a broker that keeps calling, in milliseconds.
+const GAP_MS: u64 = 2_000;
+/// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and a dial.
+const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
+
+/// The newest request of each broker.
+#[derive(Debug, Default)]
+pub(super) struct Fetches(Mutex<BTreeMap<NodeId, Fetch>>);
+
+#[derive(Debug)]
+struct Fetch {
+    remote: SocketAddr,
+    replaced: CancellationToken,
+    began: Time,
+    ended: Option<Time>,
+    /// Start of the first of the requests that have followed each other without a gap.
+    calling_since: Time,
+}
+
+impl Fetch {
+    fn is_recent(&self, now: Time) -> bool {
+        self.ended.is_none_or(|ended| now < ended.plus_millis(GAP_MS))
+    }
+}
+
+/// A request that waits for its answer. Dropping it notes the end.
+pub(super) struct Open<'c> {
+    controller: &'c Controller,
+    node: &'c NodeId,
+    replaced: &'c CancellationToken,
+}
+
+impl<'c> Open<'c> {
+    /// Notes a request, and cancels the broker's earlier one, so unread bundles do not pile up.
+    pub(super) fn new(
+        controller: &'c Controller,
+        node: &'c NodeId,
+        remote: SocketAddr,
+        replaced: &'c CancellationToken,
+    ) -> Self {
+        let now = controller.context.clock.now();
+        let mut fetches = controller.fetches.0.lock();
+        let calling_since =
+            fetches.get(node).filter(|older| older.is_recent(now)).map_or(now, |older| older.calling_since);
+        let fetch = Fetch { remote, replaced: replaced.clone(), began: now, ended: None, calling_since };
+        if let Some(older) = fetches.insert(node.clone(), fetch) {
+            older.replaced.cancel();
+        }
+        Self { controller, node, replaced }
+    }
+
+    /// Waits until a newer request of the broker arrives, and returns the text for this one.
+    pub(super) async fn replaced(&self) -> String {
+        self.replaced.cancelled().await;
+        let newer = self.controller.fetches.0.lock().get(self.node).map(|newer| newer.remote.ip().to_string());
+        format!("another broker with this name has called the controller from {}", newer.unwrap_or_default())
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        if let Some(fetch) = self.controller.fetches.0.lock().get_mut(self.node)
+            && !self.replaced.is_cancelled()
+        {
+            fetch.ended = Some(self.controller.context.clock.now());
+        }
+    }
+}
+
+impl Controller {
+    /// Names UDP and its port at each own edge whose peer keeps calling, but sends no packet that arrives.
+    pub(crate) fn explain_silent_edges(&self) {
+        let now = self.context.clock.now();
+        for status in self.context.edges.list() {
+            let (edge, state) = (status.edge(), status.state());
+            // The request of a machine that has lost its power stays open, so only a later one shows that the peer runs.
+            let runs = |fetch: &&Fetch| fetch.is_recent(now) && fetch.began >= state.since;
+            let since =
+                self.fetches.0.lock().get(edge.peer()).filter(runs).map(|fetch| fetch.calling_since.max(state.since));
+            let is_blocked = state.lacks_packets() && since.is_some_and(|since| now >= since.plus_millis(DIALLED_MS));
+            status.set_blocked(if is_blocked { self.blocked_text(edge.name(), edge.peer()) } else { None });
+        }
+    }
+
+    fn blocked_text(&self, name: &glocal_core::name::Label, peer: &NodeId) -> Option<String> {
+        let plan = self.plan();
+        let edge = plan.edges.iter().find(|edge| edge.name == *name)?;
+        Some(format!(
+            "{peer} runs, and reaches this controller over TCP, but no bridge comes up; let UDP pass from {} to {}",
+            edge.dial, edge.address
+        ))
+    }
+}

@@ -1,0 +1,55 @@
+//! The file of a certificate that is renewed. It may be read-only, or mounted into a container by itself.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// Replaces an existing file atomically. Its mode and owner stay, and so does a link to it.
+///
+/// # Errors
+/// The error of the file system. The file is then unchanged.
+pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let directory = path.parent().unwrap_or(Path::new("/"));
+    let old = path.metadata()?;
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(bytes)?;
+    // Only root can give a file away. For other users, the mode decides who can read it.
+    let _ = std::os::unix::fs::fchown(file.as_file(), Some(old.uid()), Some(old.gid()));
+    file.as_file().set_permissions(old.permissions())?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Checks that a renewal can write to a certificate's file. Its contents stay.
+///
+/// # Errors
+/// The error of the file system.
+pub fn check_writable(path: &Path) -> io::Result<()> {
+    // Only an attempt shows whether a file that cannot be opened can be replaced.
+    OpenOptions::new().write(true).open(path).map(drop).or_else(|_| replace_file(path, &std::fs::read(path)?))
+}
+
+/// Stores a certificate in PEM form. A file that cannot be replaced is overwritten.
+pub(crate) fn store(path: &Path, pem: &str) -> io::Result<()> {
+    let is_fixed = |error: &io::Error| {
+        matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+    };
+    match replace_file(path, pem.as_bytes()) {
+        Err(error) if is_fixed(&error) => overwrite(path, pem),
+        result => result,
+    }
+}
+
+/// Writes once and never truncates first, so the file is whole before and after each step.
+fn overwrite(path: &Path, pem: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    file.lock()?;
+    let old_length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
+    let padded = pem.to_owned() + &"\n".repeat(old_length.saturating_sub(pem.len()));
+    file.write_all(padded.as_bytes())?;
+    file.set_len(pem.len() as u64)?;
+    file.sync_all()
+}

@@ -1,0 +1,64 @@
+//! Certificates and bundles from a clock that was ahead.
+
+use super::machine::{Hub, Machine};
+use crate::support::eventually_blocking;
+
+fn start_of_certificate(machine: &Machine, file: &str) -> i64 {
+    let chain = glocal_fabric::issue::read_certificates(&machine.path(file)).unwrap();
+    glocal_enroll::Chain::new(chain).unwrap().name().not_before.0
+}
+
+#[test]
+fn a_controller_that_started_with_its_clock_ahead_repairs_its_files() {
+    let mut hub = Hub::start(&[]);
+    let connects = |hub: &Hub| hub.machine.command(&["whoami"]).output().unwrap().status.success().then_some(());
+    let first_end = hub.broker.ask("status")["bundle"]["expires"].as_i64().unwrap();
+    // After 40 days, only the bundle is renewed.
+    for (day, restarts) in [(70, false), (70, true), (40, true)] {
+        hub.broker.kill();
+        hub.machine.set_day(day);
+        hub.broker = hub.machine.run(&[]);
+        if restarts {
+            hub.broker.kill();
+        }
+        hub.machine.set_day(0);
+        if restarts {
+            hub.broker = hub.machine.run(&[]);
+        }
+        eventually_blocking("a bundle of today", || {
+            (hub.broker.ask("status")["bundle"]["expires"].as_i64()? < first_end + 86_400).then_some(())
+        });
+        eventually_blocking("a client to connect", || connects(&hub));
+    }
+}
+
+#[test]
+fn agents_and_brokers_replace_certificates_from_a_clock_that_was_ahead() {
+    let hub = Hub::start(&[]);
+    let device = hub.joined_agent("press");
+    let site = Machine::new();
+    site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+    let now = glocal_fabric::apply::now().0;
+    let [of_device, of_site] = ["config/keys/press/agent.pem", "state/node.pem"];
+
+    // The controller's own certificate stays, so a device with the right clock trusts it.
+    hub.move_clock(40);
+    let refused = device.command(&["renew", "--force"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("this machine's clock shows"), "{refused:?}");
+    assert!(start_of_certificate(&device, of_device) < now);
+
+    hub.move_clock(75);
+    device.set_day(75);
+    device.ok(&["renew"]);
+    site.set_day(75);
+    let broker = site.run_site();
+    eventually_blocking("the broker to renew", || (start_of_certificate(&site, of_site) > now + 86_400).then_some(()));
+    drop(broker);
+
+    for machine in [&hub.machine, &device, &site] {
+        machine.set_day(0);
+    }
+    let broker = site.run_site();
+    broker.shows("status", "/edges/0/state", "up");
+    device.ok(&["whoami"]);
+}
