@@ -2,8 +2,12 @@
 
 mod applies;
 mod bundles;
+mod cell;
 mod directories;
 mod frames;
+mod joined;
+mod running;
+mod sealed;
 mod streams;
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,6 +16,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use glocal_core::time::UnixTime;
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::tidy::root;
@@ -20,6 +25,11 @@ use crate::tidy::root;
 const FIRST: &str = "ccba7be";
 /// The first release with streams.
 const SECOND: &str = "5abe148";
+/// The first release with buckets, sealing, a controller and cells.
+const THIRD: &str = "b3699769";
+
+/// Fields of answers that depend on the time of the question.
+const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
 
 /// PKCS #8 up to the 32 secret bytes.
 const ED25519_PREFIX: &str = "302e020100300506032b657004220420";
@@ -35,10 +45,19 @@ struct Sample {
 
 impl Sample {
     fn of(release: &str) -> Self {
+        Self::copied(release, "fabric", "keys.txt")
+    }
+
+    /// Returns the sample `cell` or `joined`.
+    fn further(release: &str, name: &str) -> Self {
+        Self::copied(release, name, &format!("{name}-keys.txt"))
+    }
+
+    fn copied(release: &str, folder: &str, keys: &str) -> Self {
         let copy = tempfile::tempdir().unwrap();
-        let copied = Command::new("cp").arg("-R").arg(saved(release, "fabric/.")).arg(copy.path()).status();
+        let copied = Command::new("cp").arg("-R").arg(saved(release, folder).join(".")).arg(copy.path()).status();
         assert!(copied.unwrap().success());
-        for line in saved_text(release, "keys.txt").lines() {
+        for line in saved_text(release, keys).lines() {
             let (kind, path) = line.split_once(' ').unwrap();
             let file = copy.path().join(path);
             std::fs::write(&file, key_text(kind, path)).unwrap();
@@ -74,7 +93,33 @@ fn saved_text(release: &str, file: &str) -> String {
     std::fs::read_to_string(saved(release, file)).unwrap()
 }
 
-/// Returns the text of a key file, as `tests/upgrade/make_samples.py` derives it.
+fn saved_json(release: &str, file: &str) -> Value {
+    serde_json::from_str(&saved_text(release, file)).unwrap()
+}
+
+/// Returns the value that the third release has stored in segments.
+fn large_value() -> String {
+    (1..=300).map(|number| format!("{number}\n")).collect()
+}
+
+/// Asserts that today's answer has every field of the recorded one. It may have more.
+fn assert_keeps(recorded: &Value, today: &Value, place: &str) {
+    match (recorded, today) {
+        (Value::Object(fields), Value::Object(_)) => {
+            for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
+                assert_keeps(value, &today[name], &format!("{place}.{name}"));
+            }
+        }
+        (Value::Array(recorded), Value::Array(today)) if recorded.len() == today.len() => {
+            for (index, (recorded, today)) in recorded.iter().zip(today).enumerate() {
+                assert_keeps(recorded, today, &format!("{place}[{index}]"));
+            }
+        }
+        _ => assert_eq!(recorded, today, "{place}"),
+    }
+}
+
+/// Returns the text of a key file, as `tests/upgrade/sample_keys.py` derives it.
 fn key_text(kind: &str, path: &str) -> String {
     let secret = glocal_pki::sha256(format!("glocal sample {path}").as_bytes());
     let prefix = match kind {

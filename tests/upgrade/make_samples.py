@@ -2,74 +2,45 @@
 
 usage: make_samples.py COMMIT BINARY
 
-Write tests/samples/<commit>/fabric/fabric.toml first. The program needs `faketime` and the ports of this plan.
+Write fabric/fabric.toml and cell/fabric.toml in that folder first. The program needs `faketime`, `openssl`, PostgreSQL,
+and the ports from 31400 to 31510.
 """
 
-import base64
-import hashlib
+import gzip
 import json
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
-from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, wait_for
+from contents import LARGE, QUESTIONS, QUESTIONS_SINCE_BUCKETS, fill_buckets, fill_readings, fill_streams
+from joined import make_joined_sample
+from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, shell, wait_for
+from sample_keys import kinds_of_keys, save, write_keys
 
 # Contexts contain absolute paths, so the directory has a plain name.
 DIRECTORY = Path("/tmp/glocal-sample")
-
-# PKCS #8 up to the 32 secret bytes.
-KEY_PREFIXES = {
-    "ed25519": "302e020100300506032b657004220420",
-    "p256": "3041020100301306072a8648ce3d020106082a8648ce3d030107042730250201010420",
-}
-ED25519_OID = bytes.fromhex("06032b6570")
-
-# Requests whose answers show the contents of the stored streams.
-QUESTIONS = [
-    ("STREAM.LIST", ""),
-    ("STREAM.INFO.events", '{"subjects_filter":">"}'),
-    ("CONSUMER.LIST.orders", ""),
-    ("CONSUMER.LIST.events", ""),
-    ("CONSUMER.DEAD.events.fragile", ""),
-    ("STREAM.MSG.GET.events", '{"last_by_subj":"events.door"}'),
-    *(("STREAM.MSG.GET.events", json.dumps({"seq": seq})) for seq in range(1, 6)),
-    *(("STREAM.MSG.GET.orders", json.dumps({"seq": seq})) for seq in range(1, 7)),
-    ("STREAM.MSG.GET.orders-dead", '{"seq":1}'),
-]
+STORE = ["streams.redb", "streams.log", "streams.values"]
+EXPORT_KEY = ["--key-file", "export.key"]
+HUB_STATE = ["--state-dir", f"nodes/{HUB}/state"]
+DATABASE_PORT = 31456
 
 
-def secret(path):
-    """Returns the secret of a key file. It follows from the file's name, so that the repository holds no key."""
-    return hashlib.sha256(f"glocal sample {path}".encode()).digest()
+@contextmanager
+def empty_directory():
+    DIRECTORY.mkdir()
+    yield DIRECTORY
+    shutil.rmtree(DIRECTORY)
 
 
-def write_key(path, kind):
-    if kind == "streams":
-        text = secret(path).hex() + "\n"
-    else:
-        body = base64.encodebytes(bytes.fromhex(KEY_PREFIXES[kind]) + secret(path)).decode()
-        text = f"-----BEGIN PRIVATE KEY-----\n{body}-----END PRIVATE KEY-----\n"
-    file = DIRECTORY / path
-    file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    file.touch(mode=0o600)
-    file.write_text(text)
-
-
-def kinds_of_keys(mesh, binary):
+def keys_of_plan(mesh, binary):
     """Returns the kind of each key that the plan needs, by its path."""
-    kinds = {}
     with tempfile.TemporaryDirectory() as trial:
         mesh.run(binary, "fabric", "apply", "fabric.toml", "--out", trial)
-        for file in sorted(Path(trial).rglob("*.key")):
-            der = base64.b64decode("".join(file.read_text().splitlines()[1:-1]))
-            kinds[str(file.relative_to(trial))] = "ed25519" if ED25519_OID in der[:16] else "p256"
-    if mesh.has_streams(binary):
-        kinds[f"{mesh.state_dir(HUB)}/stream-key"] = "streams"
-        kinds["export.key"] = "streams"
-    return kinds
+        return kinds_of_keys(Path(trial))
 
 
 def await_version(mesh, binary, above):
@@ -92,53 +63,120 @@ def change_own_rules(mesh, binary, version):
     assert mesh.status(binary, WEST)["bundle"]["awaited"]
 
 
-def fill_streams(mesh, binary):
-    """Stores a row of every kind. Returns the reply subject of a delivery that stays open."""
-
-    def stream(*arguments, stdin=""):
-        return mesh.run(binary, "stream", *arguments, "--context", "alice", stdin=stdin).stdout
-
-    stream("create", "orders", "--queue", "--lease", "1h")
-    stream("put", "orders.new", "--lines", stdin="done\ndead\nleased\ndelayed\nwaiting\n")
-    stream("put", "orders.remind", "scheduled", "--in", "1h", "--schedule", "orders-scheduled.once")
-    stream("pull", "orders", "--ack")
-    stream("pull", "orders", "--term", "no milk")
-    lease = json.loads(stream("pull", "orders", "--json"))["reply"]
-    stream("pull", "orders", "--nak", "--delay", "30m")
-
-    stream("create", "events", "--max-age", "7d", "--duplicate-window", "1h")
-    stream("put", "events.door", "open", "--id", "4711", "--header", "Trace=7")
-    stream("put", "events.bell", "deleted")
-    stream("put", "events.door", "closed")
-    stream("put", "events.bell", "rung")
-    stream("put", "events.tick", "repeated", "--every", "2h", "--schedule", "events-scheduled.tick")
-    assert mesh.jetstream(binary, "STREAM.MSG.DELETE.events", '{"seq":2}')["success"]
-    stream("create", "events", "--consumer", "fragile", "--deliveries", "1")
-    stream("pull", "events", "--consumer", "fragile", "--nak")
-    stream("create", "events", "--consumer", "paused", "--ordered")
-    stream("pause", "events", "--consumer", "paused")
-
-    # The condition makes the home store a row for each subject.
-    headers = ["--header", "Nats-Expected-Last-Subject-Sequence=0"]
-    config = {"name": "latest", "subjects": ["latest.>"], "max_msgs_per_subject": 1}
-    assert "error" not in mesh.jetstream(binary, "STREAM.CREATE.latest", json.dumps(config))
-    stream("put", "latest.price", "41", *headers)
-    stream("put", "latest.price", "42")
-
-    mesh.run(binary, "stream", "create", "events", "--context", "bob")
-    mesh.run(binary, "stream", "put", "events.door", "of beta", "--context", "bob")
-    return lease
+def restart(mesh, binary, broker):
+    """Starts a stopped home, and waits until it answers."""
+    mesh.start(binary, broker)
+    mesh.await_bridges(binary)
+    for agent in ["alice", "bob"]:
+        listing = ["stream", "list", "--context", agent]
+        wait_for("the home answers", lambda listing=listing: mesh.run(binary, *listing, check=False).returncode == 0)
 
 
-def save_streams(mesh, binary, sample):
-    lease = fill_streams(mesh, binary)
+def store_readings(mesh, binary, export):
+    """Moves the readings into a new store, because the free pages of the first one would make a large sample."""
+    fill_readings(mesh, binary)
+    mesh.run(binary, "stream", "export", "acme", export, *EXPORT_KEY, *HUB_STATE)
+    mesh.stop(HUB)
+    shell('cd "$1" && rm -rf "${@:2}"', DIRECTORY / mesh.state_dir(HUB), *STORE)
+    restart(mesh, binary, HUB)
+    mesh.run(binary, "stream", "import", "acme", export, "--replace", *EXPORT_KEY, *HUB_STATE)
+
+
+def record_answers(mesh, binary, lease, file):
     answers = [
         {"request": request, "body": body, "answer": mesh.jetstream(binary, request, body)}
-        for request, body in QUESTIONS
+        for request, body in QUESTIONS + QUESTIONS_SINCE_BUCKETS
     ]
-    (sample / "streams.json").write_text(json.dumps({"lease": lease, "answers": answers}, indent=1) + "\n")
-    state = ["--state-dir", mesh.state_dir(HUB)]
-    mesh.run(binary, "stream", "export", "acme", sample / "acme.streams", "--key-file", "export.key", *state)
+    file.write_text(json.dumps({"lease": lease, "answers": answers}, indent=1) + "\n")
+
+
+def pack_store(mesh, archive):
+    """Packs the files of the store, because most of the log is zeros."""
+    options = ["--owner=0", "--group=0", "--numeric-owner", "-C", mesh.state_dir(HUB)]
+    mesh.run("tar", "-czf", archive, *options, *STORE)
+
+
+def save_stores(mesh, binary, sample, readings):
+    """Saves the store after a kill and after a stop. After the kill, the newest changes are only in the log."""
+    store_readings(mesh, binary, readings)
+    fill_buckets(mesh, binary)
+    mesh.stop(HUB)
+    restart(mesh, binary, HUB)
+    record_answers(mesh, binary, fill_streams(mesh, binary), sample / "streams.json")
+    mesh.run(binary, "stream", "export", "acme", sample / "acme.streams", *EXPORT_KEY, *HUB_STATE)
+    mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
+    mesh.kill(HUB)
+    pack_store(mesh, sample / "killed.tar.gz")
+    restart(mesh, binary, HUB)
+    for broker in BROKERS:
+        mesh.stop(broker)
+    pack_store(mesh, sample / "stopped.tar.gz")
+
+
+def save_envelope(mesh, binary, sample):
+    recipients = ["--to", "agents/acme/anna@west.pem", "--to", "agents/beta/bob@east.pem"]
+    command = [binary, "seal", "reports.may", *recipients, "--context", "alice"]
+    with open(sample / "may.sealed", "wb") as file:
+        subprocess.run(command, cwd=DIRECTORY, env=mesh.environment, input=b"the figures of May", stdout=file, check=True)
+
+
+def make_fabric_sample(binary, sample, readings):
+    with empty_directory(), Mesh(DIRECTORY) as mesh:
+        shutil.copy(sample / "fabric" / "fabric.toml", DIRECTORY)
+        kinds = keys_of_plan(mesh, binary) | {f"{mesh.state_dir(HUB)}/stream-key": "streams", "export.key": "streams"}
+        write_keys(DIRECTORY, kinds)
+        # The bundle is past half of its validity, so the re-signer renews it.
+        mesh.run("faketime", "-f", "-20d", binary, "fabric", "apply", "fabric.toml", "--out", ".")
+        mesh.add_contexts(binary)
+        mesh.run(binary, "context", "use", "alice")
+        mesh.start_all(binary)
+        version = await_version(mesh, binary, mesh.status(binary, EAST)["bundle"]["version"])
+        change_own_rules(mesh, binary, version)
+        save_envelope(mesh, binary, sample)
+        save_stores(mesh, binary, sample, readings)
+        save(DIRECTORY, kinds, sample / "fabric", sample / "keys.txt", STORE)
+
+
+def make_own_ca(mesh):
+    """Makes the CA of a tenant, and its agent `olga`. Returns the kinds of their keys."""
+    kinds = {"own-ca.key": "p256", "olga.key": "p256"}
+    write_keys(DIRECTORY, kinds)
+    new = ["openssl", "req", "-x509", "-days", "365"]
+    mesh.run(*new, "-key", "own-ca.key", "-subj", "/CN=own CA", "-out", "own-ca.pem")
+    leaf = ["-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=clientAuth"]
+    issuer = ["-CA", "own-ca.pem", "-CAkey", "own-ca.key"]
+    mesh.run(*new, "-key", "olga.key", "-subj", "/O=acme/OU=east/CN=olga", *issuer, *leaf, "-out", "olga.pem")
+    return kinds
+
+
+def fill_cell(mesh, binary, sample, readings):
+    """Ends with a kill, so that the database has rows and a log."""
+    mesh.run(binary, "stream", "init", "--config", f"nodes/{EAST}/node.toml")
+    restart(mesh, binary, EAST)
+    state = ["--state-dir", mesh.state_dir(EAST)]
+    mesh.run(binary, "stream", "import", "acme", readings, "--replace", *EXPORT_KEY, *state)
+    fill_buckets(mesh, binary)
+    record_answers(mesh, binary, fill_streams(mesh, binary), sample / "cell.json")
+    mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
+    mesh.kill(EAST)
+
+
+def make_cell_sample(binary, sample, readings):
+    with empty_directory(), Mesh(DIRECTORY) as mesh:
+        shutil.copy(sample / "cell" / "fabric.toml", DIRECTORY)
+        kinds = make_own_ca(mesh) | keys_of_plan(mesh, binary) | {"master.key": "streams", "export.key": "streams"}
+        write_keys(DIRECTORY, kinds)
+        mesh.apply(binary)
+        mesh.add_contexts(binary)
+        database = DIRECTORY / "database"
+        shell(f'free_ports() {{ say {DATABASE_PORT}; }}; postgres_create "$1"', database)
+        try:
+            fill_cell(mesh, binary, sample, readings)
+            dump = shell(f"postgres_run pg_dump --host 127.0.0.1 --port {DATABASE_PORT} --username postgres glocal")
+        finally:
+            shell('postgres_stop "$1"', database)
+        (sample / "cell.sql.gz").write_bytes(gzip.compress(dump.encode()))
+        save(DIRECTORY, kinds, sample / "cell", sample / "cell-keys.txt", ["database"])
 
 
 def save_frames(commit, sample):
@@ -150,30 +188,15 @@ def save_frames(commit, sample):
 
 def main(commit, binary):
     sample = SAMPLES / commit
-    assert not (sample / "keys.txt").exists(), "samples are never made again"
-    DIRECTORY.mkdir()
-    shutil.copy(sample / "fabric" / "fabric.toml", DIRECTORY)
-    with Mesh(DIRECTORY) as mesh:
-        kinds = kinds_of_keys(mesh, binary)
-        for path, kind in kinds.items():
-            write_key(path, kind)
-        # The bundle is past half of its validity, so the re-signer renews it.
-        mesh.run("faketime", "-f", "-20d", binary, "fabric", "apply", "fabric.toml", "--out", ".")
-        mesh.add_contexts(binary)
-        mesh.run(binary, "context", "use", "alice")
-        mesh.start_all(binary)
-        version = await_version(mesh, binary, mesh.status(binary, EAST)["bundle"]["version"])
-        if mesh.has_streams(binary):
-            change_own_rules(mesh, binary, version)
-            save_streams(mesh, binary, sample)
-        for broker in BROKERS:
-            mesh.stop(broker)
-    (sample / "clock.txt").write_text(f"{int(time.time()) + 1}\n")
-    (sample / "keys.txt").write_text("".join(f"{kind} {path}\n" for path, kind in kinds.items()))
+    assert not (sample / "clock.txt").exists(), "samples are never made again"
+    with tempfile.TemporaryDirectory() as scratch:
+        readings = Path(scratch) / "readings.streams"
+        make_fabric_sample(binary, sample, readings)
+        make_cell_sample(binary, sample, readings)
+    with empty_directory():
+        make_joined_sample(binary, DIRECTORY, sample)
     save_frames(commit, sample)
-    transient = shutil.ignore_patterns("*.key", "stream-key", "*.log", "*.ready.json", "*.reserve", "*.sock", "*lock")
-    shutil.copytree(DIRECTORY, sample / "fabric", ignore=transient, dirs_exist_ok=True)
-    shutil.rmtree(DIRECTORY)
+    (sample / "clock.txt").write_text(f"{int(time.time()) + 1}\n")
 
 
 if __name__ == "__main__":

@@ -2,9 +2,7 @@
 
 import json
 import os
-import random
 import signal
-import socket
 import subprocess
 import time
 import tomllib
@@ -27,6 +25,8 @@ AGENTS = {
     "bob": ("beta", "east", EAST),
     "lena": ("local", "east", EAST),
     "admin": ("system", "global", HUB),
+    "vera": ("vault", "east", EAST),
+    "victor": ("vault", "west", WEST),
 }
 
 
@@ -45,28 +45,20 @@ def wait_for(what, condition):
     return result
 
 
-def free_port():
-    """Returns a port that is free for TCP and UDP, below the range that the system hands out by itself."""
-    while True:
-        port = random.randrange(12000, 20000)
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            try:
-                tcp.bind(("127.0.0.1", port))
-                udp.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        return port
+def shell(script, *arguments):
+    """Runs a script with the helpers in run/, and returns its output."""
+    script = f"set -eo pipefail; source run/lib.sh; source run/join-lib.sh; source run/postgres-lib.sh; {script}"
+    command = ["bash", "-c", script, "bash", *map(str, arguments)]
+    return subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def plan_with_free_ports(release):
     """Returns the sample plan of a release, with other ports."""
     plan = (SAMPLES / release / "fabric" / "fabric.toml").read_text()
-    ports = set()
-    while len(ports) < 18:
-        ports.add(free_port())
+    ports = shell("free_ports 18").split()
     for broker in range(3):
         for listener in range(6):
-            plan = plan.replace(f"314{broker}{listener}", str(ports.pop()))
+            plan = plan.replace(f"314{broker}{listener}", ports.pop())
     return plan
 
 
@@ -132,12 +124,17 @@ class Mesh:
     def add_contexts(self, binary):
         for agent, (tenant, region, broker) in AGENTS.items():
             stem = f"agents/{tenant}/{agent}@{region}"
+            if not (self.directory / f"{stem}.pem").exists():
+                continue
             server = f"127.0.0.1:{self.configuration(broker)['broker_port']}"
             files = ["--root", f"agents/{tenant}/root.pem", "--cert", f"{stem}.pem", "--key", f"{stem}.key"]
             self.run(binary, "context", "add", agent, "--server", server, *files)
 
     def configuration(self, broker):
-        return tomllib.loads((self.directory / "nodes" / broker / "node.toml").read_text())
+        return tomllib.loads((self.directory / self.config_file(broker)).read_text())
+
+    def config_file(self, broker):
+        return f"nodes/{broker}/node.toml"
 
     def state_dir(self, broker):
         return f"nodes/{broker}/state"
@@ -146,7 +143,7 @@ class Mesh:
         ready = self.directory / f"{broker}.ready.json"
         ready.unlink(missing_ok=True)
         log = f"{broker}.log"
-        child = self.spawn(binary, "run", "-c", f"nodes/{broker}/node.toml", "-D", f"ready_file={ready}", log=log)
+        child = self.spawn(binary, "run", "-c", self.config_file(broker), "-D", f"ready_file={ready}", log=log)
         self.brokers[broker] = child
         wait_for(f"{broker} starts", lambda: ready.exists() or child.poll() is not None)
         assert child.poll() is None, (self.directory / log).read_text()
@@ -161,6 +158,11 @@ class Mesh:
         child.send_signal(signal.SIGTERM)
         assert child.wait(DEADLINE_S) == 0, f"{broker} ended with {child.returncode}"
 
+    def kill(self, broker):
+        child = self.brokers.pop(broker)
+        child.kill()
+        child.wait()
+
     def status(self, binary, broker):
         return json.loads(self.run(binary, "status", "--state-dir", self.state_dir(broker), "--json").stdout)
 
@@ -170,7 +172,7 @@ class Mesh:
 
     def await_bridges(self, binary):
         def are_up():
-            return all(set(self.edge_states(binary, broker).values()) == {"up"} for broker in self.brokers)
+            return all(set(self.edge_states(binary, broker).values()) <= {"up"} for broker in self.brokers)
 
         wait_for("all bridges are up", are_up)
 
@@ -180,8 +182,11 @@ class Mesh:
         with without_proxy.open(f"http://{address}{route}", timeout=DEADLINE_S) as answer:
             return answer.read().decode()
 
+    def has_command(self, binary, command):
+        return self.run(binary, command, "--help", check=False).returncode == 0
+
     def has_streams(self, binary):
-        return self.run(binary, "stream", "--help", check=False).returncode == 0
+        return self.has_command(binary, "stream")
 
     def jetstream(self, binary, request, body="", agent="alice"):
         """Sends a request of the JetStream API, and returns its answer."""

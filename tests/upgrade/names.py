@@ -6,14 +6,15 @@ usage: names.py list BINARY SOURCE RELEASE [--all]    prints the names of a bina
 Fields and metrics come from a running fabric with the sample plan of RELEASE. `--all` adds those of `bench` and `demo`.
 """
 
-import json
 import re
 import sys
 import tempfile
 import tomllib
 from pathlib import Path
 
+from documents import fields_of_output, metrics
 from mesh import EAST, HUB, REPOSITORY, SAMPLES, Mesh, plan_with_free_ports, releases, wait_for
+from routes import names_of_http, names_of_joined
 
 ALICE = "--context alice"
 ALICE_PEM = "agents/acme/alice@east.pem"
@@ -82,7 +83,30 @@ COMMANDS_SINCE_STREAMS = [
     "tenant show --context lena",
 ]
 
-JSON_TYPES = {bool: "boolean", int: "number", float: "number", str: "text", list: "list", dict: "object"}
+COMMANDS_SINCE_BUCKETS = [
+    f"kv create config --history 5 --ttl 1h --marker-ttl 1h --max-bytes 1MiB {ALICE}",
+    f"kv put config level info {ALICE}",
+    f"kv get config level {ALICE}",
+    f"kv keys config {ALICE}",
+    f"kv watch config --count 1 {ALICE}",
+    f"kv delete config level {ALICE}",
+    f"kv history config level {ALICE}",
+    f"kv info config {ALICE}",
+    f"kv list {ALICE}",
+    f"object create files {ALICE}",
+    f"object put files fabric.toml {ALICE}",
+    f"object get files fabric.toml --output fetched.toml {ALICE}",
+    f"object list files {ALICE}",
+    f"object info files fabric.toml {ALICE}",
+    f"object delete files fabric.toml {ALICE}",
+    f"object prune files {ALICE}",
+    f"stream check {HUB_STATE}",
+    f"sessions --state-dir nodes/{EAST}/state",
+    f"trace orders.new {ALICE}",
+    f"page {HUB_STATE}",
+]
+
+COMMANDS_WITH_SUBCOMMANDS = {"fabric", "pki", "context", "stream", "tenant", "bench", "kv", "object"}
 
 
 def commands_and_flags(mesh, binary, command=()):
@@ -123,45 +147,15 @@ def keys_of_plan(plan):
             yield f"key plan {key}"
 
 
-def fields(value, path):
-    """Yields the path and type of every value in a document."""
-    yield f"{path}: {JSON_TYPES.get(type(value), 'null')}"
-    if isinstance(value, dict):
-        for name, inner in value.items():
-            yield from fields(inner, f"{path}.{name}")
-    elif isinstance(value, list):
-        for inner in value:
-            yield from fields(inner, f"{path}[]")
-
-
-def fields_of_output(title, output):
-    rest = output.strip()
-    assert rest, f"'{title} --json' printed nothing"
-    while rest:
-        document, end = json.JSONDecoder().raw_decode(rest)
-        yield from fields(document, f"json {title} $")
-        rest = rest[end:].lstrip()
-
-
 def fields_of_command(mesh, binary, command):
     words = command.split()
-    has_subcommands = words[0] in ("fabric", "pki", "context", "stream", "tenant", "bench")
-    title = " ".join(words[: 2 if has_subcommands else 1])
+    title = " ".join(words[: 2 if words[0] in COMMANDS_WITH_SUBCOMMANDS else 1])
     # Refusals have fields, too.
     done = mesh.run(binary, *words, "--json", check=False)
     assert done.stdout, f"{command}: {done.stderr}"
     # A failure of these commands has fields that a later, successful run lacks.
     assert done.returncode == 0 or command not in SLOW_COMMANDS, f"{command}: {done.stdout}{done.stderr}"
     return fields_of_output(title, done.stdout)
-
-
-def metrics(page):
-    """Yields the families of a page of metrics, and the labels of their series."""
-    for line in page.splitlines():
-        if line.startswith("# TYPE "):
-            yield "metric {}: {}".format(*line.split()[2:])
-        elif found := re.match(r"(\w+)\{(.*)\}", line):
-            yield from (f"label {found[1]} {label}" for label in re.findall(r'(\w+)="', found[2]))
 
 
 def names_of_fabric(mesh, binary):
@@ -186,6 +180,10 @@ def names_of_fabric(mesh, binary):
         wait_for("the re-signer answers", lambda: re_signer_answers(mesh, binary))
         for command in COMMANDS_SINCE_STREAMS:
             yield from fields_of_command(mesh, binary, command)
+    if mesh.has_command(binary, "kv"):
+        for command in COMMANDS_SINCE_BUCKETS:
+            yield from fields_of_command(mesh, binary, command)
+        yield from names_of_http(mesh)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:
@@ -203,6 +201,8 @@ def collect(binary, source, release, with_slow):
         (mesh.directory / "fabric.toml").write_text(plan)
         names = {*commands_and_flags(mesh, binary), *documented_keys(source), *keys_of_plan(plan)}
         names.update(names_of_fabric(mesh, binary))
+        if mesh.has_command(binary, "join"):
+            names.update(names_of_joined(binary))
         for command in SLOW_COMMANDS if with_slow else []:
             names.update(fields_of_command(mesh, binary, command))
         return names

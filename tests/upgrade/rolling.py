@@ -10,8 +10,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from make_samples import QUESTIONS, fill_streams
+from contents import LARGE, QUESTIONS, QUESTIONS_SINCE_BUCKETS, fill_buckets, fill_readings, fill_streams
+from joined import B1, HQ
 from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, wait_for
+from rolling_cell import upgrade_cell
+from rolling_joined import upgrade_joined
 from traffic import Jobs, Messages
 
 # The first step makes a new broker dial an old one, and the second step an old broker dial a new one.
@@ -38,14 +41,29 @@ class Stored:
 
     def __init__(self, mesh, old):
         self.mesh = mesh
+        self.has_buckets = mesh.has_command(old, "kv")
+        if self.has_buckets:
+            fill_readings(mesh, old)
+            fill_buckets(mesh, old)
         self.lease = fill_streams(mesh, old)
-        self.answers = [(request, body, mesh.jetstream(old, request, body)) for request, body in QUESTIONS]
+        questions = QUESTIONS + QUESTIONS_SINCE_BUCKETS if self.has_buckets else QUESTIONS
+        self.answers = [(request, body, mesh.jetstream(old, request, body)) for request, body in questions]
         mesh.run(old, "stream", "create", "alarms", "--queue", "--context", "alice")
 
     def schedule(self, old):
         self.mesh.run(old, "stream", "put", "alarms.wake", "ring", "--in", f"{SCHEDULE_S}s", "--context", "alice")
 
-    def verify(self, new):
+    def verify_buckets(self, binary):
+        def run(*arguments):
+            return self.mesh.run(binary, *arguments, "--context", "anna").stdout
+
+        assert run("kv", "get", "config", "level").strip() == "debug"
+        assert run("kv", "keys", "config").split() == ["level", "lock"]
+        assert run("object", "get", "files", "numbers", "--output", "-") == LARGE
+
+    def verify(self, old, new):
+        for binary in [old, new] if self.has_buckets else []:
+            self.verify_buckets(binary)
         # The traffic adds streams to the list.
         for request, body, answer in [exchange for exchange in self.answers if exchange[0] != "STREAM.LIST"]:
             today = self.mesh.jetstream(new, request, body)
@@ -96,8 +114,11 @@ def upgrade(mesh, old, new):
     is_first_release = not mesh.has_streams(old)
     stored = None if is_first_release else Stored(mesh, old)
     binaries = {"old": old, "new": new}
-    messages = Messages(mesh, binaries)
-    traffic = [messages] if is_first_release else [messages, Jobs(mesh, binaries)]
+    messages = [Messages(mesh, binaries)]
+    # The tenant of these two is sealed, so each release opens the seals of the other.
+    if mesh.has_command(old, "seal"):
+        messages.append(Messages(mesh, binaries, "vera", "victor"))
+    traffic = messages if is_first_release else [*messages, Jobs(mesh, binaries)]
     loops = [loop for kind in traffic for loop in kind.loops]
 
     def await_traffic():
@@ -109,8 +130,8 @@ def upgrade(mesh, old, new):
     for broker in ORDER:
         if broker == HUB and stored:
             stored.schedule(old)
-        if broker == WEST:
-            messages.before_restart_of_subscribers()
+        for kind in messages if broker == WEST else []:
+            kind.before_restart_of_subscribers()
         began = time.monotonic()
         mesh.stop(broker)
         mesh.start(new, broker)
@@ -120,8 +141,8 @@ def upgrade(mesh, old, new):
             continue
         mesh.await_bridges(old)
         print(f"{broker} is upgraded; all bridges are up {time.monotonic() - began:.1f} s after its stop")
-        if broker == WEST:
-            messages.after_restart_of_subscribers()
+        for kind in messages if broker == WEST else []:
+            kind.after_restart_of_subscribers()
         if broker == EAST:
             revoke(mesh, new, "first")
         await_traffic()
@@ -133,7 +154,7 @@ def upgrade(mesh, old, new):
     for kind in traffic:
         print(kind.verify())
     if stored:
-        print(stored.verify(new))
+        print(stored.verify(old, new))
     for broker in BROKERS:
         log = (mesh.directory / f"{broker}.log").read_text()
         faults = [line for line in log.splitlines() if "bridge down" in line and "fault" in line]
@@ -145,9 +166,13 @@ def main(release, old, new):
     print(f"upgrading from {release}; after a failure, the logs stay in {directory}")
     with Mesh(directory) as mesh:
         (mesh.directory / "fabric.toml").write_text(plan_with_free_ports(release))
-        upgrade(mesh, str(Path(old).resolve()), str(Path(new).resolve()))
+        upgrade(mesh, old, new)
+    if mesh.has_command(old, "join"):
+        for order in [[HQ, B1], [B1, HQ]]:
+            upgrade_joined(Path(directory) / f"{order[0]}-first", old, new, order)
+        upgrade_cell(Path(directory) / "cell", old, new)
     shutil.rmtree(directory)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], *(str(Path(binary).resolve()) for binary in sys.argv[2:]))

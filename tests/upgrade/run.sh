@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks both promises of docs/FORMATS.md against the binaries of the released commits. 'run/long.sh upgrade' calls it.
-# Builds and tools stay in target/upgrade, so only the first run is slow.
+# Builds and tools stay in target/upgrade, so only the first run is slow. With --prepare, the script only makes them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -10,7 +10,7 @@ source run/lib.sh
 CACHE=$TARGET_DIR/upgrade
 SEMVER_CHECKS_VERSION=0.51.0
 mapfile -t RELEASES <tests/samples/releases.txt
-export PATH=$CACHE/tools/bin:$PATH CARGO_PROFILE_DEV_DEBUG=0
+export PATH=$CACHE/tools/bin:$PATH CARGO_PROFILE_DEV_DEBUG=0 AWS_LC_SYS_NO_JITTER_ENTROPY=1
 
 # extract: fills $CACHE/source from an archive. Files get the present time, or cargo would reuse the build of another commit.
 extract() {
@@ -30,12 +30,15 @@ unpack() {
 # build TARGET…: builds in $CACHE/source. All commits share the builds of their dependencies.
 build() { (cd "$CACHE/source" && cargo build --locked --quiet --target-dir "$CACHE/build" "$@"); }
 
+# With an example, the dependencies have the same features as for the saved programs, and are built only once.
+build_binary() { build --bin glocal --example hop; }
+
 # build_release COMMIT
 build_release() {
     [ ! -x "$CACHE/glocal-$1" ] || return 0
     say "building $1"
     unpack "$1"
-    build --bin glocal
+    build_binary
     cp "$CACHE/build/debug/glocal" "$CACHE/glocal-$1"
 }
 
@@ -44,6 +47,14 @@ describe_api() {
     (cd "$CACHE/source" && RUSTC_BOOTSTRAP=1 cargo rustdoc --locked --quiet -p glocal-client --lib --target-dir "$CACHE/api" -- \
         -Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow)
     cp "$CACHE/api/doc/glocal_client.json" "$CACHE/api-$1.json"
+}
+
+# describe_release COMMIT: the form of the description depends on the compiler.
+describe_release() {
+    [ "$(cat "$CACHE/api-$1.compiler" 2>/dev/null)" != "$(rustc --version)" ] || return 0
+    unpack "$1"
+    describe_api "$1"
+    rustc --version >"$CACHE/api-$1.compiler"
 }
 
 # keeps_api COMMIT
@@ -59,16 +70,20 @@ verify() {
 
 python3 -c 'import tomllib' 2>/dev/null || die 'Python 3.11 or later is missing'
 mkdir -p "$CACHE"
+for release in "${RELEASES[@]}"; do build_release "$release"; done
+# The first release is left out. CHANGELOG.md lists the parts of its API that the second one changed.
+for release in "${RELEASES[@]:1}"; do describe_release "$release"; done
 if ! command -v cargo-semver-checks >/dev/null; then
     say 'building cargo-semver-checks'
     # Optimising the tool would take far longer than its one run.
     cargo install --debug --config 'profile.dev.package."*".opt-level=0' --locked --quiet --root "$CACHE/tools" \
         --version "$SEMVER_CHECKS_VERSION" cargo-semver-checks
 fi
-for release in "${RELEASES[@]}"; do build_release "$release"; done
+[ "$*" != --prepare ] || exit 0
+
 say "building today's binary"
 unpack_today
-build --bin glocal
+build_binary
 TODAY=$CACHE/glocal-today
 cp "$CACHE/build/debug/glocal" "$TODAY"
 
@@ -79,10 +94,7 @@ done
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today
-# The first release is left out. CHANGELOG.md lists the parts of its API that the second one changed.
 for release in "${RELEASES[@]:1}"; do
-    unpack "$release"
-    describe_api "$release"
     verify "glocal-client has the API of $release" keeps_api "$release"
 done
 summary

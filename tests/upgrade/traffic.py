@@ -45,20 +45,21 @@ class Messages:
     An acknowledgement confirms the memory of the subscribers' broker. So it promises nothing while this broker restarts.
     """
 
-    def __init__(self, mesh, binaries):
+    def __init__(self, mesh, binaries, sender="alice", receiver="anna"):
         self.mesh = mesh
-        self.logs = [f"subscriber-{age}.log" for age in binaries]
+        self.sender = sender
+        self.logs = [f"{receiver}-{age}.log" for age in binaries]
         self.promised = []
         self.promises = threading.Lock()
         self.subscribers_are_steady = True
         for binary, log in zip(binaries.values(), self.logs, strict=True):
-            mesh.listen(binary, "sub", "traffic", "--context", "anna", log=log)
-        self.loops = [Loop(f"{age}-publisher", self.publisher(binary)) for age, binary in binaries.items()]
+            mesh.listen(binary, "sub", "traffic", "--context", receiver, log=log)
+        self.loops = [Loop(f"{age}-{sender}", self.publisher(binary)) for age, binary in binaries.items()]
 
     def publisher(self, binary):
         def publish(text):
             was_steady = self.subscribers_are_steady
-            options = ["--class", "ctrl", "--ack", "--context", "alice"]
+            options = ["--class", "ctrl", "--ack", "--context", self.sender]
             done = self.mesh.run(binary, "pub", "traffic", text, *options, check=False)
             is_answered = done.returncode == 0 and "acknowledged targets=1" in done.stdout
             with self.promises:
@@ -91,7 +92,7 @@ class Messages:
         self.await_promised()
         for log in self.logs:
             assert max(self.received(log).values()) == 1, f"{log} has a message twice"
-        return f"{len(self.promised)} acknowledged messages arrived once at an old and at a new subscriber"
+        return f"{len(self.promised)} messages of {self.sender} arrived once at an old and at a new subscriber"
 
 
 class Jobs:

@@ -1,7 +1,7 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, IssuerEntry, Revocation, Section, StreamTerms,
+    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, Revocation, Section, StreamTerms,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::quota::rate::RateLimits;
@@ -10,7 +10,7 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{FIRST, SECOND, Sample};
+use super::{FIRST, SECOND, Sample, THIRD};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -85,7 +85,7 @@ fn heads_have_the_contents_of_the_plan() {
         assert_eq!(head.superusers, [tenant("system")]);
         assert_eq!(head.resigner, Some(node("global/hub")));
         assert_eq!(head.expires.0 - head.issued.0, 30 * 86_400);
-        assert_eq!(head.sections.len(), 4);
+        assert_eq!(head.sections.len(), if sample.release == THIRD { 5 } else { 4 });
         let revoked = Revocation::Serial { issuer: sample.issuer("west").key, serial: vec![0x0d, 0xea, 0xd0] };
         assert_eq!(head.revocations, [revoked]);
         let east = EdgeEntry { name: label("hub-east"), a: node("east/broker"), b: node("global/hub") };
@@ -128,7 +128,12 @@ fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
-    let sample = Sample::of(SECOND);
+    for release in [SECOND, THIRD] {
+        has_the_sections_of_the_second_layout(&Sample::of(release));
+    }
+}
+
+fn has_the_sections_of_the_second_layout(sample: &Sample) {
     let mut acme = sample.planned_acme();
     acme.grants.insert(0, Grant { expires: Some(YEAR_2099), ..grant("chat", "beta", "any", "chat") });
     let deny = AgentRule { region: None, agent: None, deny: true, write: true, filter: filter("forbidden.>") };
@@ -152,7 +157,12 @@ fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
-    let sample = Sample::of(SECOND);
+    for release in [SECOND, THIRD] {
+        has_the_change_of_lena(&Sample::of(release));
+    }
+}
+
+fn has_the_change_of_lena(sample: &Sample) {
     let hub = sample.holding("nodes/global-hub/state/bundle.glocal");
     let changed = hub.bundle().section("local").unwrap();
     assert_eq!(changed.administrators.revision, 1);
@@ -172,9 +182,31 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
         assert!(renewed.signed().head.version > configured.signed().head.version);
         for holding in [configured, renewed] {
             let tenants: Vec<_> = holding.bundle().sections().map(|section| section.tenant.as_str()).collect();
-            assert_eq!(tenants, ["acme", "local", "system"], "{}", sample.release);
+            let count = if sample.release == THIRD { 4 } else { 3 };
+            assert_eq!(tenants, ["acme", "local", "system", "vault"][..count], "{}", sample.release);
         }
     }
+}
+
+#[test]
+fn sections_with_extensions_have_the_contents_of_the_plan() {
+    let cell = Sample::further(THIRD, "cell");
+    let (acme, beta, vault) = (cell.section("acme"), cell.section("beta"), Sample::of(THIRD).section("vault"));
+    assert_eq!(acme.critical_types(), [1, 2, 3]);
+    assert_eq!(beta.critical_types(), [3]);
+    assert_eq!(vault.critical_types(), [2]);
+
+    let own_ca = pki::certificates(&std::fs::read(cell.path("own-ca.pem")).unwrap()).unwrap();
+    assert_eq!(acme.own_cas(), [&own_ca[0][..]]);
+    let issuers: Vec<_> = acme.issuers.iter().map(|issuer| issuer.key).collect();
+    assert!(issuers.len() == 2 && issuers.contains(&cell.key("own-ca.pem")), "{issuers:?}");
+
+    for section in [&acme, &beta] {
+        assert_eq!(Some(&section.streams.as_ref().unwrap().home), Home::cell(vec![node("east/broker")]).as_ref());
+    }
+    let is_member = |section: &Section, broker| !section.is_sealed_against(&node(broker));
+    assert_eq!(["east/broker", "global/hub", "west/broker"].map(|name| is_member(&vault, name)), [true, false, true]);
+    assert_eq!(["east/broker", "west/broker"].map(|name| is_member(&acme, name)), [true, false]);
 }
 
 /// A re-signer encodes the head that it has read, with new dates.

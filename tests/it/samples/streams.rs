@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::process::Command;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -20,13 +21,12 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{SECOND, Sample, saved, saved_text};
+use super::{SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
+const HUB_STATE: &str = "nodes/global-hub/state";
 const MINUTE_MS: u64 = 60_000;
-/// Fields of answers that depend on the time of the question.
-const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
 
 struct Everything;
 
@@ -55,13 +55,24 @@ struct Site {
 
 impl Site {
     fn stored(id: &str) -> Self {
-        Self::open(Sample::of(SECOND), "nodes/global-hub/state", id)
+        Self::open(Sample::of(SECOND), HUB_STATE, id)
     }
 
-    async fn imported() -> Self {
-        let site = Self::open(Sample::of(SECOND), "nodes/east-broker/state", "acme");
+    /// Opens a store of version 3. `end` is `stopped` or `killed`.
+    fn unpacked(end: &str, id: &str) -> Self {
+        let sample = Sample::of(THIRD);
+        let archive = saved(THIRD, &format!("{end}.tar.gz"));
+        let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(sample.path(HUB_STATE)).status();
+        assert!(unpacked.unwrap().success());
+        let mut segments = std::fs::read_dir(sample.path(HUB_STATE).join("streams.values")).unwrap();
+        assert!(segments.next().is_some());
+        Self::open(sample, HUB_STATE, id)
+    }
+
+    async fn imported(release: &str) -> Self {
+        let site = Self::open(Sample::of(release), "nodes/east-broker/state", "acme");
         let key = Keys::read(&site.sample.path("export.key")).unwrap();
-        let mut export = File::open(saved(SECOND, "acme.streams")).unwrap();
+        let mut export = File::open(saved(release, "acme.streams")).unwrap();
         let imported = site.store.run(move |store| {
             store.import(&tenant("acme"), Import { generation: 1, replaces: false, key: key.as_ref() }, &mut export)
         });
@@ -154,29 +165,8 @@ impl Site {
     }
 }
 
-fn recorded() -> Value {
-    serde_json::from_str(&saved_text(SECOND, "streams.json")).unwrap()
-}
-
-/// Asserts that today's answer has every field of the recorded one. It may have more.
-fn assert_keeps(recorded: &Value, today: &Value, place: &str) {
-    match (recorded, today) {
-        (Value::Object(fields), Value::Object(_)) => {
-            for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
-                assert_keeps(value, &today[name], &format!("{place}.{name}"));
-            }
-        }
-        (Value::Array(recorded), Value::Array(today)) if recorded.len() == today.len() => {
-            for (index, (recorded, today)) in recorded.iter().zip(today).enumerate() {
-                assert_keeps(recorded, today, &format!("{place}[{index}]"));
-            }
-        }
-        _ => assert_eq!(recorded, today, "{place}"),
-    }
-}
-
 async fn has_the_recorded_contents_and_continues(mut site: Site) {
-    let recorded = recorded();
+    let recorded = saved_json(&site.sample.release, "streams.json");
     for exchange in recorded["answers"].as_array().unwrap() {
         let request = exchange["request"].as_str().unwrap();
         let answer = site.ask(request, exchange["body"].as_str().unwrap()).await;
@@ -208,7 +198,22 @@ async fn a_database_has_its_contents_and_continues() {
 
 #[tokio::test]
 async fn an_export_has_its_contents_and_continues() {
-    has_the_recorded_contents_and_continues(Site::imported().await).await;
+    has_the_recorded_contents_and_continues(Site::imported(SECOND).await).await;
+}
+
+#[tokio::test]
+async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill() {
+    for end in ["stopped", "killed"] {
+        has_the_recorded_contents_and_continues(Site::unpacked(end, "acme")).await;
+        let last_answered = Site::unpacked(end, "beta").last_payload("events", "events.last").await;
+        assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{end}");
+    }
+}
+
+#[tokio::test]
+async fn an_export_of_version_2_has_its_contents_and_continues() {
+    assert!(std::fs::read(saved(THIRD, "acme.streams")).unwrap().starts_with(b"glocal-streams-2"));
+    has_the_recorded_contents_and_continues(Site::imported(THIRD).await).await;
 }
 
 #[tokio::test]
@@ -218,12 +223,19 @@ async fn another_tenant_has_its_own_stream_of_the_same_name() {
 
 #[tokio::test]
 async fn the_samples_have_every_kind_of_row() {
-    for site in [Site::stored("acme"), Site::imported().await] {
+    let sites = [
+        (Site::stored("acme"), Kind::Schedule),
+        (Site::imported(SECOND).await, Kind::Schedule),
+        (Site::unpacked("stopped", "acme"), Kind::Summary),
+        (Site::unpacked("killed", "acme"), Kind::Summary),
+        (Site::imported(THIRD).await, Kind::Summary),
+    ];
+    for (site, last_kind) in sites {
         site.store.own(&site.tenant).await.unwrap();
         let read = site.store.read(&site.tenant, &[KeyRange::ALL], usize::MAX).await.unwrap();
         let kinds: BTreeSet<_> = read.rows.iter().map(|row| row.key.kind).collect();
         // The embedded store keeps data keys in the tenant's head, not in a row.
-        let of_its_release = Kind::ALL.into_iter().filter(|kind| *kind <= Kind::Schedule);
+        let of_its_release = Kind::ALL.into_iter().filter(|kind| *kind <= last_kind);
         assert_eq!(kinds, of_its_release.filter(|kind| *kind != Kind::Keys).collect());
     }
 }

@@ -1,0 +1,61 @@
+//! A controller, a joined broker and joined agents continue with their files, and each token keeps its state.
+
+use serde_json::Value;
+
+use super::running::Running;
+use super::{Sample, THIRD, assert_keeps, saved_json};
+
+const TURN_PORT: u16 = 31439;
+
+fn identity(fabric: &Running, context: &str) -> String {
+    let shown = fabric.json(&["whoami", "--context", context]);
+    ["tenant", "region", "agent"].map(|field| shown[field].as_str().unwrap()).join("/")
+}
+
+fn tokens_keep_their_states(fabric: &Running) {
+    let recorded = saved_json(THIRD, "joined.json");
+    let listed = fabric.text(&["token", "list", "--json"]);
+    let listed: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_keeps(&recorded["list"], &listed.into(), "token list");
+
+    let token = |name: &str| recorded["tokens"][name].as_str().unwrap();
+    let usable =
+        [("open", "acme/plant/new"), ("half used", "acme/plant/sensor-"), ("of an administrator", "beta/hq/worker")];
+    for (number, (name, agent)) in usable.into_iter().enumerate() {
+        let context = format!("joined-{number}");
+        fabric.text(&["join", token(name), "--name", &context]);
+        assert!(identity(fabric, &context).starts_with(agent), "{name}");
+    }
+    for name in ["half used", "used"] {
+        let error = fabric.error(&["join", token(name), "--name", "late"]);
+        assert!(error.contains("token"), "{name}: {error}");
+    }
+    let broker = fabric.json(&["join", token("of a broker"), "--dir", "b2", "--no-start"]);
+    assert_eq!(broker["broker"], "plant/b2");
+}
+
+#[test]
+fn a_joined_fabric_continues_at_the_time_of_the_sample() {
+    let mut fabric = Running::new(Sample::further(THIRD, "joined"), TURN_PORT);
+    fabric.start(&["-c", "hq/node.toml"]);
+    fabric.start(&["-c", "b1/node.toml"]);
+    // The controller answers an administrator once it has heard its neighbour.
+    fabric.await_success(&["token", "list", "--context", "boss"]);
+    fabric.await_success(&["whoami", "--context", "press"]);
+    assert_eq!(identity(&fabric, "press"), "acme/plant/press");
+    assert_eq!(identity(&fabric, "boss"), "beta/hq/boss");
+    assert!(fabric.error(&["whoami", "--context", "thief"]).contains("revoked"));
+
+    tokens_keep_their_states(&fabric);
+
+    let certificate = || std::fs::read(fabric.sample.path("contexts/keys/press/agent.pem")).unwrap();
+    let before = certificate();
+    fabric.text(&["renew", "press", "--force"]);
+    assert_ne!(certificate(), before);
+    assert_eq!(identity(&fabric, "press"), "acme/plant/press");
+
+    // The directory takes a change, and the joined broker fetches it.
+    fabric.text(&["fabric", "add", "tenant", "beta", "--regions", "plant"]);
+    fabric.await_success(&["whoami", "--context", "boss", "--server", "127.0.0.1:31440"]);
+    assert!(fabric.error(&["whoami", "--context", "thief"]).contains("revoked"));
+}

@@ -1,0 +1,139 @@
+"""Names of the HTTP port and of the controller, and the `--json` fields of a fabric that has one."""
+
+import base64
+import http.client
+import json
+import ssl
+import tempfile
+
+from documents import fields, fields_of_output, metrics
+from joined import B1, HQ, Joined, free_broker_ports
+from mesh import DEADLINE_S, EAST
+
+# Method, path and body of requests to the HTTP port, in this order.
+REQUESTS = [
+    ("PUT streams/{s}", '{"retention":"workqueue"}'),
+    ("PUT streams/{s}/consumers/{c}", ""),
+    ("POST publish/{s}.new", "one"),
+    ("POST publish", '[{"subject":"web.new","text":"two","headers":{"A":"b"}},{"subject":"unheard","text":""}]'),
+    ("GET streams/{s}/messages?batch=2", ""),
+    ("POST streams/{s}/consumers/{c}/next?batch=2&wait_ms=30000", ""),
+    ("GET streams", ""),
+    ("GET streams/{s}/consumers", ""),
+    ("POST streams/{s}/purge", ""),
+    ("PUT kv/{s}", ""),
+    ("PUT kv/{s}/key", "value"),
+    ("GET kv/{s}", ""),
+    ("PUT objects/{s}", ""),
+    ("PUT objects/{s}/name", "contents"),
+    ("GET objects/{s}", ""),
+    ("GET usage", ""),
+]
+
+
+def call(port, root, agent, method, path, body="", token=None):
+    """Returns status and body of one request. `agent` is the path of a certificate without its extension, or None."""
+    tls = ssl.create_default_context(cafile=root)
+    if agent:
+        tls.load_cert_chain(f"{agent}.pem", f"{agent}.key")
+    headers = {}
+    if token:
+        headers["Authorization"] = "Basic " + base64.b64encode(f":{token.split(',')[-1]}".encode()).decode()
+    connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=DEADLINE_S, context=tls)
+    try:
+        connection.request(method, path, body or None, headers)
+        answer = connection.getresponse()
+        return answer.status, answer.read().decode()
+    finally:
+        connection.close()
+
+
+def names_of_http(mesh):
+    """Yields the routes, parameters and schemas in the OpenAPI document, and the fields of some answers."""
+    agents = mesh.directory / "agents" / "acme"
+
+    def ask(method, path, body=""):
+        status, text = call(port, agents / "root.pem", agents / "alice@east", method, f"/v1/{path}", body)
+        assert status < 300, f"{method} {path}: {status} {text}"
+        return json.loads(text)
+
+    port = mesh.configuration(EAST)["http_port"]
+    document = ask("GET", "openapi.json")
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            route = f"route http {method.upper()} {path}"
+            yield route
+            yield from (f"{route} {found['in']} {found['name']}" for found in operation.get("parameters", []))
+    for name, schema in document["components"]["schemas"].items():
+        yield from (f"schema http {name}.{field}" for field in schema.get("properties", {}))
+    for request, body in REQUESTS:
+        method, path = request.format(s="web", c="workers").split()
+        yield from fields(ask(method, path, body), f"json http {request} $")
+
+
+def routes_of_controller(joined, binary):
+    """Yields each route that answers, with the fields of its answer."""
+    keys = joined.directory / "contexts" / "keys"
+    press, boss, broker = keys / "press" / "agent", keys / "boss" / "agent", joined.directory / B1 / "node"
+
+    def ask(agent, method, path, body="", token=None):
+        return call(joined.enroll_port(), joined.directory / B1 / "root.pem", agent, method, path, body, token)
+
+    def names(route, *request):
+        status, text = ask(*request)
+        assert status < 300, f"{route}: {status} {text}"
+        yield f"route controller {route}"
+        if text.startswith(("{", "[")):
+            yield from fields(json.loads(text), f"json controller {route} $")
+
+    token = joined.token(binary, "--agent", "acme/plant/curl")["token"]
+    new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "curl.key"]
+    for method, path, agent, key, secret in [
+        ("GET", "/.well-known/est/plant/cacerts", None, None, None),
+        ("GET", "/glocal/v1/token", None, None, token),
+        ("POST", "/.well-known/est/plant/simpleenroll", None, new_key, token),
+        ("POST", "/.well-known/est/plant/simplereenroll", press, ["-key", f"{press}.key"], None),
+        ("GET", "/glocal/v1/brokers", press, None, None),
+        ("GET", "/glocal/v1/agents/plant/press", press, None, None),
+        ("GET", "/glocal/v1/node", broker, None, None),
+    ]:
+        body = ""
+        if key:
+            request = joined.run("openssl", "req", "-new", "-subj", "/CN=unused", *key).stdout
+            body = "".join(request.splitlines()[1:-1])
+        yield from names(f"{method} {path}", agent, method, path, body, secret)
+
+    tokens = "/glocal/v1/tokens"
+    yield from names(f"POST {tokens}", boss, "POST", tokens, '{"agent":"beta/hq/worker","uses":1,"ttl_s":600}')
+    yield from names(f"GET {tokens}", boss, "GET", tokens)
+    made = next(found for found in json.loads(ask(boss, "GET", tokens)[1]) if found["by"])
+    yield from names(f"DELETE {tokens}/ID", boss, "DELETE", f"{tokens}/{made['id']}")
+    # Its body must be signed, so the refusal shows that the route exists.
+    if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
+        yield "route controller POST /glocal/v1/tenant"
+
+
+def names_of_joined(binary):
+    """Yields the fields, metrics and routes of a fabric with a controller."""
+
+    def shown(title, *arguments):
+        return fields_of_output(title, joined.run(binary, *title.split(), *arguments, "--json").stdout)
+
+    with tempfile.TemporaryDirectory(prefix="glocal-names.") as directory:
+        with Joined(directory, free_broker_ports()) as joined:
+            joined.grow(binary)
+            yield from fields(joined.init(binary), "json init $")
+            token = joined.token(binary, "--agent", "acme/plant/lathe")
+            yield from fields(token, "json token create $")
+            yield from fields(joined.join_agent(binary, token, "lathe"), "json join $")
+            yield from routes_of_controller(joined, binary)
+            yield from shown("token list")
+            yield from shown("renew", "press", "--force")
+            yield from shown("revoke", "--agent", "acme/plant/lathe")
+            yield from shown("fabric add tenant", "gamma", "--regions", "hq,plant")
+            yield from shown("fabric tenants")
+            yield from shown("fabric seal", "gamma", "--at", "hq/broker,plant/b1")
+            yield from shown("fabric remove tenant", "gamma", "--yes")
+            for broker in [HQ, B1]:
+                yield from fields(joined.status(binary, broker), "json status $")
+            yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
