@@ -16,9 +16,9 @@ use super::{WithHint as _, output, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal disconnect plant/b1:17.3fa9c2                    a session that 'glocal sessions' has listed
-  glocal disconnect plant/b1:17.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
-  glocal disconnect plant/b1:17.3fa9c2 --tenant acme --context root    as a superuser
+  glocal disconnect plant/b1:48392000017.3fa9c2                    a session that 'glocal sessions' has listed
+  glocal disconnect plant/b1:48392000017.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
+  glocal disconnect plant/b1:48392000017.3fa9c2 --tenant acme --context root    as a superuser
 
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
@@ -48,7 +48,7 @@ fn session(text: &str) -> Result<Session, String> {
         Ok(number) if node.is_none_or(|node| NodeId::parse(node).is_ok()) => {
             Ok(Session { node: node.map(str::to_owned), number, run })
         }
-        _ => Err("a session such as plant/b1:17 is needed; 'glocal sessions' lists them".to_owned()),
+        _ => Err("a session such as plant/b1:48392000017 is needed; 'glocal sessions' lists them".to_owned()),
     }
 }
 

@@ -6,12 +6,13 @@ pub mod home_queues;
 pub mod inquiries;
 pub mod link;
 pub mod link_state;
+pub mod numbers;
 pub(crate) mod pullers;
 pub mod roster;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use glocal_core::access::bundle::TenantIdForm;
@@ -27,6 +28,7 @@ use crate::message::sender::DeliveredSenders;
 use crate::shared::flows::Reliable;
 use crate::shared::inquiries::Inquiries;
 use crate::shared::link::Link;
+use crate::shared::numbers::Numbers;
 use crate::shared::roster::Roster;
 
 /// Shared state of one node.
@@ -50,7 +52,7 @@ pub struct Shared {
     log_allow: AtomicBool,
     /// Delivered sequence numbers of remote senders.
     pub(crate) delivered: DeliveredSenders,
-    /// Counters for sessions, senders and turns.
+    /// Numbers for sessions and senders.
     pub numbers: Numbers,
     /// Messages that wait for acknowledgements or for their turn.
     pub reliable: Reliable,
@@ -176,29 +178,4 @@ struct CurrentPolicy {
     policy: ArcSwap<Policy>,
     /// Epoch of the policy. It is set after the policy itself.
     epoch: AtomicU64,
-}
-
-/// Counters that return a new number for each session, sender and turn.
-#[derive(Debug, Default)]
-pub struct Numbers {
-    session: AtomicU64,
-    sender: AtomicU32,
-    turn: AtomicU64,
-}
-
-impl Numbers {
-    /// Returns a new session number, from 1 on.
-    pub fn session(&self) -> u64 {
-        self.session.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// Returns a new sender handle. Handles repeat after 2³² senders. A lane then announces the handle again.
-    pub(crate) fn sender(&self) -> u32 {
-        self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
-    }
-
-    /// Returns a number that selects one of several equal members of a queue group.
-    pub(crate) fn turn(&self) -> u64 {
-        self.turn.fetch_add(1, Ordering::Relaxed)
-    }
 }

@@ -300,6 +300,7 @@ fn assemble(
         links,
         config.broker_security_log_allow,
     ));
+    shared.numbers.set_secret(crate::os::random::rand_u64());
     Ok((Arc::clone(&shared), Driver::new(control, shared)))
 }
 

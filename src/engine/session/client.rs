@@ -227,7 +227,7 @@ impl Client {
             session: Arc::clone(&session),
             default_class,
             seqs: [0; 4],
-            turn: u64::from(handle),
+            turn: identity.id,
             cache: MatchCache::new(account, lists, Some(session)),
             waiting: None,
             owes_wait: false,

@@ -99,7 +99,7 @@ impl Port {
     /// Opens a session without subscriptions.
     #[must_use]
     pub fn open(shared: &Shared, tenant: Arc<Tenant>) -> Self {
-        let id = shared.numbers.session();
+        let id = shared.numbers.session(tenant.id());
         let principal = Arc::new(Principal::internal(tenant.id().clone()));
         // Messages for the home wait in its queues, not in the lanes of this session.
         let inbox = Inbox::new(SessionLanes::default());

@@ -178,7 +178,7 @@ impl<'j> Job<'j> {
 
     /// Waits until the table has the subscribers at other brokers, as the first publish of a session does.
     async fn learn_interest(&self, tenant: &Tenant) {
-        let session = self.context.shared.numbers.session();
+        let session = self.context.shared.numbers.session(tenant.id());
         let control = self.context.control.clone();
         let tenant = tenant.key();
         // The task completes both commands, even if the asker has left.

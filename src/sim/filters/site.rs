@@ -77,7 +77,7 @@ impl Site {
         let id = TenantId::parse(&format!("tenant{tenant:06}")).ok()?;
         let principal = client_principal(&id, &self.shared.node, number, Role::Tenant)?;
         let inbox = Inbox::new(SessionLanes::default());
-        let handle = Arc::new(SessionHandle::new(self.shared.numbers.session(), principal, false, inbox));
+        let handle = Arc::new(SessionHandle::new(self.shared.numbers.session(&id), principal, false, inbox));
         self.handles.push(Arc::clone(&handle));
         Some(handle)
     }

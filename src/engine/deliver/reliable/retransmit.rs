@@ -276,8 +276,7 @@ impl Retransmitter<'_> {
         let found = self.tenant.table().find(class, message.destination.raw(), &self.tenant.section());
         let members = found.group(group)?;
         self.batch.begin();
-        let turn = self.shared.numbers.turn();
-        if let Some(sub) = choose_local(members, turn, |sub| !sub.is_over())
+        if let Some(sub) = choose_local(members, seq, |sub| !sub.is_over())
             && self.batch.deliver_to(sub, &message)
         {
             return Some(Replacement::Here);

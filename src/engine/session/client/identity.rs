@@ -29,7 +29,7 @@ pub(crate) struct Identity {
 impl Identity {
     /// Returns the identity of a new session of `principal`. `remote` is the client's address.
     pub(crate) fn new(shared: Arc<Shared>, principal: Arc<Principal>, remote: Option<SocketAddr>) -> Self {
-        let id = shared.numbers.session();
+        let id = shared.numbers.session(principal.tenant());
         Self { shared, principal, id, remote }
     }
 

@@ -44,7 +44,12 @@ impl Bridge {
         let senders = (0..6)
             .map(|i| {
                 let principal = principal(TENANTS[i % 2], &format!("agent{i}"), Role::Tenant);
-                Sender::local(from.shared.numbers.sender(), own, from.shared.numbers.session(), &principal)
+                Sender::local(
+                    from.shared.numbers.sender(),
+                    own,
+                    from.shared.numbers.session(principal.tenant()),
+                    &principal,
+                )
             })
             .collect();
         let mut bridge = Self {
@@ -271,7 +276,7 @@ fn a_lane_that_announced_too_much_forgets_and_goes_on() {
         bridge.senders[0] = Sender::local(
             bridge.from.shared.numbers.sender(),
             bridge.from.shared.own,
-            bridge.from.shared.numbers.session(),
+            bridge.from.shared.numbers.session(principal.tenant()),
             &principal,
         );
         bridge.seqs.clear();

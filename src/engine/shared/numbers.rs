@@ -1,0 +1,110 @@
+//! Numbers of sessions and senders.
+//!
+//! Clients see the numbers of sessions, so these must not depend on other tenants. Each tenant counts in a block of its own, at a
+//! place that a secret chooses: 48392000001, 48392000002, and so on. Numbers are unique in one run of a broker. They stay below 2⁵³, so
+//! JavaScript reads them exactly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use glocal_core::name::TenantId;
+use parking_lot::Mutex;
+
+/// Size of a block.
+const BLOCK: u64 = 100_000;
+/// Places of a tenant's first block. They keep numbers short, and far outnumber the tenants of a broker.
+const FIRST_PLACES: Range<u64> = 100_000..1_000_000;
+/// Places of further blocks.
+const LATER_PLACES: Range<u64> = 1_000_000..10_000_000_000;
+
+/// Source of the numbers of one node.
+#[derive(Debug, Default)]
+pub struct Numbers {
+    sessions: Mutex<Sessions>,
+    sender: AtomicU32,
+}
+
+#[derive(Debug, Default)]
+struct Sessions {
+    secret: u64,
+    /// Last number of each tenant.
+    last: BTreeMap<TenantId, u64>,
+    /// Places of all blocks so far.
+    taken: BTreeSet<u64>,
+}
+
+impl Numbers {
+    /// Sets the secret that places the blocks. Without one, a tenant could tell that another tenant has taken its place.
+    pub fn set_secret(&self, secret: u64) {
+        self.sessions.lock().secret = secret;
+    }
+
+    /// Returns the number of a new session of a tenant. It is never 0.
+    pub fn session(&self, tenant: &TenantId) -> u64 {
+        let mut sessions = self.sessions.lock();
+        let number = match sessions.last.get(tenant).copied() {
+            None => sessions.take_block(tenant, 0, &FIRST_PLACES),
+            Some(last) if (last + 1) % BLOCK == 0 => sessions.take_block(tenant, last, &LATER_PLACES),
+            Some(last) => last + 1,
+        };
+        sessions.last.insert(tenant.clone(), number);
+        number
+    }
+
+    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders. A lane then announces the handle again.
+    pub(crate) fn sender(&self) -> u32 {
+        self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
+    }
+}
+
+impl Sessions {
+    /// Takes a free block for the numbers after `last`. Returns its first number.
+    fn take_block(&mut self, tenant: &TenantId, last: u64, places: &Range<u64>) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.secret, tenant.as_str(), last).hash(&mut hasher);
+        loop {
+            let place = places.start + hasher.finish() % (places.end - places.start);
+            if self.taken.insert(place) {
+                return place * BLOCK + 1;
+            }
+            hasher.write_u8(0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tenant(id: &str) -> TenantId {
+        TenantId::parse(id).unwrap()
+    }
+
+    #[test]
+    fn the_numbers_of_a_tenant_do_not_depend_on_other_tenants() {
+        let numbers_beside = |others: usize| {
+            let numbers = Numbers::default();
+            let next = |_| {
+                (0..others).for_each(|other| _ = numbers.session(&tenant(&format!("other{}", other % 5))));
+                numbers.session(&tenant("acme"))
+            };
+            (0..3).map(next).collect::<Vec<_>>()
+        };
+        assert_eq!(numbers_beside(37), numbers_beside(0));
+    }
+
+    #[test]
+    fn numbers_never_repeat_when_blocks_end_or_tenants_meet() {
+        let numbers = Numbers::default();
+        let busy = tenant("busy");
+        let of_busy = (0..BLOCK + 9).map(|_| numbers.session(&busy));
+        // So many tenants draw the same place several times.
+        let of_others = (0..4000).map(|other| numbers.session(&tenant(&format!("other{other}"))));
+        let mut all: Vec<u64> = of_busy.chain(of_others).collect();
+        all.sort_unstable();
+        assert!(all.is_sorted_by(|one, next| one < next));
+        assert!(all.iter().all(|number| (1..1 << 53).contains(number)));
+    }
+}
