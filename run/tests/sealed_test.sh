@@ -20,7 +20,18 @@ must 'an agent joins at plant' join_agent acme/plant/press press
 must 'an agent joins at lab' join_agent acme/lab/anna anna
 must 'an agent joins at hq' join_agent acme/hq/eve eve
 check 'the home must be a member' fails_with 'must be a member' on hq fabric seal acme --at plant/b1
+
+AT_RELAY=$MESH_DIR/run/at-relay.out
+"$PYTHON" "$REPO/tests/join/nats_at_relay.py" "$(joined eve nats)" "$(joined eve root)" "$(joined eve cert)" "$(joined eve key)" \
+    >"$AT_RELAY" 2>&1 &
+AT_RELAY_PID=$!
+must 'nats-py clients connect to hq' eventually 20 grep -q ready "$AT_RELAY"
 must 'acme is sealed' on hq fabric seal acme --at plant/b1,lab/b2
+if wait "$AT_RELAY_PID"; then
+    pass 'they all go on at a member'
+else
+    fail 'they all go on at a member' "$(tail -n 5 "$AT_RELAY")"
+fi
 
 # This shell opens the memory of its own child, because some systems let no other process do so.
 RELAY=$(<"$(broker_file hq)")

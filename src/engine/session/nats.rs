@@ -416,6 +416,11 @@ impl Machine for NatsSession {
             CloseReason::Deny(Deny::ShuttingDown) => return,
             // After an error, some clients would not connect again.
             CloseReason::Deny(Deny::Disconnected) => return,
+            // Other brokers may still serve the tenant. This is the only error after which all clients try them.
+            CloseReason::Deny(Deny::SealedElsewhere | Deny::UnknownTenant) if self.client.is_some() => {
+                Refusal::StaleConnection
+            }
+            CloseReason::Deny(Deny::SealedElsewhere) => Refusal::ServedElsewhere,
             CloseReason::Deny(Deny::CertExpired | Deny::BundleExpired) => Refusal::AuthenticationExpired,
             CloseReason::Deny(Deny::CertRevoked) => Refusal::AuthenticationRevoked,
             CloseReason::Deny(Deny::Limit) => Refusal::TooManyTenantConnections,

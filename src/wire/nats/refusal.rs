@@ -33,6 +33,8 @@ pub enum Refusal<'a> {
     InvalidPublishSubject,
     /// The certificate does not permit a session.
     AuthorizationViolation,
+    /// Another broker must serve the tenant. Clients give up after repeated errors about authorization, but not after this one.
+    ServedElsewhere,
     /// CONNECT did not arrive in time.
     AuthenticationTimeout,
     /// The certificate or its permission has expired.
@@ -106,6 +108,7 @@ impl Refusal<'_> {
             Self::InvalidSubject => "Invalid Subject",
             Self::InvalidPublishSubject => "Invalid Publish Subject",
             Self::AuthorizationViolation => "Authorization Violation",
+            Self::ServedElsewhere => "this broker only relays the sealed tenant; connect to one of its members",
             Self::AuthenticationTimeout => "Authentication Timeout",
             Self::AuthenticationExpired => "User Authentication Expired",
             Self::AuthenticationRevoked => "User Authentication Revoked",

@@ -344,3 +344,19 @@ fn advisories_are_delivered_only_to_filters_that_name_them() {
     a.say(&mut node, "PUB advisory.connect 1\r\nx\r\n");
     assert!(wide.read().starts_with("MSG advisory.connect 1 1\r\nx\r\n"), "in class live the name is an ordinary one");
 }
+
+#[test]
+fn a_client_that_another_broker_can_serve_gets_an_error_after_which_it_reconnects() {
+    let last_words = |client: &Nats, reason| {
+        let mut out = BytesMut::new();
+        client.session.write_close(CloseReason::Deny(reason), &mut out);
+        String::from_utf8(out.to_vec()).unwrap()
+    };
+    let mut node = Node::new(1);
+    let open = Nats::quiet(&mut node, "tenantA", "alice");
+    for reason in [Deny::SealedElsewhere, Deny::UnknownTenant] {
+        assert_eq!(last_words(&open, reason), "-ERR 'Stale Connection'\r\n");
+    }
+    let new = Nats::open(&node, "tenantA", "alice", false);
+    assert!(last_words(&new, Deny::SealedElsewhere).contains("only relays the sealed tenant"));
+}
