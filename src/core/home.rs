@@ -53,6 +53,13 @@ pub fn is_for_home(name: &str) -> bool {
     name.strip_prefix(STREAMS_PREFIX).is_some_and(|rest| ["API.", "ACK.", "FC."].iter().any(|of| rest.starts_with(of)))
 }
 
+/// Returns true if only a session's broker may write a name. A client that gave itself credit or a window could fill its session,
+/// and block its whole tenant on its broker.
+#[must_use]
+pub fn is_of_broker(name: RawName<'_>) -> bool {
+    matches!(name.as_str(), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
+}
+
 /// Returns true if a stream could store a name.
 #[must_use]
 pub fn may_be_stored(name: RawName<'_>) -> bool {

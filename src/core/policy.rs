@@ -15,7 +15,7 @@ use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
 use crate::deny::{Access, Deny, Escaped};
 use crate::guard::{Guard, off};
-use crate::home::is_for_home;
+use crate::home::{is_for_home, is_of_broker};
 use crate::inquiry::is_inquiry;
 use crate::limits::SINK_BYTES_PER_WORK;
 use crate::mesh::edge::Edge;
@@ -306,6 +306,8 @@ impl Policy {
                 self.naming.check_flat(principal, Access::Write, reply.as_str())?;
                 section.check_rules(principal, true, |f| f.matches(reply))
             }
+            // No grant covers these names, however wide its filter is. The responder's answer would be a request to its home.
+            Rule::Grant(_) if is_for_home(reply.as_str()) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
                 let granted = self.granted(principal, tenant.id().as_str(), Names::Write(class, reply));
                 granted.map(|_| ()).ok_or(Deny::CrossTenant)
@@ -457,6 +459,9 @@ impl Operation for Write<'_> {
         let may_inquire = principal.role() == Role::Superuser && is_inquiry(destination.raw().as_str());
         if !own && is_for_home(destination.raw().as_str()) && !may_inquire {
             return Err(Deny::CrossTenant);
+        }
+        if is_of_broker(destination.raw()) {
+            return Err(Deny::HomeOnly);
         }
         let names = Names::Write(class, destination.raw());
         let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;

@@ -39,6 +39,7 @@ pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
+pub use rules::Extent;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};
 pub use streams::StreamTerms;
 pub use tenant_changes::{Restored, TenantChanges};

@@ -58,6 +58,24 @@ pub struct Naming {
     regions: BTreeSet<Label>,
 }
 
+/// Returns the raw part of a name as a client wrote it, without checking the name.
+///
+/// Rate limits and windows apply before a name is resolved, and must recognise the names of streams in each spelling. For an accepted
+/// name under `$JS.`, the result is the raw name that policy sees, in every mode.
+#[inline]
+#[must_use]
+pub fn written_raw(text: &[u8]) -> &[u8] {
+    fn split(text: &[u8]) -> (&[u8], &[u8]) {
+        let mut parts = text.splitn(2, |byte| *byte == b'.');
+        (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+    }
+    let Some(qualified) = qualified_rest(text) else { return text };
+    let (_tenant, rest) = split(qualified);
+    let (third, after_class) = split(rest);
+    let has_class = std::str::from_utf8(third).ok().and_then(Class::from_name).is_some();
+    if has_class { after_class } else { rest }
+}
+
 /// Name or filter after the translation.
 #[derive(Debug)]
 pub struct Translated<'t> {

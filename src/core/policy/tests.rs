@@ -317,3 +317,38 @@ fn sinks_of_the_broker_give_rights_in_each_spelling() {
         "a name of 1,000 bytes and three sinks"
     );
 }
+
+#[test]
+fn the_widest_grant_cannot_make_a_responder_write_to_its_home() {
+    let policy = policy_with(|acme| acme.grants = vec![grant("all", "beta", "any", ">")]);
+    let acme = policy.tenants().by_id("acme").unwrap();
+    let holder = principal("beta", "r", "b", Role::Tenant);
+    let check =
+        |reply: &str| policy.check_reply(&holder, acme, &Rule::Grant("all".into()), Class::Live, reply.as_bytes());
+    assert_eq!(check("answers.x"), Ok(()));
+    for reply in ["$JS.API.STREAM.DELETE.orders", "$JS.ACK.orders.workers.1.1.1.1.0", "$JS.FC.orders.workers.x"] {
+        assert_eq!(check(reply), Err(Deny::CrossTenant), "{reply}");
+    }
+}
+
+#[test]
+fn rules_give_all_names_of_a_filter_a_part_or_nothing() {
+    use crate::access::bundle::Extent::{All, Nothing, Part};
+
+    let rule = |deny, text| AgentRule { region: None, agent: None, deny, write: false, filter: filter(text) };
+    let mut acme = section("acme", &[]);
+    acme.rules = vec![rule(false, "a.>"), rule(true, "a.secret.>")];
+    let alice = principal("acme", "r", "alice", Role::Tenant);
+    for (text, extent) in [
+        ("a.b.*", All),
+        ("a.>", Part),
+        ("*.b", Part),
+        ("a.secret.x", Nothing),
+        ("a.secret.*", Nothing),
+        ("b.>", Nothing),
+    ] {
+        assert_eq!(acme.extent(&alice, false, &filter(text)), extent, "{text}");
+        assert_eq!(acme.check_stored(&alice, &filter(text)).is_ok(), extent == All, "{text}");
+        assert_eq!(acme.extent(&alice, true, &filter(text)), All, "{text}");
+    }
+}

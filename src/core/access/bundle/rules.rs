@@ -8,6 +8,17 @@ use crate::deny::Deny;
 use crate::name::{Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use crate::time::UnixTime;
 
+/// Part of a filter's names that an agent may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// No name.
+    Nothing,
+    /// Possibly some names. A filter that only several rules cover together counts here, too.
+    Part,
+    /// All names.
+    All,
+}
+
 impl Grant {
     /// Returns the word for its access: `read`, `write` or `any`.
     pub const fn access(&self) -> &'static str {
@@ -103,6 +114,24 @@ impl Section {
             return Err(Deny::DenyList);
         }
         self.check_rules(principal, false, |rule| rule.covers(filter))
+    }
+
+    /// Returns the part of a filter's names that the tenant's rules let one of its agents write or read.
+    #[must_use]
+    pub fn extent(&self, principal: &Principal, write: bool, filter: &RawFilter) -> Extent {
+        let rules = |deny: bool| {
+            self.rules.iter().filter(move |rule| rule.deny == deny && rule.write == write && applies(rule, principal))
+        };
+        let covers = |rule: &AgentRule| rule.filter.covers(filter);
+        let overlaps = |rule: &AgentRule| rule.filter.overlaps(filter);
+        let has_allow = rules(false).next().is_some();
+        if rules(true).any(covers) || (has_allow && !rules(false).any(overlaps)) {
+            Extent::Nothing
+        } else if rules(true).any(overlaps) || (has_allow && !rules(false).any(covers)) {
+            Extent::Part
+        } else {
+            Extent::All
+        }
     }
 
     /// Returns the first grant that gives `caller` this access.

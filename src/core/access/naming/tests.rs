@@ -225,3 +225,36 @@ let alice = alice();
         prop_assert_eq!(Destination::parse(qualified.as_bytes()).unwrap().text(NameForm::Flat), text);
     }
 }
+
+proptest! {
+    #[test]
+    fn a_name_of_streams_is_recognised_in_every_spelling(
+        text in r"(T\.)?((acme|beta|ctrl|live|a_b|global|event|T|\$JS)\.){0,3}(\$JS\.)?(FC\.CREDIT|API\.INFO|x)",
+    ) {
+        let alice = alice();
+        for mode in MODES {
+            let Ok(translated) = policy(mode).translate(&alice, Some(Class::Live), text.as_bytes()) else { continue };
+            let Ok(destination) = Destination::qualify(alice.tenant(), Class::Live, &translated.text) else { continue };
+            let parsed = destination.raw().as_str().as_bytes();
+            let written = written_raw(text.as_bytes());
+            if parsed.starts_with(b"$JS.") || written.starts_with(b"$JS.") {
+                prop_assert_eq!(parsed, written, "{:?}", mode);
+            }
+        }
+    }
+}
+
+#[test]
+fn no_spelling_lets_a_client_write_the_names_of_its_broker() {
+    for mode in MODES {
+        let maps = matches!(mode, NamingMode::Flat | NamingMode::Transition);
+        let starts = ["", "T.acme.ctrl.", "T.acme.live."].into_iter().chain(maps.then_some("T.acme."));
+        for start in starts {
+            for name in ["$JS.FC.CREDIT", "$JS.FC.LISTEN", "$JS.FC.LEAVE"] {
+                let text = format!("{start}{name}");
+                assert_eq!(write(&policy(mode), &alice(), &text), Err(Deny::HomeOnly), "{text} in {mode:?}");
+            }
+            assert!(write(&policy(mode), &alice(), &format!("{start}$JS.FC.CREDIT.consumer.token")).is_ok());
+        }
+    }
+}

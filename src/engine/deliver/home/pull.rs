@@ -22,22 +22,21 @@ pub(crate) struct Pull<'m> {
 }
 
 impl<'m> Pull<'m> {
-    /// Reads a message. Returns `None` if it is no pull, or one that the home refuses.
+    /// Reads a message with a raw name. Returns `None` if it is no pull.
+    ///
+    /// A malformed body counts as a pull for one message. The home may understand it, so it needs a window, too.
     pub(crate) fn parse(name: &'m [u8], payload: &[u8]) -> Option<Self> {
         let (consumer, body) = match name.strip_prefix(PULL_PREFIX.as_bytes()) {
             Some(consumer) => (consumer, payload),
             None => {
-                let body = payload.strip_prefix(b"+NXT")?;
+                let body = payload.trim_ascii_start().strip_prefix(b"+NXT")?;
                 let tokens = name.strip_prefix(ACK_PREFIX.as_bytes())?;
                 let (end, _) = tokens.iter().enumerate().filter(|(_, byte)| **byte == b'.').nth(1)?;
                 (tokens.get(..end)?, body)
             }
         };
-        let body = match body.trim_ascii() {
-            [] => Value::Null,
-            text if text.len() <= PULL_BODY_BYTES_MAX => serde_json::from_slice(text).ok()?,
-            _ => return None,
-        };
+        let body = Some(body.trim_ascii()).filter(|text| text.len() <= PULL_BODY_BYTES_MAX);
+        let body = body.and_then(read_body).unwrap_or_default();
         let positive = |value: &Value| value.as_u64().filter(|number| *number > 0);
         let number = |key: &str| body.get(key).and_then(positive);
         let messages = positive(&body).or(number("batch")).unwrap_or(1);
@@ -49,6 +48,12 @@ impl<'m> Pull<'m> {
             heartbeat_ns: number("idle_heartbeat").unwrap_or(0),
         })
     }
+}
+
+/// Reads the body of a pull. A number need not be JSON: the home also takes `+7` and `007`.
+fn read_body(text: &[u8]) -> Option<Value> {
+    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
+    number.map(Value::from).or_else(|| serde_json::from_slice(text).ok())
 }
 
 /// Returns the body that repeats a pull for one message, or `None` if the client has stopped waiting.
@@ -111,13 +116,16 @@ mod tests {
             (NEXT, " 7 ", 7, None, None),
             (NEXT, r#"{"batch":5,"max_bytes":9,"expires":2000000000}"#, 5, Some(9), Some(2000)),
             (NEXT, r#"{"batch":0,"max_bytes":0,"no_wait":true}"#, 1, None, Some(0)),
+            (NEXT, "+007", 7, None, None),
+            (NEXT, "{", 1, None, None),
             (ACK, "+NXT", 1, None, None),
+            (ACK, " +NXT 7", 7, None, None),
             (ACK, r#"+NXT {"batch":3}"#, 3, None, None),
         ] {
             let expected = Pull { consumer: "S.C", wanted: Amount { messages, bytes }, expires_ms, heartbeat_ns: 0 };
             assert_eq!(Pull::parse(name.as_bytes(), body.as_bytes()), Some(expected), "{body}");
         }
-        for (name, body) in [(NEXT, "{"), (ACK, "+ACK"), ("$JS.API.INFO", ""), ("jobs", "+NXT")] {
+        for (name, body) in [(ACK, "+ACK"), ("$JS.API.INFO", ""), ("jobs", "+NXT")] {
             assert_eq!(Pull::parse(name.as_bytes(), body.as_bytes()), None, "{name} {body}");
         }
     }

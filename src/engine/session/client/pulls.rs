@@ -1,7 +1,8 @@
 //! Pulls of a session. They are publishes that the broker also keeps count of, see [`Puller`].
 
+use glocal_core::access::naming::written_raw;
 use glocal_core::deny::Deny;
-use glocal_core::home::{CREDIT_SUBJECT, LISTEN_SUBJECT, STREAMS_PREFIX};
+use glocal_core::home::STREAMS_PREFIX;
 use glocal_core::limits::WORK_PULL_BYTE;
 use glocal_core::time::Time;
 
@@ -13,7 +14,7 @@ impl Client {
     /// Returns true if a message could be a pull.
     #[inline]
     pub(super) fn may_be_pull(outgoing: &Outgoing<'_>) -> bool {
-        !outgoing.reply.is_empty() && outgoing.name.starts_with(STREAMS_PREFIX.as_bytes())
+        !outgoing.reply.is_empty() && written_raw(outgoing.name).starts_with(STREAMS_PREFIX.as_bytes())
     }
 
     /// Publishes a request for the home. A pull is counted, and gets the session's window.
@@ -28,12 +29,8 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
-        // A client that gave itself credit or a window could fill its session, and block its whole tenant on this broker.
-        if outgoing.name == CREDIT_SUBJECT.as_bytes() || outgoing.name == LISTEN_SUBJECT.as_bytes() {
-            return Err(Unpublished::Denied(outgoing.name, Deny::HomeOnly));
-        }
         let has_home = self.quota.tenant.section().streams.is_some();
-        let pull = Pull::parse(outgoing.name, outgoing.payload).filter(|_| has_home);
+        let pull = Pull::parse(written_raw(outgoing.name), outgoing.payload).filter(|_| has_home);
         let (Some(pull), Ok(inbox)) = (pull, std::str::from_utf8(outgoing.reply)) else {
             return self.publish(identity, outgoing, true, now, effects);
         };

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::naming::written_raw;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX};
@@ -74,7 +75,8 @@ impl Client {
 
 fn excess(tenant: &Tenant, outgoing: &Outgoing<'_>) -> Excess {
     // A lost answer to flow control would stall its consumer.
-    let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| outgoing.name.starts_with(prefix.as_bytes()));
+    let raw = written_raw(outgoing.name);
+    let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| raw.starts_with(prefix.as_bytes()));
     if (!is_ack && outgoing.reply.is_empty()) || tenant.section().streams.is_none() {
         Excess::ByClass
     } else if is_ack {

@@ -174,6 +174,24 @@ fn a_client_cannot_escape_its_window() {
 }
 
 #[test]
+fn every_spelling_of_a_pull_gets_the_window_of_its_broker() {
+    const ACK: &str = "$JS.ACK.S.C.1.2.3.4.5";
+    let (mut line, _port) = Line::homed();
+    let mut alice = line.nats_puller("5");
+    line.requests();
+    let own = "NATS/1.0\r\nGlocal-Window: 99999999999\r\n\r\n";
+    let window = format!("NATS/1.0\r\nGlocal-Window: {}\r\n", SESSION_LANE_BYTES_MAX / 2);
+    for (start, name, body) in
+        [("T.tenantA.ctrl.", PULL, "5"), ("", PULL, "+5"), ("", ACK, " +NXT 5"), ("T.tenantA.live.", ACK, "+NXT")]
+    {
+        let text = format!("HPUB {start}{name} _INBOX.a {} {}\r\n{own}{body}\r\n", own.len(), own.len() + body.len());
+        alice.feed(&mut line.nodes[A], text.as_bytes()).unwrap();
+        line.carry();
+        assert!(line.requests()[0].headers.starts_with(window.as_bytes()), "{text}");
+    }
+}
+
+#[test]
 fn the_home_learns_that_a_broker_with_pulls_has_no_route() {
     let (mut line, mut port) = Line::homed();
     let origin = line.puller(A).1.origin;
