@@ -356,7 +356,7 @@ part_revocation() {
     open=$(agent_token acme/plant/press)
     must 'the agent subscribes' listen press press sub orders
 
-    check 'an agent is revoked' on hq revoke --agent acme/plant/press
+    check 'an agent is revoked, and its schedules are said to stay' has 'stream schedules' on hq revoke --agent acme/plant/press
     check "the revocation deletes the name's open tokens" join_is_refused token "$open"
     check 'the name joins again at once, with a new key' join_agent acme/plant/press successor
     check 'the new certificate is valid at once' connects_as acme/plant/press successor

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # The isolation matrix: every operation, with own, foreign, granted and malformed names, in all roles, protocols and naming modes, over
 # 0 to 3 hops. Each cell has a message that must arrive or must not. The program is tests/it/isolation_matrix.rs, the expected results are
-# in oracle.rs beside it. Then a broker without the check of foreign names shows that leaks are found. Ends with totals; the exit code
+# in oracle.rs beside it. effects.rs tries each header, as the holder of a grant and as an agent with narrow rules.
+# Then a broker without the check of foreign names shows that leaks are found. Ends with totals; the exit code
 # is the number of failures.
 set -euo pipefail
 # shellcheck source=run/lib.sh
@@ -48,6 +49,16 @@ if matrix "$CELLS" MATRIX_CELL="$CELL" MESH_BIN="$MESH_BIN" && grep -q '1 passed
     pass 'no message leaks, and none is refused without a reason'
 else
     fail 'no message leaks, and none is refused without a reason' "$(grep -E '^FAIL| cells, |--cell |panicked' -A 1 "$LOG" || tail -n 20 "$LOG")"
+fi
+
+if [ "$CELL" -eq 0 ]; then
+    if (cd "$REPO" && env GLOCAL_GUARDS_BUILD=1 MESH_BIN="$MESH_BIN" \
+        cargo test --quiet --locked --workspace --test it -- --nocapture isolation_matrix::effects::) >"$LOG" 2>&1 &&
+        grep -o 'Effects .*' "$LOG"; then
+        pass 'no header and no request reaches further than the rights of its sender'
+    else
+        fail 'no header and no request reaches further than the rights of its sender' "$(tail -n 40 "$LOG")"
+    fi
 fi
 
 if [ "$CELL" -eq 0 ] && [ -n "${GUARDS_BIN:-}" ]; then

@@ -355,6 +355,9 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     printed?;
     if !json {
         out.lines(applied.revocations.iter().flat_map(|revocation| hit_lines("revoked", revocation)))?;
+        if !applied.revocations.is_empty() && plan.tenants.iter().any(|tenant| tenant.streams.is_some()) {
+            out.line(super::revoke::SCHEDULES_STAY)?;
+        }
         out.flush()?;
     }
     print_remarks(&applied);

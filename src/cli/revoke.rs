@@ -36,6 +36,10 @@ Connections end at once, and the holder cannot renew. Open tokens for this name,
 A revocation cannot be taken back, but the name can join again with a new token.
 Away from the controller's machine, or with --context, an administrator can revoke agents of its own tenant.";
 
+/// Reminder that stored work outlives its author.
+pub(super) const SCHEDULES_STAY: &str =
+    "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules' lists those of a tenant";
+
 /// Arguments of `glocal revoke`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
@@ -215,6 +219,7 @@ fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
             join(enrolled.iter())
         ));
     }
+    lines.push(SCHEDULES_STAY.to_owned());
     lines
 }
 
@@ -253,7 +258,10 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
             .with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
         let new = listed.iter().filter(|one| !section.revocations.contains(one)).count();
-        let done = [format!("the CRL lists {}, {new} of them new", counted(listed.len(), "certificate"))];
+        let done = [
+            format!("the CRL lists {}, {new} of them new", counted(listed.len(), "certificate")),
+            SCHEDULES_STAY.to_owned(),
+        ];
         let details = json!({"listed": listed.len(), "new": new});
         let revocations = Revocations { of_agents: [(tenant, listed)].into(), ..Revocations::default() };
         let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;

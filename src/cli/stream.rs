@@ -20,6 +20,7 @@ mod pipe;
 mod pull;
 mod put;
 mod report;
+mod schedules;
 pub(super) mod units;
 mod worker;
 
@@ -62,6 +63,8 @@ enum Command {
     List(Remote<report::List>),
     /// Shows a stream and its consumers.
     Info(Remote<report::Info>),
+    /// Lists the schedules that wait or repeat.
+    Schedules(Remote<schedules::Args>),
     /// Lists the dead letters of a consumer.
     Dead(Remote<dead::Dead>),
     /// Delivers dead letters again.
@@ -103,6 +106,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Pull(remote) => remote.reconnecting(pull::Args::follows).run(pull::run),
         Command::List(remote) => remote.run(report::list),
         Command::Info(remote) => remote.run(report::info),
+        Command::Schedules(remote) => remote.run(schedules::run),
         Command::Dead(remote) => remote.run(dead::list),
         Command::Redrive(remote) => remote.run(dead::redrive),
         Command::Seek(remote) => remote.run(consumer::seek),

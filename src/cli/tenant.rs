@@ -197,6 +197,7 @@ impl Desk {
                 "brokers cannot tell if a revocation hits a certificate; compare region and agent with the output of \
                  'glocal pki show', including their letter case. A revocation cannot be taken back",
             );
+            output::complain("note", super::revoke::SCHEDULES_STAY);
         }
         let mut version = held.version;
         if applies && !lines.is_empty() {

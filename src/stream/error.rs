@@ -27,6 +27,8 @@ errors! {
     bad_request = 400 / 10003, "bad request";
     /// The sender lacks a permission for the names behind the request.
     not_permitted = 403 / 10003, "permission denied for the subjects behind this request";
+    /// The sender may not read the messages, so it does not learn their last sequence.
+    wrong_hidden_sequence = 400 / 10071, "wrong last sequence";
     resource_limits = 400 / 10002, "resource limits exceeded for account";
     unavailable = 503 / 10008, "JetStream system temporarily unavailable";
     consumer_not_found = 404 / 10014, "consumer not found";

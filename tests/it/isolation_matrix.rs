@@ -1,7 +1,8 @@
 //! Isolation matrix: every operation, with own, foreign, granted and malformed names, in all roles, protocols and naming modes, and over
 //! 0 to 3 hops. Each cell has a message that must arrive or must not.
 //!
-//! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results.
+//! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`] has the cells
+//! for headers and stored messages.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use crate::support::node::Mode;
 
 mod actor;
 mod cells;
+mod effects;
 pub(crate) mod entry;
 mod oracle;
 mod stage;

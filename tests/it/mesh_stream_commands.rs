@@ -308,3 +308,23 @@ async fn a_redrive_names_the_stream_that_is_full() {
     shell.ok("put jobs good").await;
     shell.fails("redrive jobs", b"", "error: jobs: maximum messages", "is full").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schedules_of_all_agents_and_streams_are_listed_and_can_be_cancelled() {
+    let mut shell = Shell::start().await;
+    for stream in ["bells", "clocks"] {
+        shell.ok(&format!("create {stream}")).await;
+    }
+    assert!(shell.ok("schedules").await.contains("no schedules"));
+    shell.ok("put bells.once x --in 1h").await;
+    shell.agent = "andy";
+    shell.ok("put clocks.tick x --every 1h --schedule clocks-scheduled.tick").await;
+
+    shell.agent = "alice";
+    let listed = shell.json("schedules").await;
+    assert_eq!(listed.iter().map(|one| one["target"].clone()).collect::<Vec<_>>(), ["bells.once", "clocks.tick"]);
+    let row = shell.ok("schedules clocks").await;
+    assert!(row.starts_with("clocks\t1\tclocks-scheduled.tick\t@every 3600000ms\tclocks.tick\t"), "{row}");
+    shell.ok("delete clocks --message 1 --yes").await;
+    assert_eq!(shell.json("schedules").await, listed[..1]);
+}

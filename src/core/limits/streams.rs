@@ -129,3 +129,9 @@ pub const COMMIT_DELAY_MS_MAX: u64 = 50;
 pub const COMMIT_SLOW_MS: u64 = 1000;
 /// Maximum number of acknowledgements in the header of one publish: one step finishes all of them.
 pub const PUBLISH_ACKS_MAX: usize = 64;
+
+/// Maximum number of schedules in one page of their list. A page reads each of their messages.
+pub const SCHEDULE_PAGE_MAX: usize = 256;
+
+/// Maximum number of messages that one page of schedules passes, so that its answer comes in time from a stream of any size.
+pub const SCHEDULE_PAGE_SCANNED_MAX: usize = 1 << 20;

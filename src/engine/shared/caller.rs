@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::bundle::Extent;
+use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny, Escaped};
-use glocal_core::name::{Class, Destination, RawFilter, RawName};
-use glocal_core::policy::{DenyLine, Rule, Write};
+use glocal_core::name::{Class, Destination, Filter, REPLY_TOKEN, RawFilter, RawName, TenantId};
+use glocal_core::policy::{DenyLine, Read, Rule, Write};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -29,6 +31,30 @@ impl Caller {
         if is_own { Ok(()) } else { Err(Deny::CrossTenant) }
     }
 
+    /// Returns `<region>/<agent>` for an agent of the message's tenant. Returns the name of its tenant for any other sender.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.sender.text(self.tenant.id().as_str())
+    }
+
+    /// Returns the part of a filter's names that the tenant's rules let the sender use. They give other tenants nothing.
+    #[must_use]
+    pub fn extent(&self, access: Access, filter: &RawFilter) -> Extent {
+        let principal = self.check_own().and_then(|()| self.sender.principal());
+        let write = access == Access::Write;
+        principal.map_or(Extent::Nothing, |principal| self.tenant.section().extent(principal, write, filter))
+    }
+
+    /// Returns true if the sender belongs to another tenant, and may subscribe to a filter. `role_of` gives the role of its tenant.
+    #[must_use]
+    pub fn observes(&self, shared: &Shared, filter: &RawFilter, role_of: impl FnOnce(&TenantId) -> Role) -> bool {
+        let (Err(_), Ok(principal)) = (self.check_own(), self.sender.principal()) else { return false };
+        let principal = Arc::new(principal.as_ref().clone().in_role(role_of(principal.tenant())));
+        let text = format!("T.{}.*.{filter}", self.tenant.id());
+        let Ok(filter) = Filter::qualify(principal.tenant(), text.as_bytes()) else { return false };
+        shared.policy().authorize(&principal, Read(filter)).is_ok_and(|permit| permit.rule().is_observer())
+    }
+
     /// Checks that the sender may read all stored messages that a filter matches.
     ///
     /// # Errors
@@ -47,12 +73,16 @@ impl Caller {
         shared.policy().authorize(self.sender.principal()?, Write(destination)).map(drop)
     }
 
-    /// Checks that the sender may name a subject as the reply subject of a request.
+    /// Checks that the sender may have a consumer deliver to a subject. The rules for reply subjects apply.
     ///
     /// # Errors
     /// The reason for refusing.
-    pub fn check_reply(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
+    pub fn check_deliver_subject(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         self.check_own()?;
+        // A reply subject is checked as a shared or flat name, if it looks like one. The home delivers under the raw name.
+        if name.tokens().next() != Some(REPLY_TOKEN) {
+            self.check_write(shared, name)?;
+        }
         let reply = name.as_str().as_bytes();
         shared.policy().check_reply(self.sender.principal()?, &self.tenant, &Rule::Own, Class::Bulk, reply)
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::bundle::Extent;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -10,7 +11,7 @@ use glocal_engine::session::home_port;
 use glocal_engine::session::home_port::{Port, Report};
 use glocal_engine::shared::caller::Caller;
 use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
-use glocal_stream::keeper::{Answer, Operation, Rights, Target};
+use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
 
 use super::{Done, Task};
 use crate::context::Context;
@@ -178,7 +179,7 @@ impl Task {
     }
 }
 
-/// Rights of the sender of one message. Each refusal is counted and logged.
+/// Rights of the sender of one message. Each refusal of a check is counted and logged.
 struct Checks {
     context: Arc<Context>,
     caller: Caller,
@@ -209,6 +210,20 @@ impl Rights for Checks {
     }
 
     fn may_deliver_to(&self, name: RawName<'_>) -> bool {
-        self.passes(Access::Write, name.as_str(), self.caller.check_reply(&self.context.shared, name))
+        self.passes(Access::Write, name.as_str(), self.caller.check_deliver_subject(&self.context.shared, name))
+    }
+
+    fn author(&self) -> Author<'_> {
+        let name = self.caller.name();
+        if self.caller.check_own().is_ok() { Author::Agent(name) } else { Author::Guest(name) }
+    }
+
+    fn readable(&self, filter: &RawFilter) -> Extent {
+        let observes = self.caller.observes(&self.context.shared, filter, |id| self.context.trust().role_of(id));
+        if observes { Extent::All } else { self.caller.extent(Access::Read, filter) }
+    }
+
+    fn writes_all(&self, filter: &RawFilter) -> bool {
+        self.caller.extent(Access::Write, filter) == Extent::All
     }
 }

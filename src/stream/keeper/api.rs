@@ -81,6 +81,7 @@ impl Keeper {
             ["STREAM", "DELETE", name] => self.delete_stream(name).map(Progress::Done),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
             ["STREAM", "REDRIVE", name] => self.redrive_letters(name, operation),
+            ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),
             ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
             ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),
             ["CONSUMER", "CREATE", stream, ref rest @ ..]

@@ -76,7 +76,7 @@ impl Keeper {
         job.may_step_aside = true;
         let mut batch = match job.batch.take() {
             Some(batch) => batch,
-            None => done!(self.begin_batch(stream, which)?),
+            None => done!(self.begin_batch(stream, which, &*operation.rights)?),
         };
 
         let rights = &*operation.rights;
@@ -99,7 +99,12 @@ impl Keeper {
     }
 
     /// Checks a request, and turns its times into sequences.
-    fn begin_batch(&mut self, stream: StreamId, which: &Which) -> Result<Progress<Batch>, StepError> {
+    fn begin_batch(
+        &mut self,
+        stream: StreamId,
+        which: &Which,
+        rights: &dyn Rights,
+    ) -> Result<Progress<Batch>, StepError> {
         let is_ambiguous = !which.last_by_subj.is_empty()
             || (!which.next_by_subj.is_empty() && !which.multi_last.is_empty())
             || (which.seq != 0 && which.start_time.is_some())
@@ -114,6 +119,7 @@ impl Keeper {
         if filters.len() > CONFIG_FILTERS_MAX && !are_literal(&filters) {
             return Err(ApiError::bad_request().into());
         }
+        self.check_search(stream, &filters, rights)?;
         filters.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
 
         let end = self.state(stream)?.last + 1;

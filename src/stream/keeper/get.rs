@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use glocal_core::name::RawFilter;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -147,6 +148,11 @@ impl Keeper {
         let job = self.job();
         job.turn_to(Owner::Stream(stream));
         job.may_step_aside = true;
+
+        // A malformed filter finds nothing, or is refused below.
+        let named = [&which.last_by_subj, &which.next_by_subj];
+        let filters: Vec<_> = named.into_iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
+        self.check_search(stream, &filters, &*operation.rights)?;
 
         let start_ns = time_ns(which.start_time.as_deref())?;
         let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {

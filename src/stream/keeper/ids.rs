@@ -8,6 +8,9 @@ use crate::codec::{Read, Write};
 use crate::key::{Key, Kind};
 use crate::rows::INDEX_BLOCK;
 
+/// Hash of an entry that is no id. In a row, the ids before it are shared, and those after it are not.
+const SEPARATOR: Hash = Hash { high: 0, low: 0 };
+
 /// Ids of all streams of a tenant. The maps are trees, because a growing hash table would stop the home for a moment.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
@@ -22,6 +25,8 @@ pub(super) struct Id {
     pub(super) seq: u64,
     pub(super) ns: u64,
     pub(super) hash: Hash,
+    /// True if a release up to 0.5.0 has stored the id. Its sender is unknown, so it counts for all senders.
+    pub(super) is_shared: bool,
 }
 
 /// Ids of one row. They leave the duplicate window together.
@@ -41,7 +46,7 @@ impl Ids {
     /// Returns the latest use of an id. It can be older than the duplicate window.
     pub(super) fn find(&self, stream: StreamId, hash: Hash) -> Option<&Id> {
         let seq = *self.sequences.get(&(stream, hash))?;
-        self.blocks.get(&(stream, seq / INDEX_BLOCK))?.iter().find(|id| id.seq == seq)
+        self.blocks.get(&(stream, seq / INDEX_BLOCK))?.iter().find(|id| id.seq == seq && id.hash == hash)
     }
 
     /// Adds the id of a stream's newest message. Returns the key of its row.
@@ -73,7 +78,10 @@ impl Ids {
     pub(super) fn encode(&self, key: Key) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         let mut ns = 0;
-        for id in self.blocks.get(&(StreamId::of(key), key.a))? {
+        let ids = self.blocks.get(&(StreamId::of(key), key.a))?;
+        let (shared, separate) = ids.split_at(ids.partition_point(|id| id.is_shared));
+        let separator = separate.first().map(|first| Id { hash: SEPARATOR, ..*first });
+        for id in shared.iter().chain(&separator).chain(separate) {
             out.number(id.seq % INDEX_BLOCK).number(id.ns.wrapping_sub(ns));
             out.number(id.hash.high).number(id.hash.low);
             ns = id.ns;
@@ -85,11 +93,16 @@ impl Ids {
     pub(super) fn load(&mut self, key: Key, value: &[u8]) -> Option<()> {
         let mut read = Read(value);
         let mut ns = 0_u64;
+        let mut is_shared = true;
         while !read.is_over() {
             let seq = key.a.checked_mul(INDEX_BLOCK)?.checked_add(read.number()?)?;
             ns = ns.wrapping_add(read.number()?);
             let hash = Hash { high: read.number()?, low: read.number()? };
-            self.add(StreamId::of(key), Id { seq, ns, hash });
+            if hash == SEPARATOR {
+                is_shared = false;
+            } else {
+                self.add(StreamId::of(key), Id { seq, ns, hash, is_shared });
+            }
         }
         Some(())
     }

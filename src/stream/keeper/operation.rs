@@ -4,11 +4,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::bundle::Extent;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
 use glocal_core::name::{RawFilter, RawName};
 
+/// Sender of a message, as far as the keeper tells senders apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Author<'r> {
+    /// Agent of the tenant, with its name.
+    Agent(&'r str),
+    /// Agent of another tenant, with the name of that tenant.
+    Guest(&'r str),
+}
+
 /// Rights of the agent that sent a message.
+///
+/// If `is_own` or a method that begins with `may` returns false, that counts as a refusal, and is logged. The other methods only ask.
 pub trait Rights: Send + Sync {
     /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
@@ -22,6 +34,21 @@ pub trait Rights: Send + Sync {
     /// Returns true if the agent may have a consumer deliver to a name. The rules for reply subjects apply.
     fn may_deliver_to(&self, name: RawName<'_>) -> bool {
         self.may_write(name)
+    }
+
+    /// Returns the sender.
+    fn author(&self) -> Author<'_> {
+        if self.is_own() { Author::Agent("") } else { Author::Guest("") }
+    }
+
+    /// Returns the part of a filter's names to which the agent may subscribe, by the tenant's rules or under a grant.
+    fn readable(&self, filter: &RawFilter) -> Extent {
+        if self.may_read(filter) { Extent::All } else { Extent::Part }
+    }
+
+    /// Returns true if the tenant's rules let the agent write all names that a filter matches.
+    fn writes_all(&self, filter: &RawFilter) -> bool {
+        RawName::parse(filter.as_str().as_bytes()).is_ok_and(|name| self.may_write(name))
     }
 }
 
@@ -63,7 +90,7 @@ impl Operation {
     /// Returns true if the operation asks for deliveries.
     pub fn is_pull(&self) -> bool {
         self.subject.starts_with(PULL_PREFIX)
-            || (self.subject.starts_with(ACK_PREFIX) && self.payload.starts_with(b"+NXT"))
+            || (self.subject.starts_with(ACK_PREFIX) && self.payload.trim_ascii_start().starts_with(b"+NXT"))
     }
 
     /// Returns true if a session's broker has sent the operation for a subscriber of a deliver subject.

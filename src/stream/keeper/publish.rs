@@ -6,22 +6,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::home::ACKS_HEADER;
-use glocal_core::name::RawName;
+use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 
 use super::dead::DEAD_SUBJECT;
 use super::expiry::{TTL, Ttl};
-use super::headers::raw_value;
-use super::ids::Id;
 use super::room::Allowance;
-use super::{Answer, Keeper, Operation, Progress, StepError, StreamId, done};
+use super::{Answer, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::config::{Discard, literal};
 use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
 
-/// Beginnings of the headers that ask the home for something.
-const REQUESTS: [&str; 6] =
-    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER];
+/// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights of each reader.
+const STALLED: &str = "Nats-Consumer-Stalled";
+/// Beginnings of the headers that ask the home or a reader for something.
+const REQUESTS: [&str; 7] =
+    ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
 /// Supported headers among these. A message with another one is refused, because an ignored condition would be a lost update.
 const SUPPORTED: [&str; 9] = [
     ACKS_HEADER,
@@ -90,12 +90,9 @@ impl Keeper {
 
         // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made false.
         let ns = self.clock.ns;
-        let id = raw_value(&operation.headers, "Nats-Msg-Id").map(|id| self.catalog.hash(id));
-        if let Some(hash) = id {
-            let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-            if let Some(&Id { seq, ns: first_ns, .. }) = self.ids.find(stream, hash)
-                && ns - self.clock.past(first_ns) < window_ns
-            {
+        let id = self.id_of(stream, operation)?;
+        if let Some(id) = id {
+            if let Some(seq) = self.repeated(stream, id, &*operation.rights)? {
                 // Another job may have had the same result. This one must not return for ever.
                 self.finish_jobs(&results)?;
                 self.confirm(stream, seq, true, operation)?;
@@ -104,7 +101,7 @@ impl Keeper {
             self.check_memory(0)?;
         }
         self.check_results(&results)?;
-        done!(self.check_sequences(stream, &headers, &operation.subject)?);
+        done!(self.check_sequences(stream, &headers, operation)?);
         let due_ns = self.check_schedule(stream, &headers, operation)?;
         let cancelled = done!(self.check_cancellation(stream, &headers, operation)?);
         self.check_last_id(stream, operation)?;
@@ -150,9 +147,8 @@ impl Keeper {
         } else if rollup == Some(Rollup::All) {
             self.state_mut(stream)?.rollup = seq;
         }
-        if let Some(hash) = id {
-            let row = self.ids.add(stream, Id { seq, ns, hash });
-            self.cache.touch(row);
+        if let Some(id) = id {
+            self.remember_id(stream, id, seq);
         }
         self.catalog.tenant.published += 1;
         self.confirm(stream, seq, false, operation)?;
@@ -207,54 +203,69 @@ impl Keeper {
         headers: &Headers,
         operation: &Operation,
     ) -> Result<Option<Rollup>, ApiError> {
-        let is_allowed = self.catalog.stream(stream)?.row.config.allow_rollup_hdrs;
+        let config = &self.catalog.stream(stream)?.row.config;
+        let is_allowed = config.allow_rollup_hdrs;
         match value(headers, "Nats-Rollup") {
             None => Ok(None),
             Some("sub") if is_allowed => Ok(Some(Rollup::Subject)),
             Some("all") if is_allowed => {
-                // A grant to write some subjects is no right to delete the other subjects.
-                if operation.rights.is_own() { Ok(Some(Rollup::All)) } else { Err(ApiError::not_permitted()) }
+                // The right to write some subjects is no right to delete the other subjects.
+                let purge = format!("$JS.API.STREAM.PURGE.{}", config.name);
+                let rights = &*operation.rights;
+                let may_purge =
+                    rights.is_own() && RawName::parse(purge.as_bytes()).is_ok_and(|name| rights.may_write(name));
+                if may_purge { Ok(Some(Rollup::All)) } else { Err(ApiError::not_permitted()) }
             }
             Some(_) => Err(ApiError::no_rollup()),
         }
     }
 
     /// Checks the publisher's expectations about the last sequences of a subject and of the stream.
-    fn check_sequences(&mut self, stream: StreamId, headers: &Headers, subject: &str) -> Result<Progress, StepError> {
+    fn check_sequences(
+        &mut self,
+        stream: StreamId,
+        headers: &Headers,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let rights = &*operation.rights;
         let number =
             |name| value(headers, name).map(str::parse::<u64>).transpose().map_err(|_| ApiError::bad_request());
         let other = value(headers, "Nats-Expected-Last-Subject-Sequence-Subject");
         if let Some(expected) = number("Nats-Expected-Last-Subject-Sequence")? {
-            let last = done!(self.last_of(stream, other.unwrap_or(subject), true)?).unwrap_or(0);
+            let subject = other.unwrap_or(&operation.subject);
+            // Even a condition that holds tells something about its subject.
+            if *subject != *operation.subject {
+                self.check_filter(stream, &parse_filter(subject)?, rights)?;
+            }
+            let last = done!(self.last_of(stream, subject, true)?).unwrap_or(0);
             if last != expected {
-                return Err(ApiError::wrong_last_sequence(last).into());
+                return Err(self.wrong_sequence(stream, subject, last, rights)?.into());
             }
         } else if other.is_some() {
             return Err(ApiError::bad_request().into());
         }
         let last = self.state(stream)?.last;
         if number("Nats-Expected-Last-Sequence")?.is_some_and(|expected| expected != last) {
-            return Err(ApiError::wrong_last_sequence(last).into());
+            return Err(self.wrong_sequence(stream, ">", last, rights)?.into());
         }
         Ok(Progress::Done(()))
     }
 
-    /// Checks the publisher's expectation about the id of the last message.
-    fn check_last_id(&mut self, stream: StreamId, operation: &Operation) -> Result<(), StepError> {
-        let Some(expected) = raw_value(&operation.headers, "Nats-Expected-Last-Msg-Id") else { return Ok(()) };
-        let last = self.state(stream)?.last;
-        if self.ids.find(stream, self.catalog.hash(expected)).is_some_and(|id| id.seq == last) {
-            return Ok(());
-        }
-        // The id may have left the duplicate window while its message is still stored.
-        if self.entry(stream, last)?.is_some() {
-            let message = self.message(stream, last, 1)?;
-            if raw_value(&message.headers, "Nats-Msg-Id") == Some(expected) {
-                return Ok(());
-            }
-        }
-        Err(ApiError::wrong_last_id(&String::from_utf8_lossy(expected)).into())
+    /// Returns the error of a wrong expectation about a filter. It has the sequence only for a sender that may read these messages.
+    fn wrong_sequence(
+        &mut self,
+        stream: StreamId,
+        filter: &str,
+        last: u64,
+        rights: &dyn Rights,
+    ) -> Result<ApiError, ApiError> {
+        let is_reader = self.reads_all(stream, &parse_filter(filter)?, rights)?;
+        Ok(if is_reader { ApiError::wrong_last_sequence(last) } else { ApiError::wrong_hidden_sequence() })
     }
+}
+
+fn parse_filter(text: &str) -> Result<RawFilter, ApiError> {
+    RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request())
 }
 
 /// Returns the value of a header. An empty value asks for nothing.

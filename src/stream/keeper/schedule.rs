@@ -56,15 +56,17 @@ impl Keeper {
         let renamed = |error| if error == ApiError::invalid_ttl() { ApiError::schedule_ttl() } else { error };
         Ttl::read(headers, COPY_TTL, config).map_err(renamed)?;
         let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
-        // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
-        let target = target.filter(|target| **target != *operation.subject && self.stream_for(target) == Some(stream));
         let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;
-        if value(headers, "Nats-Rollup") == Some("all") {
-            return Err(ApiError::schedule_rollup().into());
-        }
-        // A schedule would outlive the grant of its sender.
+        // A schedule would outlive the grant of its sender. The rights come first, so that no refusal tells the stream's subjects.
         if !operation.rights.is_own() || !operation.rights.may_write(target) {
             return Err(ApiError::not_permitted().into());
+        }
+        // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
+        if *target.as_str() == *operation.subject || self.stream_for(target.as_str()) != Some(stream) {
+            return Err(ApiError::schedule_target().into());
+        }
+        if value(headers, "Nats-Rollup") == Some("all") {
+            return Err(ApiError::schedule_rollup().into());
         }
 
         // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.

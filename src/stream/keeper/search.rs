@@ -28,6 +28,8 @@ pub(super) struct Search {
     pub(super) subjects: BTreeMap<Arc<str>, u64>,
     /// Estimated memory of `subjects`.
     pub(super) subjects_bytes: u64,
+    /// Number of visited messages, if the visitor counts them.
+    pub(super) visited: usize,
     pub(super) sequences: Vec<u64>,
     pub(super) entries: Vec<Entry>,
 }

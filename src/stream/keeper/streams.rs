@@ -178,6 +178,9 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         let stream_id = self.catalog.stream_id(name)?;
         let filters = optional_filter(&query.subjects_filter)?;
+        if !filters.is_empty() {
+            self.check_search(stream_id, &filters, &*operation.rights)?;
+        }
         let state = self.state(stream_id)?;
         let room = self.page_bytes();
         let job = self.job();

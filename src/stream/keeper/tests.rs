@@ -29,6 +29,7 @@ mod model;
 mod patch;
 mod push;
 mod queues;
+mod reach;
 mod results;
 mod schedules;
 mod search_model;

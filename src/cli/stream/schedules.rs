@@ -1,0 +1,82 @@
+//! `glocal stream schedules`: lists the scheduled messages of a tenant.
+
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use glocal_client::StreamError;
+use serde_json::{Value, json};
+
+use super::home::{Home, advice, at, name};
+use super::report::print_list;
+use crate::cli::failure::with_hint;
+use crate::cli::status::{cells, text};
+
+/// Number of the error for a malformed filter, and for a request that the home does not know.
+const BAD_REQUEST: u64 = 10003;
+
+/// Arguments of `glocal stream schedules`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream schedules                       those of all streams
+  glocal stream schedules orders --json | jq -r .target
+  glocal stream delete orders --message 7       cancels the schedule with this sequence
+
+A schedule belongs to its stream. It goes on when its author is revoked, or may no longer write the target.")]
+pub(super) struct Args {
+    /// Name of the stream; all streams by default.
+    #[arg(value_parser = name)]
+    stream: Option<String>,
+    /// Lists only the schedules that are stored under subjects which match this filter.
+    #[arg(long, value_name = "FILTER", default_value = ">")]
+    subject: String,
+}
+
+/// Runs the command.
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let streams = match args.stream {
+        Some(stream) => vec![stream],
+        None => streams_with_schedules(home).await?,
+    };
+    let mut schedules = Vec::new();
+    for stream in &streams {
+        schedules.extend(schedules_of(home, stream, &args.subject).await?);
+    }
+    let row =
+        |schedule: &Value| cells(schedule, &["stream", "seq", "subject", "schedule", "target", "created", "next"]);
+    let header = ["STREAM", "SEQUENCE", "SUBJECT", "SCHEDULE", "TARGET", "CREATED", "NEXT"];
+    print_list(home, &schedules, &header, row, "no schedules")
+}
+
+/// Returns the names of the streams that allow schedules.
+async fn streams_with_schedules(home: &Home) -> anyhow::Result<Vec<String>> {
+    let streams = home.list("streams", "STREAM.LIST", "streams").await?;
+    let configs = streams.iter().map(|info| at(info, "/config"));
+    Ok(configs
+        .filter(|config| *at(config, "/allow_msg_schedules") == true)
+        .map(|config| text(config, "name"))
+        .collect())
+}
+
+/// Returns the schedules on all pages of one stream.
+async fn schedules_of(home: &Home, stream: &str, filter: &str) -> anyhow::Result<Vec<Value>> {
+    let request = format!("STREAM.SCHEDULES.{stream}");
+    let mut schedules = Vec::new();
+    let mut from = Some(1);
+    while let Some(seq) = from {
+        let page = home.streams.api(&request, json!({ "seq": seq, "filter": filter })).await;
+        let page = page.map_err(|error| match &error {
+            StreamError::Refused { err_code: BAD_REQUEST, .. } if advice(&error).is_none() => {
+                with_hint(anyhow!("{stream}: {error}"), "check --subject; the home needs release 0.6.0 for this list")
+            }
+            _ => home.advised(stream, error),
+        })?;
+        for schedule in at(&page, "/schedules").as_array().into_iter().flatten().filter_map(Value::as_object) {
+            let mut schedule = schedule.clone();
+            schedule.insert("stream".to_owned(), stream.into());
+            schedules.push(schedule.into());
+        }
+        from = at(&page, "/next_seq").as_u64().filter(|next| *next > seq);
+    }
+    Ok(schedules)
+}

@@ -1,0 +1,123 @@
+//! Scopes of message ids: the senders whose messages an id can turn into duplicates.
+//!
+//! A duplicate is confirmed and not stored. So whoever uses an id first can suppress a later message, and an id must reach no further
+//! than its sender's right to write.
+//!
+//! | sender | its id counts for |
+//! | --- | --- |
+//! | agent that may write all subjects of the stream | all agents of the tenant |
+//! | other agent of the tenant | messages of the tenant with the same subject, and the agent's own messages |
+//! | agent of another tenant | agents of this other tenant |
+
+use glocal_core::access::bundle::Extent;
+use glocal_core::name::RawFilter;
+use siphasher::sip128::SipHasher13;
+
+use super::catalog::Hash;
+use super::headers::raw_value;
+use super::ids::Id;
+use super::{Author, Keeper, Operation, Rights, StepError, StreamId};
+use crate::error::ApiError;
+
+/// Header with the id of a message.
+const MESSAGE_ID: &str = "Nats-Msg-Id";
+
+/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scoped {
+    Wide { all: Hash, subject: Hash },
+    Narrow { all: Hash, subject: Hash, agent: Hash },
+    Guest { all: Hash, tenant: Hash },
+}
+
+impl Keeper {
+    /// Returns the id of a publish, if it has one.
+    pub(super) fn id_of(&self, stream: StreamId, operation: &Operation) -> Result<Option<Scoped>, ApiError> {
+        raw_value(&operation.headers, MESSAGE_ID).map(|id| self.scoped(stream, id, operation)).transpose()
+    }
+
+    fn scoped(&self, stream: StreamId, id: &[u8], operation: &Operation) -> Result<Scoped, ApiError> {
+        let rights = &*operation.rights;
+        let all = self.catalog.hash(id);
+        // Each scope has a key of its own, so no text of an id leads into another scope.
+        let within = |kind: &str, name: &str| {
+            let key = self.catalog.hash([kind, " ", name].concat());
+            let (high, low) = SipHasher13::new_with_keys(key.high, key.low).hash(id).as_u64();
+            Hash { high, low }
+        };
+        let agent = match rights.author() {
+            Author::Guest(tenant) => return Ok(Scoped::Guest { all, tenant: within("tenant", tenant) }),
+            Author::Agent(agent) => agent,
+        };
+        let subject = within("subject", &operation.subject);
+        Ok(if self.catalog.stream(stream)?.filters.iter().all(|filter| rights.writes_all(filter)) {
+            Scoped::Wide { all, subject }
+        } else {
+            Scoped::Narrow { all, subject, agent: within("agent", agent) }
+        })
+    }
+
+    /// Returns the sequence of the message that a publish repeats.
+    pub(super) fn repeated(&self, stream: StreamId, id: Scoped, rights: &dyn Rights) -> Result<Option<u64>, StepError> {
+        let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
+        let latest = self.latest_use(stream, id, rights)?;
+        Ok(latest.filter(|used| self.clock.ns - self.clock.past(used.ns) < window_ns).map(|used| used.seq))
+    }
+
+    /// Returns the latest use of an id that counts for a sender. It can be older than the duplicate window.
+    fn latest_use(&self, stream: StreamId, id: Scoped, rights: &dyn Rights) -> Result<Option<Id>, StepError> {
+        let find = |hash| self.ids.find(stream, hash).copied();
+        let uses = match id {
+            Scoped::Wide { all, subject } => [find(all), find(subject), None],
+            Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None],
+            Scoped::Narrow { all, subject, agent } => {
+                let wide = match find(all) {
+                    // A deleted message may have had this subject, and a finished job must not be stored again.
+                    Some(used) if !used.is_shared && self.is_hidden(stream, used.seq, rights)? => None,
+                    used => used,
+                };
+                [wide, find(subject), find(agent)]
+            }
+        };
+        Ok(uses.into_iter().flatten().max_by_key(|used| used.seq))
+    }
+
+    /// Returns true if a message is stored under a subject that an agent may neither read nor write.
+    fn is_hidden(&self, stream: StreamId, seq: u64, rights: &dyn Rights) -> Result<bool, StepError> {
+        let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
+        let is_open = |subject: RawFilter| rights.writes_all(&subject) || rights.readable(&subject) == Extent::All;
+        Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
+    }
+
+    /// Remembers the id of a stream's newest message.
+    pub(super) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64) {
+        let hashes = match id {
+            Scoped::Wide { all, .. } => [Some(all), None],
+            Scoped::Narrow { subject, agent, .. } => [Some(subject), Some(agent)],
+            Scoped::Guest { tenant, .. } => [Some(tenant), None],
+        };
+        for hash in hashes.into_iter().flatten() {
+            let row = self.ids.add(stream, Id { seq, ns: self.clock.ns, hash, is_shared: false });
+            self.cache.touch(row);
+        }
+    }
+
+    /// Checks the publisher's expectation about the id of the last message. The id of a hidden message matches nothing.
+    pub(super) fn check_last_id(&mut self, stream: StreamId, operation: &Operation) -> Result<(), StepError> {
+        let Some(expected) = raw_value(&operation.headers, "Nats-Expected-Last-Msg-Id") else { return Ok(()) };
+        let rights = &*operation.rights;
+        let last = self.state(stream)?.last;
+        let id = self.scoped(stream, expected, operation)?;
+        if self.latest_use(stream, id, rights)?.is_some_and(|used| used.seq == last) {
+            return Ok(());
+        }
+        // The id may be of another scope, or may have left the duplicate window, while its message is still stored.
+        if self.entry(stream, last)?.is_some() && !self.is_hidden(stream, last, rights)? {
+            let message = self.message(stream, last, 1)?;
+            if raw_value(&message.headers, MESSAGE_ID) == Some(expected) {
+                return Ok(());
+            }
+        }
+        Err(ApiError::wrong_last_id(&String::from_utf8_lossy(expected)).into())
+    }
+}

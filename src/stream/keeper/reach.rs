@@ -1,0 +1,118 @@
+//! Rights for requests that name subjects of a stream.
+//!
+//! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message exists.
+
+use glocal_core::access::bundle::Extent;
+use glocal_core::name::RawFilter;
+
+use super::{Keeper, Rights, StreamId};
+use crate::config::literal;
+use crate::error::ApiError;
+
+impl Keeper {
+    /// Checks that an agent may search a stream with some filters.
+    ///
+    /// A search without a filter, or with `>`, asks about no subject. An agent may make it if it may read a part of the stream. The
+    /// caller must check the subject of each message that it returns.
+    pub(super) fn check_search(
+        &mut self,
+        stream: StreamId,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        let is_blind = filters.is_empty() || filters.iter().any(is_everything);
+        if is_blind {
+            let subjects = &self.catalog.stream(stream)?.filters;
+            self.cache.visit(subjects.len());
+            if let Some(first) = subjects.first()
+                && subjects.iter().all(|subject| rights.readable(subject) == Extent::Nothing)
+            {
+                return Err(refusal(rights, first));
+            }
+        }
+        filters
+            .iter()
+            .filter(|filter| !is_everything(filter))
+            .try_for_each(|one| self.check_filter(stream, one, rights))
+    }
+
+    /// Checks that a sender may learn about all messages of a stream that a filter matches.
+    pub(super) fn check_filter(
+        &mut self,
+        stream: StreamId,
+        filter: &RawFilter,
+        rights: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        if self.reads_all(stream, filter, rights)? { Ok(()) } else { Err(refusal(rights, filter)) }
+    }
+
+    /// Returns true if a sender may read all messages of a stream that a filter matches. The filter may be wider than the stream.
+    pub(super) fn reads_all(
+        &mut self,
+        stream: StreamId,
+        filter: &RawFilter,
+        rights: &dyn Rights,
+    ) -> Result<bool, ApiError> {
+        self.cache.visit(1);
+        if rights.readable(filter) == Extent::All {
+            return Ok(true);
+        }
+        if literal(filter.as_str()).is_some() {
+            return Ok(false);
+        }
+        let subjects = &self.catalog.stream(stream)?.filters;
+        self.cache.visit(4 * subjects.len());
+        let mut parts = subjects.iter().filter(|subject| subject.overlaps(filter)).peekable();
+        let is_readable = |subject| common(subject, filter).is_some_and(|part| rights.readable(&part) == Extent::All);
+        // Outside its subjects, a stream can still have the messages of former ones.
+        Ok(parts.peek().is_some() && parts.all(is_readable))
+    }
+}
+
+fn is_everything(filter: &RawFilter) -> bool {
+    filter.as_str() == ">"
+}
+
+/// Returns the refusal of a filter, and has it counted and logged.
+fn refusal(rights: &dyn Rights, filter: &RawFilter) -> ApiError {
+    rights.may_read(filter);
+    ApiError::not_permitted()
+}
+
+/// Returns the filter of the names that two overlapping filters both match, or `None` if it would be too long.
+fn common(one: &RawFilter, other: &RawFilter) -> Option<RawFilter> {
+    let mut tokens = Vec::new();
+    let mut ones = one.tokens();
+    let mut others = other.tokens();
+    while let (Some(first), Some(second)) = (ones.next(), others.next()) {
+        match (first, second) {
+            (">", token) => tokens.extend(std::iter::once(token).chain(others.by_ref())),
+            (token, ">") => tokens.extend(std::iter::once(token).chain(ones.by_ref())),
+            ("*", token) | (token, _) => tokens.push(token),
+        }
+    }
+    RawFilter::parse(tokens.join(".").as_bytes()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::name::RawName;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_common_filter_matches_exactly_the_names_of_both(
+            one in r"([ab*]\.){0,2}[ab*>]",
+            other in r"([ab*]\.){0,2}[ab*>]",
+            name in r"([ab]\.){0,3}[ab]",
+        ) {
+            let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).unwrap());
+            let name = RawName::parse(name.as_bytes()).unwrap();
+            if one.overlaps(&other) {
+                prop_assert_eq!(common(&one, &other).unwrap().matches(name), one.matches(name) && other.matches(name));
+            }
+        }
+    }
+}
