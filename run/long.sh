@@ -162,7 +162,7 @@ part_turns() { run/bench/turns.sh 600; }
 part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- --nocapture; }
 
 # shellcheck disable=SC2329
-part_flips() { GLOCAL_FLIPS=1000 cargo test -p glocal-store --lib no_flipped_bit -- --nocapture; }
+part_flips() { GLOCAL_FLIPS=1000 cargo test -p glocal-store --lib -- no_flipped_bit a_damaged_key --nocapture; }
 
 # shellcheck disable=SC2329
 part_cost() {
@@ -175,7 +175,8 @@ part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::
 # shellcheck disable=SC2329
 part_cell() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
-    prepare python openssl postgres && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3
+    prepare python openssl postgres pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
+        GLOCAL_QUEUE_ROUNDS=1000 GLOCAL_POOL_MODE=statement cargo test -p glocal-store --lib settings -- --nocapture
 }
 
 # shellcheck disable=SC2329

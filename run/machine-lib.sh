@@ -8,7 +8,7 @@ PATH=$PATH:/usr/sbin:/sbin
 declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
-    [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql
+    [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
 )
 # Advice for the needs that a package may not meet.
 declare -A ADVICE=(

@@ -112,6 +112,25 @@ postgres_promote() {
     postgres_set "$1" synchronous_standby_names '' && postgres_run pg_ctl promote --pgdata "$1/data" --wait --timeout 120 --silent
 }
 
+# postgres_start_pooler DIR MODE: starts PgBouncer in front of a cluster, with the server's certificate, and prints its port.
+postgres_start_pooler() {
+    local dir=$1 port bin as=()
+    bin=$(PATH=$PATH:/usr/sbin type -P pgbouncer) || die 'PgBouncer is missing' 'apt-get install pgbouncer'
+    port=$(free_ports 1)
+    printf '"glocal" "%s"\n' "$(<"$dir/password")" >"$dir/pooler.users"
+    printf '%s\n' '[databases]' "glocal = host=127.0.0.1 port=$(postgres_port "$dir")" '[pgbouncer]' 'listen_addr = 127.0.0.1' \
+        "listen_port = $port" 'unix_socket_dir =' "pool_mode = $2" 'auth_type = plain' "auth_file = $dir/pooler.users" \
+        'client_tls_sslmode = require' "client_tls_key_file = $dir/data/server.key" "client_tls_cert_file = $dir/data/server.crt" \
+        'server_tls_sslmode = require' "logfile = $dir/pooler.log" "pidfile = $dir/pooler.pid" >"$dir/pooler.ini"
+    postgres_own "$dir/pooler.users" "$dir/pooler.ini"
+    [ "$(id -u)" -ne 0 ] || as=(--user postgres)
+    "$bin" --daemon --quiet "${as[@]}" "$dir/pooler.ini" </dev/null >&2 && wait_for 60 grep -qs 'process up' "$dir/pooler.log" &&
+        say "$port"
+}
+
+# postgres_stop_pooler DIR: a cluster without a pooler is no error.
+postgres_stop_pooler() { [ ! -s "$1/pooler.pid" ] || kill "$(<"$1/pooler.pid")"; }
+
 # postgres_url DIR…: prints the URL of one cluster, or of a primary and its standbys.
 postgres_url() {
     local dir hosts=

@@ -93,7 +93,7 @@ start_if_possible() {
 }
 
 machine() {
-    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres curl jq faketime)
+    local essential=(cargo rustfmt clippy cc make flock prlimit kill openssl) others=(git shellcheck systemd-analyze python node postgres pgbouncer curl jq faketime)
     $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
@@ -135,6 +135,7 @@ tests() {
     can_run "systemd's check of the service" systemd-analyze || skipped+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || skipped+=(--skip on_postgres)
     can_run 'brokers on the files of a release' faketime || skipped+=(--skip at_the_time_of_the_sample)
+    can_run 'a cell behind a pooler' pgbouncer || skipped+=(--skip behind_pgbouncer)
     # Most tests with brokers wait more than they compute.
     run_tests "$(($(nproc) + 3))" "${skipped[@]}"
 }

@@ -98,6 +98,7 @@ mistake 'cannot be read' "stream_store_ca=$MESH_DIR/other/missing"
 mistake 'password authentication failed' "stream_store_password_file=$MESH_DIR/other/password"
 mistake 'in its first line' "stream_store_password_file=$MESH_DIR/other/empty"
 mistake 'chmod 600' "stream_store_password_file=$MESH_DIR/other/open"
+mistake "the URL has the parameter 'sslmode'" "stream_store=postgresql://glocal@127.0.0.1:$PORT/glocal?sslmode=disable"
 postgres_set "$DB" ssl off
 check 'init refuses a server without TLS' wait_for 10 refuses 'does not support TLS' init r-a
 postgres_set "$DB" ssl on
@@ -110,6 +111,12 @@ await_bridges r-a r-b
 check 'a broker waits for init' wait_for 20 says "run 'glocal stream init'" readyz r-a
 check 'init creates tables and key' says 'copy this file to every broker' init r-a
 check 'init can be repeated' says '"created_tables":false' init r-a --json
+for parameters in sslmode=require 'sslmode=verify-full&channel_binding=require'; do
+    check "init accepts ?$parameters" init r-a -D "stream_store=postgresql://glocal@127.0.0.1:$PORT/glocal?$parameters"
+done
+# A provider's list can have entries that are no CA.
+for _ in {1..110}; do cat "$MESH_DIR/other/ca.pem"; done | cat - "$DB/data/server.crt" "$DB/ca.pem" >"$MESH_DIR/other/list.pem"
+check 'init accepts a long list of CAs' init r-a -D "stream_store_ca=$MESH_DIR/other/list.pem"
 check 'check accepts the broker' glocal check "$(config r-a)"
 check 'init makes no second key' refuses 'copy the file from another broker' init r-b
 check 'the broker with the key becomes active' wait_for 20 cell_is r-a '.role == "active" and .answers and .term > 0'
@@ -147,6 +154,27 @@ holds_for_other_cell() {
     says 'give each cell a database of its own' readyz r-a
 }
 check 'a database of another cell is reported' wait_for 20 holds_for_other_cell
+stop_node r-a >/dev/null
+
+# The server demands a certificate and no password. This one has X.509 version 1 with OpenSSL 3.0, as in PostgreSQL's manual.
+(umask 077 && openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=glocal -keyout "$MESH_DIR/other/client.key" |
+    openssl x509 -req -days 30 -CA "$DB/ca.pem" -CAkey "$DB/ca.key" -out "$MESH_DIR/other/client.pem") 2>/dev/null
+sed -i 's/scram-sha-256/cert/' "$DB/data/pg_hba.conf"
+postgres_own "$DB/ca.pem"
+postgres_set "$DB" ssl_ca_file "$DB/ca.pem"
+check 'init names the keys for a client certificate' wait_for 10 refuses stream_store_client_certificate init r-a
+sed -i "s|^stream_store_password_file.*|stream_store_client_certificate = '$MESH_DIR/other/client.pem'|" "$(config r-a)"
+mistake 'does not match' "stream_store_client_key_file=$DB/ca.key"
+sed -i "/^stream_store_client_certificate/a stream_store_client_key_file = '$MESH_DIR/other/client.key'" "$(config r-a)"
+start_node r-a
+check 'a broker logs in with a certificate' wait_for 20 cell_is r-a .answers
+
+check 'another message is stored' wait_for 20 client acme/alice@r r-a stream put jobs.new 'one tea'
+check 'a rotation moves the log into the rows' at r-a stream rotate acme
+# The ninth byte of a key is the kind of its row, and 10 is that of messages.
+postgres_sql "$DB" 'DELETE FROM glocal_rows WHERE get_byte(key, 8) = 10'
+check 'check names a missing message' refuses 'message 2 of stream jobs is missing' at r-a stream check
+check 'so does an export' says 'message 2 of stream jobs is missing' at r-a stream export acme "$MESH_DIR/acme.streams"
 stop_node r-a >/dev/null
 
 postgres_sql "$DB" 'UPDATE glocal_owner SET version = 2'

@@ -385,6 +385,7 @@ part_restore() {
     must 'its agent joins' join_agent gone/plant/leaver leaver
     must 'an agent of acme joins' join_agent acme/plant/press press
     must 'another agent of acme joins' join_agent acme/plant/lathe lathe
+    check 'a new controller misses no streams' lacks 'are missing' status
     cp -a "$(state_of hq)/fabric" "$backup"
     must 'an agent is revoked' on hq revoke --agent acme/plant/lathe
     must 'another tenant is added' on hq fabric add tenant late --regions hq,plant
@@ -401,6 +402,9 @@ part_restore() {
         fails_with restored on hq fabric add tenant other --regions hq
     must 'init starts the controller from the backup' start_broker hq "${INIT[@]}"
     check 'status names a change that the backup lacks' eventually "$CONTROLLER_SECONDS_MAX" has 'tenant late' status
+    check 'status warns that the streams are missing' has 'earlier streams of acme' status
+    check 'the operator confirms that' on hq stream confirm
+    check 'the warning has ended' lacks 'are missing' status
     check 'other changes are refused' fails_with lacks on hq fabric add tenant other --regions hq
     check 'the agent that was revoked after the backup is not renewed' renew_is_refused lathe 'revoked|section'
     check "the removed tenant's agent is not renewed" renew_is_refused leaver 'tenant|revoked|section'

@@ -14,6 +14,7 @@ use glocal_fabric::Plan;
 use glocal_fabric::diff::join;
 use glocal_fabric::pki::{self, PublicKey};
 use glocal_fabric::plan::{ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name};
+use glocal_node::context::missing_streams;
 use serde_json::json;
 
 use super::control::{ChangeArgs, Control, advised};
@@ -175,6 +176,8 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     site.as_owner(|| {
         let turn = control.directory.turn()?;
         anyhow::ensure!(!control.directory.exists(), "another 'glocal init' has made a fabric here meanwhile");
+        missing_streams::note_new_fabric(&site.dir)
+            .with_context(|| format!("'{}' cannot be written", site.dir.display()))?;
         Ok(turn.apply(Change { plan: Some(text), ..control.change() }).map_err(advised)?.plan)
     })
 }

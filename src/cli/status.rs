@@ -234,6 +234,7 @@ fn troubles(status: &Value) -> Vec<String> {
     }
     lines.extend(texts(status, "duplicates"));
     lines.extend(texts(status, "enrolment"));
+    lines.extend(texts(status, "stream_warnings"));
     lines.extend(stream_troubles(&texts(status, "refused_streams")));
     let Some(bundle) = status.get("bundle") else { return lines };
     for refused in list(bundle, "refused") {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 mod cell;
 mod check;
+mod confirm;
 mod consumer;
 mod create;
 mod damage;
@@ -81,12 +82,14 @@ enum Command {
     Usage(Remote<report::Usage>),
     /// Shows the backlog of every stream and consumer of your tenant.
     Metrics(Remote<report::Metrics>),
-    /// For operators: verifies the store of a home, and names damaged rows.
+    /// For operators: verifies the store of a home, and names damaged and missing rows.
     Check(check::Args),
     /// For operators: writes the streams of a tenant to an encrypted file.
     Export(operate::Export),
     /// For operators: restores the streams of a tenant from such a file.
     Import(operate::Import),
+    /// For operators: lets a home go on without the streams of a lost store.
+    Confirm(confirm::Args),
     /// For operators: replaces the key of a tenant, or the master key.
     Rotate(operate::Rotate),
     /// For operators: deletes the keys and all streams of a tenant.
@@ -118,6 +121,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Check(args) => check::run(args),
         Command::Export(args) => operate::export(args),
         Command::Import(args) => operate::import(args),
+        Command::Confirm(args) => confirm::run(args),
         Command::Rotate(args) => operate::rotate(args),
         Command::Erase(args) => operate::erase(args),
         Command::Init(args) => cell::init(args),

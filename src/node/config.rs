@@ -162,7 +162,11 @@ pub struct StreamStore {
     /// `stream_store_ca`.
     pub ca: PathBuf,
     /// `stream_store_password_file`.
-    pub password_file: PathBuf,
+    pub password_file: Option<PathBuf>,
+    /// `stream_store_client_certificate`.
+    pub client_certificate: Option<PathBuf>,
+    /// `stream_store_client_key_file`. It is set together with the certificate.
+    pub client_key_file: Option<PathBuf>,
 }
 
 /// Key and certificate with which a node signs bundles.

@@ -9,6 +9,7 @@ pub mod edge_status;
 pub(crate) mod effects;
 pub mod enrolment;
 pub mod later_incarnation;
+pub mod missing_streams;
 pub mod page_keys;
 pub(crate) mod polling;
 pub(crate) mod quic_port;

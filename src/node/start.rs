@@ -95,6 +95,9 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
             config.state_dir.display()
         );
     }
+    if let Err(error) = crate::context::missing_streams::detect(&config, &bundle) {
+        tracing::warn!("{}: the list of missing streams cannot be kept: {error}", config.state_dir.display());
+    }
     let incarnation = state::next_incarnation(&config.state_dir)?;
 
     let clock = Clock::start();

@@ -177,7 +177,8 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
+    /// Same as [`Self::scan`], with the rows alone.
+    #[cfg(test)]
     pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         match self {
             Self::Embedded(files) => files.rows(space, ranges, bytes_max),
@@ -185,7 +186,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Same as [`Self::rows`], with the number of misplaced messages.
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`], and counts misplaced messages.
     pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
         match self {
             Self::Embedded(files) => files.scan(space, ranges, bytes_max),
@@ -193,7 +194,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Same as [`Self::rows`], for a caller that needs only the keys.
+    /// Same as [`Self::scan`], for a caller that needs only the keys.
     pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         match self {
             Self::Embedded(files) => files.stored_rows(space, ranges, bytes_max),

@@ -9,6 +9,7 @@
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
+mod belonging;
 mod checkpoint;
 mod compaction;
 mod opening;
@@ -40,6 +41,7 @@ use crate::memtable::{Load, Memtable};
 use crate::ordered::Signals;
 use crate::segment::Appender;
 use crate::snapshot::{Snapshot, Tables, View, damaged};
+use crate::stamp::Stamper;
 
 /// Contents of one commit.
 #[derive(Debug, Default)]
@@ -76,6 +78,14 @@ struct Files {
     /// Segment for new values.
     appender: Option<Appender>,
     logged: Logged,
+    stamper: Stamper,
+}
+
+impl Files {
+    fn new_segment(&mut self, disk: &Disk) -> Result<Appender, StoreError> {
+        let number = self.ledger.begin();
+        Appender::create(disk, number, self.stamper.begin_segment(number))
+    }
 }
 
 /// Commits since the last checkpoint.
@@ -106,6 +116,8 @@ pub(crate) struct Embedded {
     failure: Mutex<Option<StoreError>>,
     fences: Mutex<Fences>,
     compactor: Mutex<Compactor>,
+    /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
+    incomplete: Mutex<Vec<(u64, u64)>>,
     had_files: AtomicBool,
     is_full: AtomicBool,
     signals: Arc<Signals>,
@@ -124,6 +136,7 @@ impl Embedded {
             failure: Mutex::new(Some(StoreError::NotOpen)),
             fences: Mutex::default(),
             compactor: Mutex::default(),
+            incomplete: Mutex::default(),
             had_files: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             signals: Arc::default(),
@@ -149,6 +162,13 @@ impl Embedded {
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Returns the segments that were missing or cut off when the store was opened, and still are.
+    pub(crate) fn incomplete_segments(&self) -> Vec<u64> {
+        let incomplete = self.incomplete.lock().clone();
+        let is_back = |number, live| self.disk.segment(number).metadata().is_ok_and(|file| file.len() >= live);
+        incomplete.into_iter().filter(|(number, live)| !is_back(*number, *live)).map(|(number, _)| number).collect()
     }
 
     /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it already.
@@ -218,6 +238,7 @@ impl Embedded {
             self.publish(files, held).map_err(StoreError::unknown_outcome)?;
         } else {
             files.log.append(&changes.edits).map_err(StoreError::unknown_outcome)?;
+            files.stamper.on_log_synced();
             files.logged.since.get_or_insert_with(Instant::now);
             files.logged.segment_bytes += files.ledger.note_pending(&changes.edits);
             // This copies the memtable only while a reader has it.
@@ -256,7 +277,7 @@ impl Embedded {
         }
         let mut appender = match files.appender.take() {
             Some(appender) => appender,
-            None => Appender::create(&self.disk, files.ledger.begin())?,
+            None => files.new_segment(&self.disk)?,
         };
         appender.append(&mut rows)?;
         files.ledger.set_length(appender.number, appender.end);
@@ -268,6 +289,10 @@ impl Embedded {
     fn publish(&self, files: &Files, held: Memtable) -> Result<(), StoreError> {
         let tables = self.attempt(|| Tables::open(&files.database))?;
         self.replace_view(Some(tables), held);
+        self.incomplete.lock().retain_mut(|(number, live)| {
+            *live = files.ledger.segment(*number).map_or(0, |segment| segment.live);
+            *live > 0
+        });
         Ok(())
     }
 
@@ -329,7 +354,7 @@ impl Embedded {
         if let Some(error) = &*failure {
             return Err(error.clone());
         }
-        Ok(Snapshot { store: self, view: self.view.lock().clone() })
+        Ok(Snapshot { store: self, view: self.view.lock().clone(), searched: None })
     }
 
     /// Calls redb. It can panic on a damaged file, and refuses all work after an I/O error until it is opened again.

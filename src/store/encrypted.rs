@@ -7,6 +7,7 @@
 mod check;
 mod chores;
 mod handover;
+mod rotation;
 mod transfer;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -24,6 +25,7 @@ use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 pub use self::check::Inspection;
 use self::check::Space;
 use self::chores::Chore;
+use self::rotation::Rotation;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
 use crate::backend::{Backend, Snapshot};
@@ -94,6 +96,8 @@ struct Writer {
     /// Highest space in use. Space 0 never has rows.
     last_space: u64,
     chores: VecDeque<Chore>,
+    /// Tenants whose rotation has kept the old keys, with the number of rows that it could not read.
+    stalled: HashMap<TenantId, u64>,
     /// Spaces that running imports fill. No head names them yet.
     imports: HashSet<u64>,
     /// Changes for running exports, by space.
@@ -194,12 +198,8 @@ impl EncryptedStore {
 
         let Some(head) = admit(tenant, snapshot.head(tenant)?, state.generation)? else { return Ok(Rows::default()) };
         let keys = self.master.open(tenant, &head)?;
-        let rows = snapshot.rows(head.space, ranges, bytes_max)?;
-        let space = Space { tenant, head: &head, keys: &keys };
-        for range in ranges {
-            space.check_bounds(&snapshot, *range, &rows)?;
-        }
-        open_rows(&keys, tenant, rows)
+        let scan = Space { tenant, head: &head, keys: &keys }.scan(&snapshot, ranges, bytes_max)?;
+        open_rows(&keys, tenant, scan.rows)
     }
 
     pub(crate) fn commit(&self, changes: &[TenantChanges]) -> Result<(), CommitError> {
@@ -344,12 +344,13 @@ impl EncryptedStore {
         let snapshot = self.tables.snapshot()?;
         let mut named = writer.imports.clone();
         writer.chores.clear();
+        writer.stalled.clear();
         for (tenant, entry) in snapshot.entries()? {
             self.tenants.lock().entry(&tenant).may_have_head = true;
             let Some(head) = entry.sound() else { continue };
             named.insert(head.space);
             if head.is_rotating {
-                writer.chores.push_back(Chore::Reseal(tenant, KeyRange::ALL));
+                writer.chores.push_back(Chore::Rotate(Rotation::new(tenant)));
             }
         }
 

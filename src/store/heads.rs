@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use glocal_core::name::TenantId;
-use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
 type StoredHead<'a> = (u64, u32, bool, bool, &'a [u8]);
 
@@ -61,6 +61,14 @@ pub(crate) enum Entry {
 }
 
 impl Entry {
+    fn of(tenant: &str, head: Option<TenantHead>, checksum: Option<u64>) -> Self {
+        match head {
+            Some(head) if checksum == Some(head.checksum(tenant)) => Self::Sound(head),
+            None if checksum.is_none() => Self::Absent,
+            _ => Self::Damaged,
+        }
+    }
+
     pub(crate) fn may_have_rows(&self) -> bool {
         match self {
             Self::Absent => false,
@@ -79,16 +87,40 @@ fn find(
     checksums: &impl ReadableTable<&'static str, u64>,
     tenant: &str,
 ) -> Result<Entry, redb::Error> {
-    let checksum = checksums.get(tenant)?.map(|checksum| checksum.value());
-    let Some(stored) = heads.get(tenant)? else {
-        return Ok(if checksum.is_some() { Entry::Damaged } else { Entry::Absent });
-    };
-    // redb panics if a flag is neither 0 nor 1.
-    let head = catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value()))).ok();
-    match head {
-        Some(head) if checksum == Some(head.checksum(tenant)) => Ok(Entry::Sound(head)),
-        _ => Ok(Entry::Damaged),
+    // redb panics if a name is no UTF-8, or if a flag is neither 0 nor 1.
+    let searched = catch_unwind(AssertUnwindSafe(|| {
+        let checksum = checksums.get(tenant)?.map(|checksum| checksum.value());
+        let head = heads.get(tenant)?.map(|stored| TenantHead::from_stored(stored.value()));
+        Ok::<_, redb::Error>(Entry::of(tenant, head, checksum))
+    }));
+    match searched.unwrap_or(Ok(Entry::Damaged))? {
+        Entry::Damaged => {}
+        entry => return Ok(entry),
     }
+
+    // The damaged name of another tenant may have misled the search. It cannot mislead a walk.
+    let checksum = walk_to(checksums, tenant)?.map(|checksum| checksum.value());
+    let Some(stored) = walk_to(heads, tenant)? else { return Ok(Entry::of(tenant, None, checksum)) };
+    let head = catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value())));
+    Ok(head.map_or(Entry::Damaged, |head| Entry::of(tenant, Some(head), checksum)))
+}
+
+fn walk_to<'t, V: redb::Value + 'static>(
+    table: &'t impl ReadableTable<&'static str, V>,
+    tenant: &str,
+) -> Result<Option<AccessGuard<'t, V>>, redb::Error> {
+    for entry in table.iter()? {
+        let (name, value) = entry?;
+        if name_of(&name) == tenant {
+            return Ok(Some(value));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a stored name, or a replacement character for one that is no text.
+fn name_of(name: &AccessGuard<'_, &'static str>) -> String {
+    catch_unwind(AssertUnwindSafe(|| name.value().to_owned())).unwrap_or_else(|_| char::REPLACEMENT_CHARACTER.into())
 }
 
 /// The tables after one commit.
@@ -116,10 +148,10 @@ impl Heads {
     pub(crate) fn all(&self) -> Result<BTreeMap<String, Entry>, redb::Error> {
         let mut names = BTreeSet::new();
         for entry in self.heads.iter()? {
-            names.insert(entry?.0.value().to_owned());
+            names.insert(name_of(&entry?.0));
         }
         for entry in self.checksums.iter()? {
-            names.insert(entry?.0.value().to_owned());
+            names.insert(name_of(&entry?.0));
         }
         let mut entries = BTreeMap::new();
         for name in names {
@@ -136,7 +168,7 @@ impl Heads {
     /// Visits the sound heads until `is_wanted` returns true.
     pub(crate) fn any(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, redb::Error> {
         for entry in self.heads.iter()? {
-            if let Entry::Sound(head) = self.find(entry?.0.value())?
+            if let Entry::Sound(head) = self.find(&name_of(&entry?.0))?
                 && is_wanted(&head)
             {
                 return Ok(true);

@@ -11,13 +11,14 @@
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
 //! | `edit`, `memtable`, `log` | changes since the last checkpoint: in memory, and on the disk |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
-//! | `fences`, `bookkeeping` | damage in redb: changes that a page cannot take, and redb's own tables |
-//! | `heads`, `version` | the owners of rows, and the version of the file |
+//! | `fences`, `detour`, `bookkeeping` | damage in redb: changes that a page cannot take, keys of neighbours, and redb's own tables |
+//! | `heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 mod archive;
 mod backend;
 mod bookkeeping;
+mod detour;
 mod disk;
 mod edit;
 mod embedded;
@@ -37,6 +38,7 @@ mod postgres;
 mod role;
 mod segment;
 mod snapshot;
+mod stamp;
 #[cfg(test)]
 mod tests;
 mod version;

@@ -18,6 +18,12 @@ pub(crate) const APPENDED_ROWS_MIN: usize = 16;
 pub(crate) const COMPACTION_READS_MAX: usize = 8;
 /// Number of fences from which each further one takes a whole space. To find a fence, the database must be opened again.
 pub(crate) const FENCES_MAX: usize = 64;
+/// Maximum number of rows that a detour walks in each direction. A page has at most 66, and the walk must reach well beyond it.
+pub(crate) const DETOUR_ROWS_MAX: usize = 160;
+/// Size of the values after which a detour walks no further, in bytes. Such values have pages of their own.
+pub(crate) const DETOUR_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of doubts about missing rows that one step of a rotation settles. Each costs a read, for which commits wait.
+pub(crate) const DOUBTS_STEP_MAX: usize = 8;
 
 /// Sizes that tests make small.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +70,17 @@ pub(crate) const TAKEOVER_MS: u64 = 3000;
 pub(crate) const RENEW_MS: u64 = 500;
 /// Time between a standby's looks at the owner row, and after a failed step of the lease, in milliseconds.
 pub(crate) const LOOK_MS: u64 = 250;
-/// Longest wait for a connection or a short statement, in milliseconds.
+/// Longest wait for the addresses of a database's host, in milliseconds. A resolver asks its second server after 5 s.
+pub(crate) const LOOKUP_MS_MAX: u64 = 8000;
+/// Maximum number of addresses of one host that are tried. Each silent one delays a connection.
+pub(crate) const HOST_ADDRESSES_MAX: usize = 8;
+/// Time after which a broker looks for the schema of its tables again, and checks that they are logged, in milliseconds.
+pub(crate) const PLACE_MS_MAX: u64 = 2000;
+/// Writes to a table of a cell that are not worth a vacuum, in bytes.
+pub(crate) const VACUUM_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// Space that a row takes in PostgreSQL and in its index besides its key and value, in bytes.
+pub(crate) const TUPLE_BYTES: usize = 100;
+/// Longest wait for each further step of a connection, and for a short statement, in milliseconds.
 pub(crate) const SILENCE_MS_MAX: u64 = 3000;
 /// Longest wait for a checkpoint or a read while the lease is being renewed, in milliseconds.
 pub(crate) const STATEMENT_MS_MAX: u64 = 60_000;

@@ -1,4 +1,4 @@
-//! Threads of a store: one for commits, one for chores, one for the lease in a cell, and a few of the runtime's blocking threads for reads.
+//! Threads of a store: one for commits, one for chores, two for the lease and for vacuums in a cell, and a few of the runtime's blocking threads for reads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -133,6 +133,17 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
+    /// Returns a line for the operator if segments are missing or cut off. It looks only at the files that were so at the start.
+    pub fn warning(&self) -> Option<String> {
+        let incomplete = self.encrypted.tables.embedded()?.incomplete_segments();
+        let first = incomplete.first()?;
+        let others = if incomplete.len() > 1 { format!(", like {} more", incomplete.len() - 1) } else { String::new() };
+        Some(format!(
+            "the segment {first} in streams.values is missing or cut off{others}; put the files back that belong to \
+             streams.redb; 'glocal stream check' names the messages"
+        ))
+    }
+
     /// Checks the master key without opening the database. Returns the path of its file if the first commit must create it.
     ///
     /// # Errors
@@ -180,6 +191,7 @@ impl Local {
         if self.encrypted.tables.cell().is_some() {
             let chores = chores.clone();
             handles.push(self.spawn("store-lease", move |store| hold(store, &chores))?);
+            handles.push(self.spawn("store-vacuum", vacuum)?);
         }
         Ok(Threads { queue, chores, handles })
     }
@@ -262,6 +274,13 @@ fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>) {
 fn hold(encrypted: &EncryptedStore, chores: &SyncSender<()>) {
     if let Some(cell) = encrypted.tables.cell() {
         cell.hold(|| _ = chores.try_send(()));
+    }
+}
+
+/// Keeps the tables of a cell small until the store is dropped.
+fn vacuum(encrypted: &EncryptedStore) {
+    if let Some(cell) = encrypted.tables.cell() {
+        cell.keep_small();
     }
 }
 

@@ -5,12 +5,13 @@
 //! ```
 //!
 //! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. Each checkpoint stores a new
-//! random id, and the log starts again at its first byte. Records with other ids mean nothing.
+//! random id, and the log starts again at its first byte. Records with other ids mean nothing. The last block has a [`Stamp`].
 //!
 //! A record is synced before the next one is written. So a crash can tear only the last one, which was not answered. A sound record
 //! behind a bad one shows that the bad one was answered, and is damaged.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
@@ -19,6 +20,7 @@ use crate::StoreError;
 use crate::disk::{self, DataFile, Disk};
 use crate::edit::{self, Edit, Edits};
 use crate::limits::BLOCK_BYTES;
+use crate::stamp::{STAMP_BYTES, Stamp};
 
 const CHECKSUM_BYTES: usize = 8;
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 8 + 4 + 4;
@@ -72,15 +74,33 @@ impl Log {
         Ok((Self { file, path, file_bytes, id: 0, records: 0, end: file_bytes, buffer: Vec::new() }, edits))
     }
 
-    /// Forgets all records. The checkpoint with this id must be on stable storage.
-    pub(crate) const fn restart(&mut self, id: u64) {
+    /// Returns the stamp of the log. A log that is missing or too short has none, and [`Self::open`] refuses it.
+    pub(crate) fn read_stamp(disk: &Disk, file_bytes: usize) -> Result<Option<Stamp>, StoreError> {
+        let path = disk.log();
+        let mut bytes = [0; STAMP_BYTES];
+        let offset = (file_bytes - BLOCK_BYTES) as u64;
+        match std::fs::File::open(&path).and_then(|file| file.read_exact_at(&mut bytes, offset)) {
+            Ok(()) => Ok(Stamp::decode(&bytes)),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(None),
+            Err(error) => Err(StoreError::file(&path, error)),
+        }
+    }
+
+    /// Forgets all records. The checkpoint with this id and stamp must be on stable storage. The next sync stores the stamp.
+    pub(crate) fn restart(&mut self, id: u64, stamp: Stamp) -> Result<(), StoreError> {
         self.id = id;
         self.records = 0;
         self.end = 0;
+        let written = self.file.write((self.file_bytes - BLOCK_BYTES) as u64, &stamp.encode());
+        written.map_err(|error| StoreError::file(&self.path, error))
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
+        self.file.sync().map_err(|error| StoreError::file(&self.path, error))
     }
 
     pub(crate) fn has_room(&self, edits: &[(u64, Edit)]) -> bool {
-        self.end + HEADER_BYTES + edit::encoded_bytes(edits) <= self.file_bytes
+        self.end + HEADER_BYTES + edit::encoded_bytes(edits) <= self.file_bytes - BLOCK_BYTES
     }
 
     /// Stores one commit durably. It must have room. After an error, the record may be stored or not.

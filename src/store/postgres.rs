@@ -10,10 +10,15 @@
 mod address;
 mod catalog;
 mod connection;
+mod failure;
 mod holder;
 pub(crate) mod lease;
+mod place;
+mod pool;
 mod reading;
 mod setup;
+mod statement;
+mod vacuum;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,26 +35,32 @@ use tokio_postgres::types::Type;
 
 pub use self::address::{Database, DatabaseUrl, TlsSource};
 use self::catalog::{Batch, Catalog};
-use self::connection::{Failure, Parameters, Patience, Pool, column, number};
+use self::failure::{Failure, column, number};
 pub use self::holder::CellStatus;
 use self::lease::{Fence, Lease};
+use self::pool::{Parameters, Patience, Pool};
 use self::reading::Bounds;
 pub(crate) use self::reading::Snapshot;
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
 use self::setup::{LOOK, OwnerRow};
+use self::statement::Call;
+use self::vacuum::{Churn, Group};
 use crate::edit::{self, Edits};
 use crate::heads::TenantHead;
-use crate::limits::{LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX};
+use crate::limits::{
+    LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX, TUPLE_BYTES,
+};
 use crate::memtable::Memtable;
 use crate::{Role, StoreError};
 
-const COMMIT: &str = "SELECT glocal_commit($1, $2, $3)";
+const COMMIT: Call = Call::to("glocal_commit");
+const CHECKPOINT: Call = Call::to("glocal_checkpoint");
+const REPLAY: Call = Call { function: "glocal_replay", columns: "number, value" };
 
 /// Store of encrypted rows. Its *writer* is the caller of `open` and `write`: no two may run at once.
 #[derive(Debug)]
 pub(crate) struct Postgres {
-    database: Database,
     /// Name of this broker.
     broker: String,
     key_file: PathBuf,
@@ -58,7 +69,7 @@ pub(crate) struct Postgres {
     pub(crate) retries_ms: AtomicU64,
     /// Age of the log that causes a checkpoint.
     pub(crate) log_age_max: Duration,
-    pool: Pool,
+    pub(crate) pool: Pool,
     /// This lock is never held during a statement.
     state: Mutex<State>,
     changed: Condvar,
@@ -83,6 +94,7 @@ struct State {
     problem: Option<String>,
     /// Last failure to open the store, until this or another broker opens it.
     load_problem: Option<String>,
+    churn: Churn,
     is_stopped: bool,
 }
 
@@ -147,11 +159,11 @@ impl Postgres {
             takeovers: 0,
             problem: Some("the database has not answered yet".to_owned()),
             load_problem: None,
+            churn: Churn::default(),
             is_stopped: false,
         };
         Self {
-            pool: Pool::new(database.clone()),
-            database,
+            pool: Pool::new(database),
             broker,
             key_file,
             limits: Limits::DEFAULT,
@@ -245,7 +257,7 @@ impl Postgres {
     }
 
     fn replay(&self, fence: Fence) -> Result<(Memtable, Logged), StoreError> {
-        let entries = self.call(fence, "SELECT number, value FROM glocal_replay($1, $2)", &[], Length::Long);
+        let entries = self.call(fence, REPLAY, &[], Length::Long);
         let mut memtable = Memtable::default();
         let mut logged = Logged::default();
         for entry in entries.map_err(|failure| self.error(failure))? {
@@ -271,8 +283,10 @@ impl Postgres {
         let entry = encode_entry(view.fence.number, &changes.edits);
         let fence = self.submit(view.fence, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?;
         drop(view);
+        let mut state = self.state.lock();
+        self.note_written(&mut state, Group::Log, entry.len() + 2 * TUPLE_BYTES);
         // Only the writer opens the store, so the view is still the same one, or none.
-        if let Some(view) = &mut self.state.lock().view {
+        if let Some(view) = &mut state.view {
             view.fence = fence;
             view.logged.add(entry.len());
             // This copies the memtable only while a reader has it.
@@ -312,8 +326,9 @@ impl Postgres {
             (&keys, Type::BYTEA_ARRAY),
             (&values, Type::BYTEA_ARRAY),
         ];
-        let sql = "SELECT glocal_checkpoint($1, $2, $3, $4, $5, $6, $7)";
-        view.fence = self.submit(view.fence, sql, values, Length::Long)?;
+        view.fence = self.submit(view.fence, CHECKPOINT, values, Length::Long)?;
+        let bytes = batch.written.iter().map(|(key, value)| key.len() + value.len() + TUPLE_BYTES).sum();
+        self.note_written(&mut self.state.lock(), Group::Rows, bytes);
         view.logged = Logged::default();
 
         let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
@@ -327,9 +342,9 @@ impl Postgres {
     }
 
     /// Runs a statement that stores the commit with the number of `fence`. Returns the position after it.
-    fn submit(&self, fence: Fence, sql: &str, values: &Parameters<'_>, length: Length) -> Result<Fence, StoreError> {
+    fn submit(&self, fence: Fence, call: Call, values: &Parameters<'_>, length: Length) -> Result<Fence, StoreError> {
         let sent = now();
-        match self.call(fence, sql, values, length) {
+        match self.call(fence, call, values, length) {
             Ok(_) => {
                 let next = Fence { number: fence.number + 1, ..fence };
                 let mut state = self.state.lock();
@@ -354,7 +369,7 @@ impl Postgres {
     fn call(
         &self,
         fence: Fence,
-        sql: &str,
+        call: Call,
         values: &Parameters<'_>,
         length: Length,
     ) -> Result<Vec<tokio_postgres::Row>, Failure> {
@@ -363,7 +378,7 @@ impl Postgres {
         let waits = |age| self.waits(fence, length, age);
         let patience =
             Patience { retries: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)), waits: &waits };
-        self.pool.call(sql, &[first, values].concat(), &patience).inspect_err(|failure| {
+        self.pool.call(call, &[first, values].concat(), &patience).inspect_err(|failure| {
             self.count(failure);
             if failure.is_deposed() {
                 self.update(|state| state.depose(fence.term));

@@ -3,13 +3,13 @@
 //! The database would write such a value more than twice, and store it in twice its size. So its row has only a pointer.
 //!
 //! ```text
-//! segment   batch …
+//! segment   stamp · batch …
 //! batch     entry … · zeros to the end of the block
 //! entry     1 · address · length u32 · value
 //! pointer   0 · segment u64 · offset u32 · length u32 · checksum u64
 //! ```
 //!
-//! An encrypted value never begins with 0. The checksum covers the row's address, too. A batch is synced before any pointer to it is
+//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0. The checksum covers the row's address, too. A batch is synced before any pointer to it is
 //! stored. No file is continued after a start or an error, so a torn batch is always the last one of its file.
 
 use std::collections::BTreeMap;
@@ -27,6 +27,7 @@ use crate::disk::{self, DataFile, Disk};
 use crate::edit;
 use crate::limits::BLOCK_BYTES;
 use crate::snapshot::{ADDRESS_BYTES, Address, address};
+use crate::stamp::{STAMP_BYTES, Stamp};
 
 const ENTRY_TAG: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 1 + ADDRESS_BYTES + 4;
@@ -101,11 +102,13 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    /// Creates a segment, with its name on stable storage.
-    pub(crate) fn create(disk: &Disk, number: u64) -> Result<Self, StoreError> {
+    /// Creates a segment, with its name on stable storage. Without a stamp, its first block has zeros.
+    pub(crate) fn create(disk: &Disk, number: u64, stamp: Option<Stamp>) -> Result<Self, StoreError> {
         let path = disk.segment(number);
         let file = disk.create(&path).map_err(|error| StoreError::file(&path, error))?;
-        Ok(Self { number, end: 0, file, path })
+        let block = stamp.map_or_else(|| vec![0; BLOCK_BYTES], Stamp::encode);
+        file.write(0, &block).map_err(|error| StoreError::file(&path, error))?;
+        Ok(Self { number, end: BLOCK_BYTES as u64, file, path })
     }
 
     /// Returns a segment whose writes fail on a full disk, instead of taking the reserve.
@@ -151,6 +154,43 @@ impl Appender {
         self.end = padded;
         Ok(pointers)
     }
+}
+
+/// Writer of a segment, as its first bytes show it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin {
+    Stamped(Stamp),
+    EarlierRelease,
+    /// The file is empty, torn, damaged or unreadable. That concerns only its own messages.
+    Unknown,
+}
+
+pub(crate) fn origin(disk: &Disk, segment: u64) -> Origin {
+    let mut bytes = [0; STAMP_BYTES];
+    match File::open(disk.segment(segment)).and_then(|file| file.read_exact_at(&mut bytes, 0)) {
+        Ok(()) if bytes.first() == Some(&ENTRY_TAG) => Origin::EarlierRelease,
+        Ok(()) => Stamp::decode(&bytes).map_or(Origin::Unknown, Origin::Stamped),
+        Err(_) => Origin::Unknown,
+    }
+}
+
+/// Replaces the stamp of a segment that [`Appender::create`] has made, unless the file is gone.
+pub(crate) fn restamp(disk: &Disk, segment: u64, stamp: Stamp) -> Result<(), StoreError> {
+    let path = disk.segment(segment);
+    match disk::options().open(&path).and_then(|file| disk.wrap(file, &path).write(0, &stamp.encode())) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(StoreError::file(&path, error)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the address for which a pointer was made. Its entry has a copy of it.
+pub(crate) fn address_of(disk: &Disk, value: &[u8]) -> Option<Address> {
+    let mut fields = value.get(1..)?;
+    let file = File::open(disk.segment(fields.try_get_u64().ok()?)).ok()?;
+    let entry_at = u64::from(fields.try_get_u32().ok()?).checked_sub(ENTRY_HEADER_BYTES as u64)?;
+    let mut address = [0; ADDRESS_BYTES];
+    file.read_exact_at(&mut address, entry_at + 1).ok()?;
+    Pointer::decode(&address, value).map(|_| address)
 }
 
 /// Reader of values. It keeps only its last file open, so the number of segments needs no limit.

@@ -26,12 +26,12 @@ pub(crate) type Address = [u8; ADDRESS_BYTES];
 
 pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
 
-type Found<'t> = (AccessGuard<'t, &'static Address>, AccessGuard<'t, &'static [u8]>);
+pub(crate) type Found<'t> = (AccessGuard<'t, &'static Address>, AccessGuard<'t, &'static [u8]>);
 
 #[derive(Debug)]
 pub(crate) struct Tables {
     heads: Heads,
-    rows: ReadOnlyTable<&'static Address, &'static [u8]>,
+    pub(crate) rows: ReadOnlyTable<&'static Address, &'static [u8]>,
 }
 
 impl Tables {
@@ -69,6 +69,8 @@ pub(crate) struct Neighbour<'v> {
 pub(crate) struct Snapshot<'a> {
     pub(crate) store: &'a Embedded,
     pub(crate) view: View,
+    /// In a [detour](crate::detour), the only keys for which the tables may be searched. The memtable has all other rows.
+    pub(crate) searched: Option<KeyRange>,
 }
 
 impl Snapshot<'_> {
@@ -106,12 +108,13 @@ impl Snapshot<'_> {
         })
     }
 
-    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`].
+    /// Same as [`Self::scan`], with the rows alone.
+    #[cfg(test)]
     pub(crate) fn rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         self.scan(space, ranges, bytes_max).map(|scan| scan.rows)
     }
 
-    /// Same as [`Self::rows`], with the number of misplaced messages. Any other misplaced row is an error.
+    /// Reads encrypted rows, with the rules of [`glocal_stream::store::Store::read`]. It counts misplaced messages; any other misplaced row is an error.
     pub(crate) fn scan(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Scan, StoreError> {
         let size =
             |row: &Row| Pointer::of_row(space, row.key, &row.value).map_or(row.value.len(), Pointer::value_bytes);
@@ -126,7 +129,7 @@ impl Snapshot<'_> {
         Ok(scan)
     }
 
-    /// Same as [`Self::rows`], but with pointers in place of their values. Addresses count towards the size.
+    /// Same as [`Self::scan`], but with pointers in place of their values. Addresses count towards the size.
     pub(crate) fn stored_rows(&self, space: u64, ranges: &[KeyRange], bytes_max: usize) -> Result<Rows, StoreError> {
         self.merge(space, ranges, bytes_max, &|row| ADDRESS_BYTES + row.value.len()).map(|scan| scan.rows)
     }
@@ -143,8 +146,11 @@ impl Snapshot<'_> {
             let mut reader = Reader { space, memtable, size, bytes: 0, bytes_max, scan: Scan::default() };
             let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
             while let Some(range) = ranges.next() {
-                let bounds = &address(space, range.start)..&address(space, range.end);
-                let stored = if memtable.hides_all(space, range) { None } else { Some(tables.rows.range(bounds)?) };
+                let searched = self.searched.unwrap_or(range);
+                let (start, end) = (range.start.max(searched.start), range.end.min(searched.end));
+                let bounds = &address(space, start)..&address(space, end);
+                let is_hidden = start >= end || memtable.hides_all(space, range);
+                let stored = if is_hidden { None } else { Some(tables.rows.range(bounds)?) };
                 let stored = stored.into_iter().flatten();
                 let recent = memtable.rows(space, range);
                 let rest = if range.is_backward {
@@ -168,6 +174,9 @@ impl Snapshot<'_> {
         key: Key,
         is_stray: impl Fn(&Neighbour<'_>) -> bool,
     ) -> Result<(), StoreError> {
+        if self.searched.is_some_and(|searched| key < searched.start || key > searched.end) {
+            return Ok(());
+        }
         self.look(|tables| {
             let bound = address(space, key);
             let before: Vec<_> = tables.rows.range(..&bound)?.rev().take(2).collect::<Result<_, _>>()?;
@@ -185,7 +194,10 @@ impl Snapshot<'_> {
         })
     }
 
-    fn look<T: Default>(&self, work: impl FnOnce(&Tables) -> Result<T, redb::Error>) -> Result<T, StoreError> {
+    pub(crate) fn look<T: Default>(
+        &self,
+        work: impl FnOnce(&Tables) -> Result<T, redb::Error>,
+    ) -> Result<T, StoreError> {
         match &self.view.tables {
             Some(tables) => self.store.attempt(|| work(tables)),
             None => Ok(T::default()),
@@ -312,12 +324,12 @@ pub(crate) fn address(space: u64, key: Key) -> Address {
 }
 
 /// Returns true if a row can have this address. Spaces are numbered from 1, one for each new tenant or import.
-fn is_possible(address: &Address) -> bool {
+pub(crate) fn is_possible(address: &Address) -> bool {
     let space = space_of(address);
     (1..=u64::from(u32::MAX)).contains(&space) && key_in(space, address).is_some_and(|key| key.kind != Kind::Keys)
 }
 
-fn space_of(address: &Address) -> u64 {
+pub(crate) fn space_of(address: &Address) -> u64 {
     address.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 

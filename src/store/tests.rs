@@ -9,10 +9,13 @@ mod keys;
 mod lease;
 mod log;
 mod memory;
+mod mixes;
+mod neighbours;
 mod postgres;
 mod power;
 mod recorder;
 mod segments;
+mod settings;
 mod versions;
 
 use std::collections::BTreeMap;

@@ -1,11 +1,14 @@
 //! Verification of stored rows, for an operator's check of a whole store.
 
+mod census;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use glocal_core::time::Time;
 use serde::Serialize;
 
+pub use self::census::{Census, Doubt, Gap};
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{
@@ -17,7 +20,7 @@ use crate::summary::{SPAN, Summary};
 /// Value that no row accepts. An export has it in the place of a damaged value, so that the damage stays visible.
 pub const UNREADABLE: &[u8] = &[0xff];
 
-/// Damaged row, in the words of its tenant.
+/// Damaged or missing row, in the words of its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// Kind of the row, see [`Kind::name`].
@@ -26,20 +29,41 @@ pub struct Finding {
     pub stream: Option<String>,
     /// Sequence of the message, or the first one of a block or span.
     pub sequence: Option<u64>,
+    /// Number of rows that are missing. It is 0 for a row that exists.
+    pub missing: u64,
 }
 
 /// Reader of all rows of one tenant, in the order of their keys.
 #[derive(Debug, Default)]
 pub struct Checker {
     names: BTreeMap<u32, String>,
+    census: Census,
 }
 
 impl Checker {
     /// Returns a finding if a row is damaged. `value` is `None` if it does not decrypt.
     pub fn check(&mut self, key: Key, value: Option<&Bytes>) -> Option<Finding> {
-        if value.is_some_and(|value| self.decodes(key, value)) {
-            return None;
+        self.census.note(key, value);
+        let is_sound = value.is_some_and(|value| self.decodes(key, value));
+        (!is_sound).then(|| self.finding(key))
+    }
+
+    /// Returns the signs of missing rows, after the last row.
+    pub fn doubts(&mut self) -> Vec<Doubt> {
+        std::mem::take(&mut self.census).doubts()
+    }
+
+    /// Returns the finding for missing rows.
+    pub fn name(&self, gap: Gap) -> Finding {
+        match gap {
+            Gap::Row(key) => Finding { missing: 1, ..self.finding(key) },
+            Gap::Count { kind, stream, rows } => {
+                Finding { sequence: None, missing: rows, ..self.finding(Key::new(kind, stream, 0, 0)) }
+            }
         }
+    }
+
+    fn finding(&self, key: Key) -> Finding {
         let sequence = match key.kind {
             Kind::Message => Some(key.a),
             Kind::Index | Kind::Ids => Some(key.a.saturating_mul(INDEX_BLOCK).max(1)),
@@ -47,7 +71,7 @@ impl Checker {
             Kind::Summary => Some(key.a.saturating_mul(SPAN)),
             _ => None,
         };
-        Some(Finding { kind: key.kind.name(), stream: self.names.get(&key.stream).cloned(), sequence })
+        Finding { kind: key.kind.name(), stream: self.names.get(&key.stream).cloned(), sequence, missing: 0 }
     }
 
     fn decodes(&mut self, key: Key, value: &Bytes) -> bool {

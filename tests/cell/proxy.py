@@ -15,7 +15,7 @@ SYNC = b"S\0\0\0\4"
 ERROR = b"SERROR\0"
 READY = b"Z\0\0\0\5"
 # A commit of this size has a message in it.
-COMMIT_BYTES_MIN = 1000
+COMMIT_BYTES_MIN = 1700
 
 
 class Proxy:

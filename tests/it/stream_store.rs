@@ -6,6 +6,7 @@ mod cost;
 mod crashes;
 mod damage;
 mod failures;
+mod losses;
 mod outages;
 
 use std::path::PathBuf;

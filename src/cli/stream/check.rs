@@ -1,4 +1,4 @@
-//! `glocal stream check`: verifies the store of a home, and names damaged rows.
+//! `glocal stream check`: verifies the store of a home, and names damaged and missing rows.
 
 use std::io;
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ Examples:
   glocal stream check --state-dir state             all tenants
   glocal stream check acme --state-dir state --json
 
-The command reads and decrypts every stored row, and changes nothing. The streams stay available.
+The command reads and decrypts every stored row, looks for missing ones, and changes nothing. The streams stay available.
 The exit code is 1 if it finds damage.")]
 pub(super) struct Args {
     /// Tenant to check; all by default.
@@ -56,10 +56,14 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints a warning for each damaged row that an export has met.
+/// Prints a warning for each damaged or missing row that an export has met.
 pub(super) fn warn(answer: &Value) {
     for finding in list(answer, "findings") {
         complain("warning", &describe(finding));
+    }
+    let unnamed = number(answer, "/damaged").saturating_sub(list(answer, "findings").len() as u64);
+    if unnamed > 0 {
+        complain("warning", &format!("the export has {}", counted(unnamed, "further damaged place")));
     }
 }
 
@@ -69,9 +73,19 @@ fn describe(finding: &Value) -> String {
     let kind = text(finding, "kind");
     let stream = at(finding, "/stream").as_str();
     let sequence = number(finding, "/sequence");
+    let missing = number(finding, "/missing");
+    let state = if missing > 0 { "missing" } else { "damaged" };
     let line = match (kind.as_str(), stream) {
+        ("message" | "subject", Some(stream)) if missing > 0 && sequence == 0 => {
+            format!("stream {stream} lacks the rows of {}; import a backup", counted(missing, &kind))
+        }
+        ("index", Some(stream)) if missing > 0 => {
+            format!(
+                "a row of the index of stream {stream} is missing, so readers lack messages from {sequence} on; import a backup"
+            )
+        }
         ("message", Some(stream)) => format!(
-            "message {sequence} of stream {stream} is damaged; workers pass over it, and 'glocal stream delete {} --message \
+            "message {sequence} of stream {stream} is {state}; workers pass over it, and 'glocal stream delete {} --message \
              {sequence}' removes it",
             shell_word(stream)
         ),
@@ -86,8 +100,8 @@ fn describe(finding: &Value) -> String {
         ("key", _) => "the key of a message is damaged; workers pass over the message".to_owned(),
         ("page", _) => "a page of the database is damaged, and later rows were not checked; import a backup".to_owned(),
         ("head", _) => "its head is damaged, so the home refuses the tenant; import a backup".to_owned(),
-        (_, Some(stream)) => format!("the row '{kind}' of stream {stream} is damaged; import a backup"),
-        (_, None) => format!("a row '{kind}' is damaged; import a backup"),
+        (_, Some(stream)) => format!("the row '{kind}' of stream {stream} is {state}; import a backup"),
+        (_, None) => format!("a row '{kind}' is {state}; import a backup"),
     };
     output::escape(format!("{tenant}: {line}").as_bytes())
 }

@@ -35,7 +35,8 @@ Examples:
   openssl rand -hex 32 >> state/stream-key
   glocal stream rotate --master --state-dir state   afterwards only the last line of the file is needed
 
-The streams stay available. The home finishes a rotation even if you interrupt the command or restart the broker.")]
+The streams stay available. The home finishes a rotation even if you interrupt the command or restart the broker.
+If a row cannot be read, the old key is kept, and the command fails.")]
 pub(super) struct Rotate {
     /// Tenant that gets a new data key.
     #[arg(value_parser = TenantId::parse, required_unless_present = "master")]

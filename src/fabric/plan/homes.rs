@@ -19,7 +19,14 @@ const KEY: &str = "home";
 const STORE: &str = "stream_store";
 
 /// Keys of a `[[node]]` that are copied to its configuration. The broker checks their values.
-const STORE_KEYS: [&str; 4] = [STORE, "stream_store_ca", "stream_store_password_file", "stream_key_file"];
+const STORE_KEYS: [&str; 6] = [
+    STORE,
+    "stream_store_ca",
+    "stream_store_password_file",
+    "stream_store_client_certificate",
+    "stream_store_client_key_file",
+    "stream_key_file",
+];
 
 impl TenantPlan {
     /// Returns the brokers that store its streams.

@@ -281,13 +281,22 @@ impl Rules<'_> {
     }
 
     fn stream_store(&mut self) {
-        let key = "stream_store";
-        for file in ["stream_store_ca", "stream_store_password_file"] {
-            match (self.table.given(key).is_some(), self.table.given(file).is_some()) {
-                (true, false) => self.report(key, format!("needs {file}, too")),
-                (false, true) => self.report(file, format!("needs {key}, too")),
-                _ => {}
+        const STORE: &str = "stream_store";
+        const PASSWORD: &str = "stream_store_password_file";
+        const CERTIFICATE: &str = "stream_store_client_certificate";
+        const KEY: &str = "stream_store_client_key_file";
+        let table = self.table;
+        let is_given = |key| table.given(key).is_some();
+        let files = ["stream_store_ca", PASSWORD, CERTIFICATE, KEY].map(|file| (file, STORE));
+        for (key, needed) in
+            [(STORE, "stream_store_ca"), (CERTIFICATE, KEY), (KEY, CERTIFICATE)].into_iter().chain(files)
+        {
+            if is_given(key) && !is_given(needed) {
+                self.report(key, format!("needs {needed}, too"));
             }
+        }
+        if is_given(STORE) && ![PASSWORD, CERTIFICATE, KEY].into_iter().any(is_given) {
+            self.report(STORE, format!("needs {PASSWORD}, too, or {CERTIFICATE} with its key"));
         }
     }
 
@@ -437,7 +446,9 @@ fn stream_store(table: &Table) -> Option<StreamStore> {
     Some(StreamStore {
         url: table.get("stream_store")?,
         ca: table.get("stream_store_ca")?,
-        password_file: table.get("stream_store_password_file")?,
+        password_file: table.get("stream_store_password_file"),
+        client_certificate: table.get("stream_store_client_certificate"),
+        client_key_file: table.get("stream_store_client_key_file"),
     })
 }
 

@@ -59,9 +59,12 @@ pub(super) fn convert(key: &Key, raw: &Raw, path: &str, context: &mut Context<'_
         Err(wrong) => wrong,
     };
     // A refused URL may contain a password.
-    let found = raw.value.describe(key.is_secret() || matches!(key.kind, Kind::Database));
+    let is_url = matches!(key.kind, Kind::Database);
+    let found = raw.value.describe(key.is_secret() || is_url);
     let message = match wrong {
         Wrong::Type => format!("expected {}, found {found}", key.kind.expected()),
+        Wrong::Value(message) if is_url => format!("the URL {message}"),
+        Wrong::Value(message) if key.is_secret() => format!("the value {message}"),
         Wrong::Value(message) => format!("{found} {message}"),
     };
     context.report(raw.line, path, message);

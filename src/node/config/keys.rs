@@ -261,21 +261,36 @@ pub const KEYS: &[Key] = &[
         Kind::Database,
         Presence::Absent("the embedded store in `state_dir`"),
         "Database of this broker's cell: PostgreSQL 15 or later. Several hosts are separated by commas, and the one that \
-         accepts writes is used. The URL has neither a password nor parameters.",
+         accepts writes is used. The URL has no password. It may have the parameters `sslmode` (`require` or \
+         stricter), `channel_binding` and `target_session_attrs`. The certificate is always verified.",
     ),
     Key::new(
         "stream_store_ca",
         Kind::Path,
         Presence::Absent("required with `stream_store`"),
-        "PEM file of the CAs that may issue the database's certificate, which must name the host of the URL. \
+        "PEM file of the CAs that may issue the database's certificate, which must name the host of the URL. It may be \
+         a provider's or the system's whole list. \
          Connections always use TLS 1.3. Each one reads the file again.",
     ),
     Key::new(
         "stream_store_password_file",
         Kind::Path,
-        Presence::Absent("required with `stream_store`"),
+        Presence::Absent("required with `stream_store`, unless it has a client certificate"),
         "File whose first line is the password of the role in `stream_store`. It must not be open to everybody. Each \
          connection reads it again.",
+    ),
+    Key::new(
+        "stream_store_client_certificate",
+        Kind::Path,
+        Presence::Absent("none"),
+        "PEM file of the certificate that this broker shows to the database, followed by its chain. Each connection \
+         reads it again.",
+    ),
+    Key::new(
+        "stream_store_client_key_file",
+        Kind::Path,
+        Presence::Absent("required with `stream_store_client_certificate`"),
+        "PEM file of the private key of that certificate. It must not be open to everybody.",
     ),
     Key::new("fabric_root", Kind::Path, Presence::Default("root.pem"), "PEM file of the trusted root certificates."),
     Key::new(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
+use glocal_core::name::TenantId;
 use glocal_core::quota::memory::Aside;
 use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local};
@@ -16,14 +17,17 @@ use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::missing_streams::MissingStreams;
 use crate::config::{Config, StreamStore, memory};
-use crate::trust::database::DatabaseVerifier;
+use crate::trust::Trust;
+use crate::trust::database::{DatabaseVerifier, client_identity};
 use crate::trust::tls::database_client_config;
 
 /// Handle of the home's task.
 #[derive(Debug)]
 pub struct Streams {
     store: Arc<Local>,
+    pub(crate) missing: MissingStreams,
     cache_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
@@ -54,12 +58,13 @@ pub(crate) enum Request {
 }
 
 impl Streams {
-    /// Returns the handle, and the requests for the home's task. It does no I/O.
+    /// Returns the handle, and the requests for the home's task. It does not open the store.
     pub(crate) fn new(config: &Config) -> (Arc<Self>, mpsc::Receiver<Request>) {
         let store = Arc::new(store(config));
         let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
         let streams = Self {
             store,
+            missing: MissingStreams::load(&config.state_dir),
             cache_bytes: memory::store_cache_bytes(config),
             requests,
             commits: Counter::default(),
@@ -72,6 +77,16 @@ impl Streams {
     /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
     pub const fn store(&self) -> &Arc<Local> {
         &self.store
+    }
+
+    /// Returns a line for each sign that stored messages are missing. With `only`, no line concerns another tenant.
+    pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<String> {
+        let is_at_home = |tenant: &TenantId| {
+            let terms = trust.bundle().section(tenant.as_str()).and_then(|section| section.streams.as_ref());
+            terms.is_some_and(|terms| terms.home.contains(trust.node()))
+        };
+        let of_tenants = self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_at_home(tenant));
+        of_tenants.into_iter().chain(self.store.warning().filter(|_| only.is_none())).collect()
     }
 
     /// Returns true if the store is the database of a cell.
@@ -142,12 +157,21 @@ pub fn key_file(config: &Config) -> PathBuf {
 /// Returns the database of the broker's cell, if it has one, without I/O.
 #[must_use]
 pub fn database(config: &Config) -> Option<Database> {
-    let StreamStore { url, ca, password_file } = config.stream_store.clone()?;
-    let tls = move || {
-        let verifier = DatabaseVerifier::load(&ca).map_err(|error| format!("stream_store_ca: {}", report(&error)))?;
-        database_client_config(verifier).map_err(|error| report(&error))
-    };
+    let store = config.stream_store.clone()?;
+    let (url, password_file) = (store.url.clone(), store.password_file.clone());
+    let tls = move || database_tls(&store).map_err(|(key, text)| format!("{key}: {text}"));
     Some(Database { url, password_file, tls: Arc::new(tls) })
+}
+
+/// Reads the files for TLS to the database. An error has the key of its file.
+pub(crate) fn database_tls(store: &StreamStore) -> Result<rustls::ClientConfig, (&'static str, String)> {
+    let verifier = DatabaseVerifier::load(&store.ca).map_err(|error| ("stream_store_ca", report(&error)))?;
+    let files = store.client_certificate.as_deref().zip(store.client_key_file.as_deref());
+    let identity = files.map(|(certificate, key)| client_identity(certificate, key)).transpose().map_err(|error| {
+        let key = if error.is_of_key() { "stream_store_client_key_file" } else { "stream_store_client_certificate" };
+        (key, report(&error))
+    })?;
+    database_client_config(verifier, identity).map_err(|error| ("stream_store", report(&error)))
 }
 
 /// Returns the reason why a broker with or without a database does not serve a home that names it.

@@ -85,6 +85,8 @@ pub(crate) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -
         "settling": context.enrolment.is_settling(),
         // A line for each tenant whose streams this home cannot serve, as in `/readyz`.
         "refused_streams": refused_streams,
+        // A line for each sign that stored messages are missing, while the home serves the others.
+        "stream_warnings": context.streams.warnings(&trust, one.map(|one| one.id())),
         // True while the store refuses messages because its disk is full.
         "disk_full": context.streams.store().is_full(),
         // Null unless the broker has `stream_store`.

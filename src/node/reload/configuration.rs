@@ -174,9 +174,16 @@ const FIXED: &[Compared] = &[
     Compared(&["log_format"], |old, new| old.log_format != new.log_format),
     Compared(&["log_level"], |old, new| old.log_level != new.log_level),
     Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
-    Compared(&["stream_store", "stream_store_ca", "stream_store_password_file"], |old, new| {
-        old.stream_store != new.stream_store
-    }),
+    Compared(
+        &[
+            "stream_store",
+            "stream_store_ca",
+            "stream_store_password_file",
+            "stream_store_client_certificate",
+            "stream_store_client_key_file",
+        ],
+        |old, new| old.stream_store != new.stream_store,
+    ),
     Compared(&["ready_file"], |old, new| old.ready_file != new.ready_file),
     Compared(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
     Compared(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),

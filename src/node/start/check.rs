@@ -137,11 +137,12 @@ fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
         Err(error) => Some(error.report()),
     };
     let found = [
-        ("stream_store_ca", (database.tls)().err().map(|text| text.replacen("stream_store_ca: ", "", 1))),
         ("stream_store_password_file", database.password().err().map(|error| error.report())),
         ("stream_key_file", key),
     ];
-    found.into_iter().filter_map(|(key, text)| Some(Problem::new(Place::file(&config.file), key, text?))).collect()
+    let of_tls = config.stream_store.as_ref().and_then(|store| streams::database_tls(store).err());
+    let found = of_tls.into_iter().chain(found.into_iter().filter_map(|(key, text)| Some((key, text?))));
+    found.map(|(key, text)| Problem::new(Place::file(&config.file), key, text)).collect()
 }
 
 fn check_stream_key(config: &Config) -> Result<(), String> {

@@ -258,7 +258,7 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, Flaw> {
 }
 
 /// Returns the certificates of a PEM text, leaf first.
-fn own_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
+pub(super) fn own_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
     let mut chain = certificates(pem)?;
     put_leaf_first(&mut chain);
     Ok(chain)
@@ -280,7 +280,7 @@ fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, 
     Ok((chain, leaf, node))
 }
 
-fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Flaw> {
+pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Flaw> {
     let pem = glocal_core::access::pem::private_key(pem).map_err(|error| Flaw::KeyNotPem(error.to_string()))?;
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| Flaw::KeyNotPem(format!("is damaged: {error}")))
 }
@@ -315,7 +315,7 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, F
     if found.is_empty() { Err(missing()) } else { Ok(found) }
 }
 
-fn check_dates(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> Result<(), Flaw> {
+pub(super) fn check_dates(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> Result<(), Flaw> {
     if now < not_before {
         Err(Flaw::NotYetValid(not_before))
     } else if now > not_after {

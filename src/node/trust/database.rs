@@ -1,17 +1,23 @@
-//! Verifier for the database of a cell. Its certificate comes from a CA outside the fabric, and must name the host.
+//! Certificates for the database of a cell. They come from CAs outside the fabric, and that of the server must name the host.
 
 use std::path::Path;
 
+use glocal_core::access::identity::certificate_facts;
+use glocal_core::access::pem;
 use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, Error, InconsistentKeys, SignatureScheme};
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 
-use super::provider::signature_algorithms;
+use super::credential::{Flaw, check_dates, own_chain, private_key, read_file, roots_from_pem};
+use super::provider::{provider, signature_algorithms};
+use super::signing::check_private;
 use super::verifier::handshake_signatures;
-use super::{CredentialError, Roots, load_roots, unix_now};
+use super::{CredentialError, Roots, unix_now};
 
 #[derive(Debug)]
 pub(crate) struct DatabaseVerifier {
@@ -21,8 +27,42 @@ pub(crate) struct DatabaseVerifier {
 impl DatabaseVerifier {
     /// Reads the file of `stream_store_ca`.
     pub(crate) fn load(file: &Path) -> Result<Self, CredentialError> {
-        Ok(Self { roots: load_roots(file, unix_now())? })
+        let roots = read_file(file).and_then(|text| listed_roots(&text, unix_now()));
+        Ok(Self { roots: roots.map_err(|flaw| flaw.of(file.display()))? })
     }
+}
+
+/// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a list can have
+/// entries that are of no use here, so one usable CA is enough.
+fn listed_roots(text: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
+    let decoded = pem::certificates(text).map_err(|error| Flaw::NotPem(error.to_string()))?;
+    let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
+    let mut listed = listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;
+    listed.retain(|certificate| Roots::new(std::slice::from_ref(certificate)).is_ok());
+    // Without a usable CA, the strict reader names the flaw.
+    let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now) };
+    roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
+    Ok(roots)
+}
+
+/// Reads the certificate that a broker shows to the database, with its key.
+pub(crate) fn client_identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, CredentialError> {
+    let of_certificate = |flaw: Flaw| flaw.of(certificate.display());
+    let chain = read_file(certificate).and_then(|text| own_chain(&text)).map_err(of_certificate)?;
+    if let Some(facts) = chain.first().and_then(|leaf| certificate_facts(leaf).ok()) {
+        check_dates(facts.not_before, facts.not_after, unix_now()).map_err(of_certificate)?;
+    }
+
+    check_private(key)?;
+    let of_key = |flaw: Flaw| flaw.of(key.display());
+    let private = read_file(key).and_then(|text| private_key(&text)).map_err(of_key)?;
+    let signer = provider().key_provider.load_private_key(private).map_err(Flaw::UnusableKey).map_err(of_key)?;
+    let identity = CertifiedKey::new(chain, signer);
+    // PostgreSQL's manual makes certificates of X.509 version 1, which rustls can send but not parse.
+    if identity.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
+        return Err(of_key(Flaw::KeyMismatch(certificate.display().to_string())));
+    }
+    Ok(identity)
 }
 
 impl ServerCertVerifier for DatabaseVerifier {

@@ -191,12 +191,18 @@ fn client_config(
 }
 
 /// Configures connections to the database of a cell. The broker shows no certificate there, because it has a password.
-pub(crate) fn database_client_config(verifier: DatabaseVerifier) -> Result<rustls::ClientConfig, TlsError> {
-    let mut config = rustls::ClientConfig::builder_with_provider(provider())
+pub(crate) fn database_client_config(
+    verifier: DatabaseVerifier,
+    identity: Option<rustls::sign::CertifiedKey>,
+) -> Result<rustls::ClientConfig, TlsError> {
+    let builder = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+        None => builder.with_no_client_auth(),
+    };
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     Ok(config)

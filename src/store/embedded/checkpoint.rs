@@ -18,7 +18,7 @@ use crate::heads::HeadsMut;
 use crate::ledger::{Ledger, SEGMENTS};
 use crate::limits::APPENDED_ROWS_MIN;
 use crate::memtable::Memtable;
-use crate::segment::Pointer;
+use crate::segment::{self, Pointer};
 use crate::snapshot::{ADDRESS_BYTES, Address, ROWS, address, damaged};
 use crate::version::SIZES;
 use crate::{StoreError, keys};
@@ -100,10 +100,17 @@ impl Embedded {
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
         committed.map_err(StoreError::unknown_outcome)?;
 
-        files.log.restart(id);
+        self.stamp(files, id).map_err(StoreError::unknown_outcome)?;
         let memtable = Memtable::of(detached(held));
         files.logged = Logged { held: memtable.load(), ..Logged::default() };
         Ok(memtable)
+    }
+
+    /// Starts the log again after the checkpoint with this id, and stamps it and the new segments.
+    fn stamp(&self, files: &mut Files, id: u64) -> Result<(), StoreError> {
+        let (stamp, segments) = files.stamper.on_checkpoint();
+        files.log.restart(id, stamp)?;
+        segments.into_iter().try_for_each(|number| segment::restamp(&self.disk, number, stamp))
     }
 
     /// Adds a fence if a change has failed because of damage.
@@ -218,6 +225,7 @@ fn write_state(
 ) -> Result<(), redb::Error> {
     let next_segment = files.ledger.write(transaction, held)?;
     transaction.open_table(LAST)?.insert((), (id, id, next_segment))?;
+    files.stamper.write(transaction)?;
     transaction.open_table(SIZES)?.insert((), (files.sizes.live, files.sizes.free))?;
     let mut table = transaction.open_table(HELD)?;
     if held.is_empty() {

@@ -190,7 +190,7 @@ impl Embedded {
             Some(survivors) => survivors,
             None => {
                 let _guard = writer()?;
-                Appender::create(&self.disk, self.with_files(|files| files.ledger.begin())?)?.without_reserve()
+                self.with_files(|files| files.new_segment(&self.disk))??.without_reserve()
             }
         };
         survivors.append(&mut Vec::from_iter(entries.iter_mut().map(|entry| (entry.space, &mut entry.row))))?;

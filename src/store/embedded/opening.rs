@@ -3,6 +3,7 @@
 //! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a kill or a failed
 //! sync is either on stable storage afterwards, or was never seen.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,7 @@ use crate::log::Log;
 use crate::memtable::Memtable;
 use crate::ordered::Ordered;
 use crate::snapshot::{ROWS, damaged};
+use crate::stamp::{Misfit, Recorded};
 use crate::{StoreError, bookkeeping, segment, version};
 
 const UNUSABLE_HINT: &str = "stop the broker, move streams.redb, streams.log and streams.values away, start the broker, and \
@@ -75,19 +77,21 @@ impl Embedded {
 
     fn open_files(&self) -> Result<Files, StoreError> {
         // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
-        if let Some(version) = version::of_file(&self.path) {
+        let closed_version = version::of_file(&self.path);
+        if let Some(version) = closed_version {
             version::check(&self.path, version)?;
         }
         let database = self.attach_stored().map_err(with_hint)?;
         let mut slot = Some(database);
-        let opened = self.adopt(&mut slot);
+        let opened = self.adopt(&mut slot, closed_version.is_some());
         // Closing can panic.
         let _ = self.attempt(|| Ok(slot.take().map(drop)));
         opened
     }
 
     /// Upgrades a database if necessary, replays its log, and shows it to readers. After an error, `slot` may still have it.
-    fn adopt(&self, slot: &mut Option<Database>) -> Result<Files, StoreError> {
+    /// `was_closed` is false after a crash.
+    fn adopt(&self, slot: &mut Option<Database>, was_closed: bool) -> Result<Files, StoreError> {
         let database = slot.as_ref().ok_or(StoreError::NotOpen)?;
         let version = self.attempt(|| version::of_database(database))?;
         version::check(&self.path, version)?;
@@ -109,16 +113,30 @@ impl Embedded {
             if stored.sizes.live > 0 && transaction.open_table(ROWS)?.first().is_ok_and(|first| first.is_none()) {
                 return Err(damaged("the table of rows"));
             }
-            Ok((Ledger::read(&transaction, stored.next_segment, &lengths)?, stored))
+            Ok((Recorded::read(&transaction)?, stored))
         });
-        let (ledger, stored) = read.map_err(with_hint)?;
+        let (recorded, stored) = read.map_err(with_hint)?;
+        let found = self.check_stamps(recorded, &lengths)?;
         let (log, replayed) = Log::open(&self.disk, self.limits.log_bytes, stored.ids)?;
-        let mut memtable = Memtable::of(stored.held);
-        memtable.apply(replayed);
+        let changes = [stored.held, replayed].concat();
+        let strays = found.strays(stored.next_segment, &changes);
+        if let Some(stray) = strays.first().filter(|_| was_closed && recorded == Recorded::Absent) {
+            return Err(self.stray_segment(*stray, Misfit::Newer));
+        }
+
+        let ledger = self.attempt(|| Ledger::read(&database.begin_read()?, stored.next_segment, &lengths));
+        let mut ledger = ledger.map_err(with_hint)?;
+        for stray in strays {
+            tracing::warn!("streams.redb does not know the segment {stray}; its file in streams.values is kept");
+            ledger.forget(stray);
+        }
+        let incomplete = ledger.segments().filter(|(_, segment)| segment.live > segment.bytes);
+        *self.incomplete.lock() = incomplete.map(|(number, segment)| (number, segment.live)).collect();
 
         let database = slot.take().ok_or(StoreError::NotOpen)?;
-        let mut files = Files { database, sizes: stored.sizes, log, ledger, appender: None, logged: Logged::default() };
-        match self.recover(&mut files, memtable) {
+        let (sizes, stamper) = (stored.sizes, found.stamper);
+        let mut files = Files { database, sizes, log, ledger, appender: None, logged: Logged::default(), stamper };
+        match self.recover(&mut files, Memtable::of(changes)) {
             Ok(()) => Ok(files),
             Err(error) => {
                 *slot = Some(files.database);
@@ -129,6 +147,11 @@ impl Embedded {
 
     fn recover(&self, files: &mut Files, memtable: Memtable) -> Result<(), StoreError> {
         let mut held = self.write_checkpoint(files, memtable, &Changes::default())?;
+        // With this second checkpoint, the database accepts no log from before this opening.
+        files.log.sync()?;
+        files.stamper.on_log_synced();
+        held = self.write_checkpoint(files, held, &Changes::default())?;
+
         let is_full = self.lacks_room(files.sizes);
         if self.needs_shrinking(files.sizes, is_full) && (is_full || files.sizes.live < START_COMPACTION_BYTES_MAX) {
             tracing::info!("compacting {}", self.path.display());
@@ -153,6 +176,7 @@ impl Embedded {
                  move streams.log and streams.values away"
             )));
         }
+        self.check_stamps(Recorded::Absent, &BTreeMap::new())?;
         segment::create_directory(&self.disk)?;
         Log::create(&self.disk, self.limits.log_bytes)?;
         let id = new_id()?;

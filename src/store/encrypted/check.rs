@@ -1,8 +1,10 @@
 //! Search for damage: beside each read of the home, and in a whole store for an operator.
 
+use std::collections::BTreeMap;
+
 use glocal_core::limits::{DAMAGED_ROWS_MAX, STORE_STEP_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::check::{Checker, Finding};
+use glocal_stream::check::{Census, Checker, Doubt, Finding, Gap};
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Rows};
 
@@ -10,7 +12,7 @@ use super::{EncryptedStore, associated_data, open_row};
 use crate::backend::Snapshot;
 use crate::heads::{Entry, TenantHead};
 use crate::segment::Pointer;
-use crate::snapshot::{ADDRESS_BYTES, Neighbour, key_in};
+use crate::snapshot::{self, ADDRESS_BYTES, Neighbour, Scan, key_in};
 use crate::{Keys, StoreError};
 
 /// Result of a check or an export.
@@ -36,7 +38,7 @@ impl Inspection {
 
     /// Notes damage that belongs to no single row.
     pub(super) fn note_part(&mut self, tenant: &str, kind: &'static str) {
-        self.note(tenant, Finding { kind, stream: None, sequence: None });
+        self.note(tenant, Finding { kind, stream: None, sequence: None, missing: 0 });
     }
 }
 
@@ -86,18 +88,48 @@ impl EncryptedStore {
         while let Some(range) = next {
             let snapshot = self.snapshot()?;
             // An erasure or an import has left nothing of these rows to check.
-            let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { break };
+            let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(()) };
             let keys = self.master.open(tenant, &head)?;
             match check_step(&snapshot, &Space { tenant, head: &head, keys: &keys }, range, &mut checker, inspection) {
                 Ok(rest) => next = rest,
                 Err(StoreError::Corrupted(_)) => {
                     inspection.note_part(tenant.as_str(), "page");
-                    break;
+                    return Ok(());
                 }
                 Err(error) => return Err(error),
             }
             drop(snapshot);
             progress(inspection.rows)?;
+        }
+        self.note_gaps(tenant, space, &mut checker, inspection)
+    }
+
+    /// Notes the missing rows of a space, after `checker` has seen all others.
+    pub(super) fn note_gaps(
+        &self,
+        tenant: &TenantId,
+        space: u64,
+        checker: &mut Checker,
+        inspection: &mut Inspection,
+    ) -> Result<(), StoreError> {
+        let settle = |snapshot: Snapshot<'_>, doubt: &Doubt| {
+            let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(Vec::new()) };
+            Space { tenant, head: &head, keys: &self.master.open(tenant, &head)? }.settle(&snapshot, doubt)
+        };
+        let confirm = |doubt: &Doubt| {
+            if settle(self.snapshot()?, doubt)?.is_empty() {
+                return Ok(Vec::new());
+            }
+            // In a cell, only the writer sees all rows at one moment.
+            let _writer = self.writer()?;
+            settle(self.tables.snapshot()?, doubt)
+        };
+        for doubt in checker.doubts() {
+            match confirm(&doubt) {
+                Ok(gaps) => gaps.into_iter().for_each(|gap| inspection.note(tenant.as_str(), checker.name(gap))),
+                Err(StoreError::Corrupted(_)) => inspection.note_part(tenant.as_str(), "page"),
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
@@ -112,8 +144,7 @@ fn check_step(
     inspection: &mut Inspection,
 ) -> Result<Option<KeyRange>, StoreError> {
     let name = space.tenant.as_str();
-    let scan = snapshot.scan(space.head.space, &[range], 16 * STORE_STEP_BYTES)?;
-    space.check_bounds(snapshot, range, &scan.rows)?;
+    let scan = space.scan(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
     for _ in 0..scan.misplaced {
         inspection.note_part(name, "key");
     }
@@ -121,7 +152,11 @@ fn check_step(
         inspection.rows += 1;
         // A scan walks along the rows, but the home searches for them. A damaged key can mislead only the search.
         let is_found = match snapshot {
-            Snapshot::Embedded(files) => files.stored_value(space.head.space, row.key)?.is_some(),
+            Snapshot::Embedded(files) => {
+                let by_detour = || space.scan(snapshot, &[KeyRange::new(row.key, row.key.next())], 1);
+                files.stored_value(space.head.space, row.key)?.is_some()
+                    || by_detour().is_ok_and(|scan| !scan.rows.rows.is_empty())
+            }
             Snapshot::Postgres(_) => true,
         };
         let value = match open_row(space.keys, space.tenant, row) {
@@ -136,6 +171,7 @@ fn check_step(
 }
 
 /// Rows of one tenant.
+#[derive(Clone, Copy)]
 pub(super) struct Space<'a> {
     pub(super) tenant: &'a TenantId,
     pub(super) head: &'a TenantHead,
@@ -143,13 +179,67 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
+    /// Reads encrypted rows. Fails if a damaged key may hide some, unless that key belongs to another tenant and can be avoided.
+    pub(super) fn scan(
+        &self,
+        snapshot: &Snapshot<'_>,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+    ) -> Result<Scan, StoreError> {
+        let read = |snapshot: &Snapshot<'_>| -> Result<Scan, StoreError> {
+            let scan = snapshot.scan(self.head.space, ranges, bytes_max)?;
+            ranges.iter().try_for_each(|range| self.check_bounds(snapshot, *range, &scan.rows))?;
+            Ok(scan)
+        };
+        let direct = read(snapshot);
+        let Snapshot::Embedded(files) = snapshot else { return direct };
+        let is_suspect = match &direct {
+            Ok(scan) => self.may_be_misled(files, ranges, scan),
+            Err(error) => matches!(error, StoreError::Corrupted(_)),
+        };
+        match is_suspect.then(|| files.detour(self.head.space, self.keys)).flatten() {
+            Some(detour) => read(&Snapshot::Embedded(detour)),
+            None => direct,
+        }
+    }
+
+    /// Returns true if a read without an error has met a damaged key, or may lack messages because of one.
+    fn may_be_misled(&self, files: &snapshot::Snapshot<'_>, ranges: &[KeyRange], scan: &Scan) -> bool {
+        let Rows { rows, rest } = &scan.rows;
+        if scan.misplaced > 0 || rows.iter().any(|row| !self.keys.knows(&row.value)) {
+            return true;
+        }
+        let is_disordered = |key| files.check_around(self.head.space, key, |_| false).is_err();
+        let is_last = |key: Key, end: Key| key.next() == end || Key { a: key.a.saturating_add(1), ..key } == end;
+        ranges.iter().filter(|range| is_of_messages(**range) && !rest.contains(range)).any(|range| {
+            let has_start = rows.iter().any(|row| row.key == range.start);
+            let has_end = || rows.iter().rev().any(|row| is_last(row.key, range.end));
+            (!has_start && is_disordered(range.start)) || (rest.is_empty() && !has_end() && is_disordered(range.end))
+        })
+    }
+
+    /// Reads the rows that decide a doubt, and returns the missing ones.
+    pub(super) fn settle(&self, snapshot: &Snapshot<'_>, doubt: &Doubt) -> Result<Vec<Gap>, StoreError> {
+        let mut ranges: Vec<_> = doubt.keys().into_iter().map(|key| KeyRange::new(key, key.next())).collect();
+        let mut found = BTreeMap::new();
+        while !ranges.is_empty() {
+            let Rows { rows, rest } = self.scan(snapshot, &ranges, STORE_STEP_BYTES)?.rows;
+            for row in rows {
+                let opened = Census::reads(row.key.kind).then(|| open_row(self.keys, self.tenant, &row).ok());
+                found.insert(row.key, opened.flatten().map(|row| row.value));
+            }
+            ranges = rest;
+        }
+        Ok(doubt.settle(&found))
+    }
+
     /// Checks that no damaged key hides rows at the ends of a range, from which `read` was read.
     ///
     /// Ranges of messages need no check, because the index shows which ones must exist. PostgreSQL verifies its pages itself,
     /// if it has data checksums.
-    pub(super) fn check_bounds(&self, snapshot: &Snapshot<'_>, range: KeyRange, read: &Rows) -> Result<(), StoreError> {
+    fn check_bounds(&self, snapshot: &Snapshot<'_>, range: KeyRange, read: &Rows) -> Result<(), StoreError> {
         let Snapshot::Embedded(snapshot) = snapshot else { return Ok(()) };
-        if range.start >= range.end || (range.start.kind == Kind::Message && range.end.kind == Kind::Message) {
+        if range.start >= range.end || is_of_messages(range) {
             return Ok(());
         }
         let space = self.head.space;
@@ -201,4 +291,8 @@ impl Space<'_> {
         // A sound neighbour costs at most one decryption.
         !candidates.is_empty() && !own_key.is_some_and(is_sound) && candidates.into_iter().any(is_sound)
     }
+}
+
+fn is_of_messages(range: KeyRange) -> bool {
+    range.start.kind == Kind::Message && range.end.kind == Kind::Message
 }

@@ -6,16 +6,16 @@ use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Rows};
 
-use super::check::Space;
-use super::{EncryptedStore, open_row, seal_rows, with_keys};
+use super::rotation::{Rotation, stalled};
+use super::{EncryptedStore, with_keys};
 use crate::StoreError;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
 
 #[derive(Debug)]
 pub(super) enum Chore {
-    /// Encrypt these rows with the tenant's newest key, and then delete its old keys.
-    Reseal(TenantId, KeyRange),
+    /// Encrypt the rows of a tenant with its newest key, and then delete its old keys.
+    Rotate(Box<Rotation>),
     /// Delete the rows of a space that is garbage.
     Sweep(u64),
 }
@@ -34,25 +34,31 @@ impl EncryptedStore {
         self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
 
         // A rotation that is under way must begin again: the rows behind it have a key that is old now.
-        writer.chores.retain(|chore| !matches!(chore, Chore::Reseal(other, _) if other == tenant));
-        writer.chores.push_back(Chore::Reseal(tenant.clone(), KeyRange::ALL));
+        writer.chores.retain(|chore| !matches!(chore, Chore::Rotate(other) if other.tenant == *tenant));
+        writer.chores.push_back(Chore::Rotate(Rotation::new(tenant.clone())));
+        writer.stalled.remove(tenant);
         Ok(())
     }
 
     /// Returns true while a tenant has old data keys.
     ///
     /// # Errors
-    /// The rotation cannot continue now.
+    /// The rotation cannot continue now, or it has kept the old keys for rows that it could not read.
     pub fn is_rotating(&self, tenant: &TenantId) -> Result<bool, StoreError> {
         self.master.check(&self.tables)?;
-        let is_rotating = self.stored(tenant)?.is_rotating;
-        if is_rotating && self.tables.is_full() { Err(StoreError::Full) } else { Ok(is_rotating) }
+        if !self.stored(tenant)?.is_rotating {
+            return Ok(false);
+        }
+        if let Some(rows) = self.writer.lock().stalled.get(tenant) {
+            return Err(StoreError::Command(stalled(tenant, *rows)));
+        }
+        if self.tables.is_full() { Err(StoreError::Full) } else { Ok(true) }
     }
 
     /// Encrypts the data keys of all tenants with the last key of the key file, in one commit. Returns the number of tenants.
     ///
     /// # Errors
-    /// The file has no new key or lacks the key of a tenant, or the database is not usable.
+    /// The file has no new key or lacks the key of a tenant, a head is damaged, or the database is not usable.
     pub fn rotate_master(&self) -> Result<usize, StoreError> {
         let _writer = self.writer()?;
         let master = self.master.newest(&self.tables)?;
@@ -62,6 +68,13 @@ impl EncryptedStore {
         let entries = self.tables.snapshot()?.entries()?;
         let mut heads = Vec::new();
         for (tenant, entry) in entries {
+            // The operator deletes the old master key afterwards, and a repaired head would need it.
+            if entry == Entry::Damaged {
+                return Err(StoreError::Command(format!(
+                    "the master key stays, because the head of '{tenant}' is damaged; first run 'glocal stream import \
+                     --replace' or 'glocal stream erase' for this tenant"
+                )));
+            }
             if let Entry::Sound(head) = entry
                 && head.has_rows()
             {
@@ -119,56 +132,24 @@ impl EncryptedStore {
             return false;
         }
         for _ in 0..writer.chores.len() {
-            let Some(chore) = writer.chores.pop_front() else { break };
-            let rest = match &chore {
-                Chore::Reseal(tenant, range) => self.reseal(tenant, *range),
+            let Some(mut chore) = writer.chores.pop_front() else { break };
+            let has_more = match &mut chore {
+                Chore::Rotate(rotation) => self.continue_rotation(&mut writer, rotation),
                 Chore::Sweep(space) => self.sweep(*space),
             };
-            match rest {
-                Ok(Some(rest)) => {
-                    writer.chores.push_back(rest);
-                    return true;
-                }
-                Ok(None) => return true,
-                // A chore that fails must not hold up the others.
-                Err(_) => writer.chores.push_back(chore),
+            if !matches!(has_more, Ok(false)) {
+                writer.chores.push_back(chore);
+            }
+            // A chore that fails must not hold up the others.
+            if has_more.is_ok() {
+                return true;
             }
         }
         false
     }
 
-    fn reseal(&self, tenant: &TenantId, range: KeyRange) -> Result<Option<Chore>, StoreError> {
-        if self.tables.is_full() {
-            return Err(StoreError::Full);
-        }
-        let head = self.tables.snapshot()?.head(tenant)?;
-        let Some(head) = head.filter(|head| head.is_rotating) else { return Ok(None) };
-        self.master.check(&self.tables)?;
-        let keys = self.master.open(tenant, &head)?;
-        let snapshot = self.tables.snapshot()?;
-        let read = snapshot.rows(head.space, &[range], STORE_STEP_BYTES)?;
-        // The old key must stay while a damaged key hides sound rows.
-        Space { tenant, head: &head, keys: &keys }.check_bounds(&snapshot, range, &read)?;
-        drop(snapshot);
-
-        let Rows { rows, rest } = read;
-        // A damaged row stays as it is, and remains an error for its readers.
-        let old = rows.iter().filter(|row| !row.value.starts_with(&keys.label()));
-        let plain: Vec<_> = old.filter_map(|row| open_row(&keys, tenant, row).ok()).collect();
-        self.tables.admit(head.space, &plain)?;
-        let edits = vec![(head.space, Edit { deleted: Vec::new(), written: seal_rows(&keys, tenant, &plain)? })];
-        if rest.is_empty() {
-            // The old keys go in the same commit as the last rows that need them.
-            let head = with_keys(head, tenant, &keys.without_old()?, &*self.master.durable(&self.tables)?)?;
-            self.tables.write(&[(tenant.clone(), head)], edits)?;
-            tracing::info!("the streams of '{tenant}' are encrypted with a new key, and the old key is deleted");
-        } else if !plain.is_empty() {
-            self.tables.write(&[], edits)?;
-        }
-        Ok(rest.first().map(|range| Chore::Reseal(tenant.clone(), *range)))
-    }
-
-    fn sweep(&self, space: u64) -> Result<Option<Chore>, StoreError> {
+    /// Deletes the first rows of a space. Returns true if it has more.
+    fn sweep(&self, space: u64) -> Result<bool, StoreError> {
         let Rows { rows, rest } = self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], STORE_STEP_BYTES)?;
         let end = rest.first().map_or(KeyRange::ALL.end, |rest| rest.start);
         let deleted = match rows.first() {
@@ -179,6 +160,6 @@ impl EncryptedStore {
         if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
             self.tables.write_marked(space, vec![(space, Edit { deleted, written: Vec::new() })], !rest.is_empty())?;
         }
-        Ok((!rest.is_empty()).then_some(Chore::Sweep(space)))
+        Ok(!rest.is_empty())
     }
 }

@@ -67,8 +67,7 @@ impl Reading {
     fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
         let Some(range) = self.rest else { return Ok(Vec::new()) };
         // The export must gain on the publishers, so a step is larger than the commits that it waits for.
-        let scan = snapshot.scan(space.head.space, &[range], 16 * STORE_STEP_BYTES)?;
-        space.check_bounds(snapshot, range, &scan.rows)?;
+        let scan = space.scan(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
         self.rest = scan.rows.rest.first().copied();
         for _ in 0..scan.misplaced {
             self.inspection.note_part(space.tenant.as_str(), "key");
@@ -113,7 +112,7 @@ impl EncryptedStore {
         self.depose(&mut writer, tenant, TenantHead { is_closed: true, ..head })
     }
 
-    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged rows.
+    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged and missing rows.
     ///
     /// # Errors
     /// As for [`Self::close`]; the catalog is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
@@ -168,6 +167,7 @@ impl EncryptedStore {
                 archive.write(&edit)?;
             }
         }
+        self.note_gaps(tenant, space, &mut reading.checker, &mut reading.inspection)?;
         archive.finish()?;
         Ok(reading.inspection)
     }

@@ -23,22 +23,27 @@ pub struct DatabaseUrl {
     /// Servers of which one accepts writes.
     pub(super) hosts: Vec<(String, u16)>,
     pub(super) database: String,
+    /// True with `channel_binding=require`.
+    pub(super) binds_channel: bool,
 }
 
 impl DatabaseUrl {
-    /// Parses `postgresql://role@host:port,host:port/database`.
+    /// Parses `postgresql://role@host:port,host:port/database`, with the parameters that providers print.
     ///
     /// # Errors
     /// Rest of a sentence about the URL. It never repeats the URL, which may contain a password.
     pub fn parse(text: &str) -> Result<Self, String> {
         if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
-            return Err(format!("is no URL of PostgreSQL; {FORM}"));
+            return Err(format!("does not begin with postgresql://; {FORM}"));
         }
         if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
             return Err("contains a password; put it into the file of stream_store_password_file".to_owned());
         }
-        if text.contains('?') {
-            return Err("has parameters; remove the '?' and all after it; TLS is always used and verified".to_owned());
+        let (text, parameters) = text.split_once('?').unwrap_or((text, ""));
+        let mut binds_channel = false;
+        for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
+            check_parameter(parameter)?;
+            binds_channel |= parameter == "channel_binding=require";
         }
         let config: tokio_postgres::Config = text.parse().map_err(|_| format!("is malformed; {FORM}"))?;
         let lacks = |part: &str| format!("names no {part}; {FORM}");
@@ -57,8 +62,35 @@ impl DatabaseUrl {
         if hosts.len() > DATABASE_HOSTS_MAX {
             return Err(format!("names more than {DATABASE_HOSTS_MAX} hosts"));
         }
-        Ok(Self { role: role.to_owned(), hosts, database: database.to_owned() })
+        Ok(Self { role: role.to_owned(), hosts, database: database.to_owned(), binds_channel })
     }
+}
+
+/// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed list.
+fn check_parameter(parameter: &str) -> Result<(), String> {
+    let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+    let advice = match (name, value) {
+        ("sslmode", "require" | "verify-ca" | "verify-full")
+        | ("ssl", "true")
+        | ("channel_binding", "require" | "prefer")
+        | ("target_session_attrs", "read-write" | "primary") => return Ok(()),
+        ("sslmode" | "ssl", _) => "TLS is always used and verified, so write sslmode=verify-full, or remove it",
+        ("channel_binding", _) => "write require or prefer, or remove it",
+        ("target_session_attrs", _) => "a broker always uses the host that accepts writes, so remove it",
+        ("password" | "passfile", _) => "remove it, and put the password into the file of stream_store_password_file",
+        ("sslrootcert", _) => "remove it, and name the file in stream_store_ca",
+        ("sslcert", _) => "remove it, and name the file in stream_store_client_certificate",
+        ("sslkey", _) => "remove it, and name the file in stream_store_client_key_file",
+        ("user" | "host" | "hostaddr" | "port" | "dbname", _) => FORM,
+        ("application_name" | "connect_timeout" | "options" | "sslnegotiation" | "gssencmode" | "pgbouncer", _) => {
+            "remove it"
+        }
+        _ => {
+            let known = "sslmode, channel_binding and target_session_attrs";
+            return Err(format!("has an unknown parameter after the '?'; remove all except {known}"));
+        }
+    };
+    Err(format!("has the parameter '{name}', which a broker cannot follow; {advice}"))
 }
 
 impl fmt::Display for DatabaseUrl {
@@ -80,8 +112,8 @@ pub type TlsSource = Arc<dyn Fn() -> Result<rustls::ClientConfig, String> + Send
 pub struct Database {
     /// Role, servers and database.
     pub url: DatabaseUrl,
-    /// File whose first line is the password.
-    pub password_file: PathBuf,
+    /// File whose first line is the password. A role that logs in with a certificate needs none.
+    pub password_file: Option<PathBuf>,
     /// Settings of TLS. They must verify the server.
     pub tls: TlsSource,
 }
@@ -93,15 +125,15 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
-    /// Reads the password.
+    /// Reads the password, if there is a file for it.
     ///
     /// # Errors
     /// The file is unreadable, empty, too long, or open to everybody.
-    pub fn password(&self) -> Result<Zeroizing<Vec<u8>>, StoreError> {
-        let refused =
-            |reason: &str| StoreError::Postgres(format!("the password file {} {reason}", self.password_file.display()));
+    pub fn password(&self) -> Result<Option<Zeroizing<Vec<u8>>>, StoreError> {
+        let Some(path) = &self.password_file else { return Ok(None) };
+        let refused = |reason: &str| StoreError::Postgres(format!("the password file {} {reason}", path.display()));
         let unreadable = |error| refused(&format!("cannot be read: {error}"));
-        let file = File::open(&self.password_file).map_err(unreadable)?;
+        let file = File::open(path).map_err(unreadable)?;
         let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
         let mut text = Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX + 1));
         file.take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
@@ -114,6 +146,6 @@ impl Database {
             return Err(refused(&format!("must have a password of 1 to {PASSWORD_BYTES_MAX} bytes in its first line")));
         }
         text.truncate(length);
-        Ok(text)
+        Ok(Some(text))
     }
 }

@@ -10,12 +10,19 @@ use glocal_core::time::Time;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
-use super::connection::{Failure, Parameters, Patience, Pool, number};
+use super::failure::{Failure, number};
 use super::lease::{Claim, Fence, Step};
+use super::pool::{Parameters, Patience, Pool};
 use super::setup::{LOOK, OwnerRow, cell_keys};
+use super::statement::Call;
+use super::vacuum::Group;
 use super::{Postgres, State, now};
-use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, SILENCE_MS_MAX};
+use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, SILENCE_MS_MAX, TUPLE_BYTES};
 use crate::{Role, StoreError};
+
+const TAKE: Call = Call { function: "glocal_take", columns: "term, number" };
+const RENEW: Call = Call::to("glocal_renew");
+const RELEASE: Call = Call::to("glocal_release");
 
 /// State of a cell, as one broker knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +118,7 @@ impl Postgres {
 
     /// Watches, takes and renews until [`Self::stop`]. `on_taken` must cause another thread to open the store.
     pub(crate) fn hold(&self, on_taken: impl Fn()) {
-        let pool = Pool::new(self.database.clone());
+        let pool = self.pool.sibling();
         while let Some(step) = self.next_step() {
             let result = match step {
                 Step::Wait(_) => continue,
@@ -143,9 +150,9 @@ impl Postgres {
         None
     }
 
-    fn ask(&self, pool: &Pool, sql: &str, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+    fn ask(&self, pool: &Pool, call: Call, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let waits = |age| age < Duration::from_millis(SILENCE_MS_MAX) && !self.state.lock().is_stopped;
-        let result = pool.call(sql, values, &Patience { retries: Duration::ZERO, waits: &waits });
+        let result = pool.call(call, values, &Patience { retries: Duration::ZERO, waits: &waits });
         result.inspect_err(|failure| self.count(failure))
     }
 
@@ -177,7 +184,7 @@ impl Postgres {
             (&claim.is_spare, Type::BOOL),
         ];
         let sent = now();
-        let rows = self.ask(pool, "SELECT term, number FROM glocal_take($1, $2, $3, $4, $5)", values)?;
+        let rows = self.ask(pool, TAKE, values)?;
         let taken = match rows.first() {
             Some(row) => Some(Fence { term: number(row, 0)?, number: number(row, 1)? }),
             None => None,
@@ -192,8 +199,11 @@ impl Postgres {
     fn renew(&self, pool: &Pool, fence: Fence) -> Result<(), StoreError> {
         let [term, number] = [fence.term, fence.number].map(u64::cast_signed);
         let sent = now();
-        match self.ask(pool, "SELECT glocal_renew($1, $2)", &[(&term, Type::INT8), (&number, Type::INT8)]) {
-            Ok(_) => self.update(|state| state.confirm(fence, sent)),
+        match self.ask(pool, RENEW, &[(&term, Type::INT8), (&number, Type::INT8)]) {
+            Ok(_) => self.update(|state| {
+                state.confirm(fence, sent);
+                self.note_written(state, Group::Log, TUPLE_BYTES);
+            }),
             Err(failure) if failure.is_deposed() => self.update(|state| state.depose(fence.term)),
             Err(failure) => return Err(failure.into()),
         }
@@ -201,7 +211,7 @@ impl Postgres {
     }
 
     fn release(&self, pool: &Pool, term: u64) -> Result<(), StoreError> {
-        let result = self.ask(pool, "SELECT glocal_release($1)", &[(&term.cast_signed(), Type::INT8)]);
+        let result = self.ask(pool, RELEASE, &[(&term.cast_signed(), Type::INT8)]);
         self.update(|state| state.lease.on_released());
         match result {
             Err(failure) if !failure.is_deposed() => Err(failure.into()),

@@ -9,12 +9,15 @@ use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row, Rows};
 use tokio_postgres::types::Type;
 
-use super::connection::{column, number};
+use super::failure::{column, number};
 use super::lease::Fence;
+use super::statement::Call;
 use super::{Length, Postgres, View};
 use crate::StoreError;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
 use crate::snapshot::{Address, address, key_in, pass};
+
+const READ: Call = Call { function: "glocal_read", columns: "part, key, value" };
 
 /// State of the store after one commit.
 pub(crate) struct Snapshot<'a> {
@@ -132,7 +135,6 @@ impl Postgres {
         let backward: Vec<_> = ranges.iter().map(|range| range.is_backward).collect();
         let bytes_max = bytes_max.clamp(1, PAGE_BYTES_MAX);
         let limits = [bytes_max, PAGE_ROWS_MAX].map(|limit| (limit as u64).cast_signed());
-        let sql = "SELECT part, key, value FROM glocal_read($1, $2, $3, $4, $5, $6, $7)";
         let values = [
             (&starts as _, Type::BYTEA_ARRAY),
             (&ends as _, Type::BYTEA_ARRAY),
@@ -143,7 +145,7 @@ impl Postgres {
 
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for row in self.call(fence, sql, &values, Length::Long).map_err(|failure| self.error(failure))? {
+        for row in self.call(fence, READ, &values, Length::Long).map_err(|failure| self.error(failure))? {
             let value = Bytes::copy_from_slice(column(&row, 2)?);
             bytes += value.len();
             rows.push((usize::try_from(number(&row, 0)?).unwrap_or(usize::MAX), column(&row, 1)?, value));

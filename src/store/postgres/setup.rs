@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio_postgres::error::SqlState;
-
 use super::address::Database;
-use super::connection::{Patience, Pool, column, number};
+use super::failure::{column, number};
 use super::lease::Owner;
+use super::place::{self, Place};
+use super::pool::{Patience, Pool};
+use super::statement::Call;
 use crate::limits::STATEMENT_MS_MAX;
 use crate::{Keys, StoreError};
 
@@ -18,7 +19,8 @@ const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
 
-pub(super) const LOOK: &str = "SELECT version, master_id, broker, term, beat, log_rows, is_spare FROM glocal_look()";
+pub(super) const LOOK: Call =
+    Call { function: "glocal_look", columns: "version, master_id, broker, term, beat, log_rows, is_spare" };
 
 /// Result of [`LOOK`].
 #[derive(Debug)]
@@ -77,27 +79,30 @@ impl Database {
     /// use them. It blocks its thread.
     ///
     /// # Errors
-    /// The database cannot be reached or used, or it belongs to another master key.
+    /// The database cannot be reached or used, or it belongs to another master key, or it has tables outside the role's `search_path`.
     pub fn init(&self, key_file: &Path) -> Result<Setup, StoreError> {
         let pool = Pool::new(self.clone());
         let patience = Patience { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
         let mut setup = inspect_server(&pool, &patience)?;
-        let look = || pool.call(LOOK, &[], &patience);
-        let rows = match look() {
-            Err(failure) if failure.code == Some(SqlState::UNDEFINED_FUNCTION) => {
-                // A missing right must leave no key behind.
-                pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &patience)?;
-                setup.has_created_key = Keys::read(key_file)?.is_none();
-                if setup.has_created_key {
-                    Keys::create(key_file)?;
-                }
-                let keys = Keys::read(key_file)?.ok_or_else(|| StoreError::key(key_file, "has disappeared"))?;
-                pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &patience)?;
-                setup.has_created_tables = true;
-                look()?
+        let places = pool.places(&patience)?;
+        if places.is_empty() {
+            // A missing right must leave no key behind.
+            pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &patience)?;
+            setup.has_created_key = Keys::read(key_file)?.is_none();
+            if setup.has_created_key {
+                Keys::create(key_file)?;
             }
-            rows => rows?,
-        };
+            let keys = Keys::read(key_file)?.ok_or_else(|| StoreError::key(key_file, "has disappeared"))?;
+            pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &patience)?;
+            setup.has_created_tables = true;
+        } else if let Place { is_visible: false, schema, .. } = place::choose(&places, None)? {
+            // Brokers of 0.5.0 would not find the tables, and its `init` would create a second set.
+            return Err(StoreError::Postgres(format!(
+                "the tables of a cell exist in the schema {schema}, which the role's search_path lacks; nothing was \
+                 created; run ALTER ROLE … SET search_path = {schema}, or give a new cell a database of its own"
+            )));
+        }
+        let rows = pool.call(LOOK, &[], &patience)?;
         cell_keys(key_file, &OwnerRow::parse(&rows)?.master_id)?;
         Ok(setup)
     }
@@ -105,8 +110,10 @@ impl Database {
 
 fn inspect_server(pool: &Pool, patience: &Patience<'_>) -> Result<Setup, StoreError> {
     let sql = "SELECT current_setting('server_version_num')::integer, current_setting('server_version'), \
-               current_setting('synchronous_commit'), current_setting('fsync'), current_setting('synchronous_standby_names')";
-    let rows = pool.call(sql, &[], patience)?;
+               current_setting('synchronous_commit'), current_setting('fsync'), current_setting('synchronous_standby_names'), \
+               current_setting('full_page_writes'), current_setting('statement_timeout'), \
+               current_setting('default_transaction_isolation')";
+    let rows = pool.query(sql, &[], patience)?;
     let row = rows.first().ok_or_else(|| StoreError::Postgres("the server does not tell its version".to_owned()))?;
     let server_version: String = column(row, 1)?;
     if column::<i32>(row, 0)? < SERVER_VERSION_MIN {
@@ -123,10 +130,26 @@ fn inspect_server(pool: &Pool, patience: &Patience<'_>) -> Result<Setup, StoreEr
     if column::<&str>(row, 3)? == "off" {
         warnings.push("fsync is off, so a power cut can destroy the database".to_owned());
     }
-    if column::<&str>(row, 4)?.is_empty() || synchronous_commit == "local" {
+    if column::<&str>(row, 4)?.is_empty() {
         warnings.push(
             "commits wait for no synchronous standby, so stored messages are as safe as this server's disk".to_owned(),
         );
+    }
+    if column::<&str>(row, 5)? == "off" {
+        warnings.push("full_page_writes is off, so a power cut can damage pages on most file systems".to_owned());
+    }
+    // A direct connection has changed these two for itself.
+    if column::<&str>(row, 6)? != "0" {
+        warnings.push(
+            "statement_timeout can fail every checkpoint behind a pooler or proxy; set it to 0 for this role"
+                .to_owned(),
+        );
+    }
+    if column::<&str>(row, 7)? != "read committed" {
+        let advice = "set it to 'read committed' for this role";
+        warnings.push(format!(
+            "default_transaction_isolation can fail every checkpoint behind a pooler or proxy; {advice}"
+        ));
     }
     Ok(Setup { server_version, warnings, ..Setup::default() })
 }

@@ -79,7 +79,7 @@ impl Cluster {
             tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
         Database {
             url: DatabaseUrl::parse(&format!("postgresql://glocal@127.0.0.1:{port}/glocal")).unwrap(),
-            password_file: self.dir.path().join("db/password"),
+            password_file: Some(self.dir.path().join("db/password")),
             tls: Arc::new(move || Ok(tls.clone())),
         }
     }
@@ -88,7 +88,7 @@ impl Cluster {
     pub(super) async fn session(&self) -> tokio_postgres::Client {
         let database = self.database(self.port);
         let mut config: tokio_postgres::Config = database.url.to_string().parse().unwrap();
-        config.password(&*database.password().unwrap());
+        config.password(&*database.password().unwrap().unwrap());
         let (client, socket) = config.connect(MakeRustlsConnect::new((database.tls)().unwrap())).await.unwrap();
         tokio::spawn(socket);
         client
@@ -111,7 +111,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let _ = self.command("postgres_stop \"$DB\" immediate").output();
+        let _ = self.command("postgres_stop_pooler \"$DB\"; postgres_stop \"$DB\" immediate").output();
     }
 }
 

@@ -236,6 +236,8 @@ fn a_damaged_head_refuses_its_tenant_until_an_import_and_nothing_is_swept() {
         assert_eq!(site.settle(), 2);
         let findings = site.store.check(Some(&tenant("acme")), &mut |_| Ok(())).unwrap().findings;
         assert_eq!(findings[0].1.kind, "head");
+        site.write_key(std::fs::read_to_string(site.key_file()).unwrap() + &"5".repeat(64));
+        refused(site.store.rotate_master(), "the master key stays, because the head of");
         refused(
             site.store.import(&tenant("acme"), Import { replaces: false, ..REPLACE }, &mut &backup[..]),
             "--replace",

@@ -52,8 +52,8 @@ fn each_limit_of_the_memtable_causes_a_checkpoint() {
     site.delete("a", 200..256);
     assert_eq!(load(&site), Load::default(), "deleted rows count");
 
-    // The same row, again and again, fills only the log.
-    for number in 0..=SMALL.log_bytes / BLOCK_BYTES {
+    // The same row, again and again, fills only the log. Its last block has the stamp.
+    for number in 0..SMALL.log_bytes / BLOCK_BYTES {
         assert_eq!(load(&site) == Load::default(), number == 0);
         site.commit(writes("a", Term(0), &[row(1, "again")])).unwrap();
     }

@@ -13,13 +13,13 @@ use crate::limits::{LOG_ROWS_MAX, Limits, PAGE_ROWS_MAX, RENEW_MS, TAKEOVER_MS};
 use crate::{DatabaseUrl, EncryptedStore, Import, Keys, Local, Role};
 
 /// Commits in a new term.
-async fn put(store: &Local, name: &str, rows: &[Row]) {
+pub(super) async fn put(store: &Local, name: &str, rows: &[Row]) {
     let term = store.own(&tenant(name)).await.unwrap();
     store.commit(&[writes(name, term, rows)]).await.unwrap();
 }
 
 /// Commits without a second attempt.
-async fn try_once(store: &Local, changes: TenantChanges) -> Result<(), CommitError> {
+pub(super) async fn try_once(store: &Local, changes: TenantChanges) -> Result<(), CommitError> {
     let retries_ms = &store.encrypted.tables.cell().unwrap().retries_ms;
     retries_ms.store(0, Ordering::SeqCst);
     let outcome = store.commit(&[changes]).await;
@@ -27,16 +27,16 @@ async fn try_once(store: &Local, changes: TenantChanges) -> Result<(), CommitErr
     outcome
 }
 
-async fn rows(store: &Local, name: &str) -> Vec<Row> {
+pub(super) async fn rows(store: &Local, name: &str) -> Vec<Row> {
     store.own(&tenant(name)).await.unwrap();
     read(store, name, &[KeyRange::ALL], usize::MAX).await
 }
 
-fn large(number: u64) -> Row {
+pub(super) fn large(number: u64) -> Row {
     row(number, Random(number).bytes(LARGE_BYTES))
 }
 
-fn problem(store: &Local) -> String {
+pub(super) fn problem(store: &Local) -> String {
     store.cell_status().unwrap().problem.unwrap_or_default()
 }
 
@@ -50,12 +50,17 @@ fn await_standby(store: &Local, active: &str) {
 fn urls_have_no_secrets_and_errors_do_not_repeat_them() {
     let url = DatabaseUrl::parse("postgres://a%40b@one,[::1]:6432/c").unwrap();
     assert_eq!(url.to_string(), "postgresql://a@b@one:5432,[::1]:6432/c");
+    for parameters in ["sslmode=require", "sslmode=verify-full&target_session_attrs=read-write", "ssl=true&"] {
+        assert_eq!(DatabaseUrl::parse(&format!("postgres://a%40b@one,[::1]:6432/c?{parameters}")).as_ref(), Ok(&url));
+    }
     for (text, reason) in [
-        ("host=db password=secret", "is no URL"),
+        ("host=db password=secret", "does not begin with"),
         ("postgresql://a:secret@db/c", "contains a password"),
         ("postgresql://a:sec/r@et?@db/c", "contains a password"),
-        ("postgresql://a@db/c?password=secret", "has parameters"),
-        ("postgresql://a@db/c?sslmode=disable", "has parameters"),
+        ("postgresql://a@db/c?password=secret", "stream_store_password_file"),
+        ("postgresql://a@db/c?sslmode=disable", "the parameter 'sslmode'"),
+        ("postgresql://a@db/c?sslmode=require&sslrootcert=secret", "name the file in stream_store_ca"),
+        ("postgresql://a@db/c?secret", "an unknown parameter"),
         ("postgresql://a@db:secret/c", "is malformed"),
         ("postgresql://db/c", "names no role"),
         ("postgresql://a@db", "names no database"),
@@ -97,7 +102,7 @@ async fn on_postgres_a_commit_is_stored_once_and_never_after_its_term() {
     assert!(matches!(outcome, Err(CommitError::Unknown(_))), "{outcome:?}");
     assert!(await_active(&b) > first && !a.may_answer());
     relay.set(Fault::None);
-    await_that(|| cluster.shell("grep -c 'STATEMENT:  SELECT glocal_commit' \"$DB/log\" || true") != "0");
+    await_that(|| cluster.shell("grep -c 'STATEMENT: .*glocal_commit' \"$DB/log\" || true") != "0");
     await_standby(&a, "r/b");
     await_that(|| problem(&a).is_empty());
     let right_number = format!("SELECT glocal_commit({first}, (glocal_look()).number, 'entry')");

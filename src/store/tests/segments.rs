@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use glocal_stream::store::{KeyRange, TenantChanges, Term};
 use redb::ReadableTable;
 
-use super::{Limits, Model, Random, SMALL, Site, apply, key, row, tenant, writes};
+use super::{Limits, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
 use crate::StoreError;
 use crate::ledger::SEGMENTS;
 
@@ -170,7 +170,7 @@ fn commits_do_not_wait_while_a_compaction_copies_or_deletes() {
 /// `GLOCAL_FLIPS` sets the number of bits.
 #[test]
 fn no_flipped_bit_in_a_segment_hurts_more_than_one_message_even_in_a_compaction() {
-    let flips = std::env::var("GLOCAL_FLIPS").map_or(12, |text| text.parse().unwrap());
+    let flips = std::env::var("GLOCAL_FLIPS").map_or(16, |text| text.parse().unwrap());
     let site = Site::with(SMALL);
     let rows = thin_out(&site, 30);
     let image = site.stop();
@@ -179,8 +179,9 @@ fn no_flipped_bit_in_a_segment_hurts_more_than_one_message_even_in_a_compaction(
     for flip in 0..flips {
         let mut image = image.clone();
         let file = image.file("streams.values/1");
-        // The first entry lives. Bits are taken in turn from its header, its value, and the whole file.
-        let bit = random.below(8 * [34, 10_000, file.len() as u64][flip % 3]);
+        // The first entry lives. Bits are taken in turn from its header, its value, the whole file, and the stamp before it.
+        let (start, length) = [(4096, 34), (4096, 10_000), (0, file.len() as u64), (0, 40)][flip % 4];
+        let bit = 8 * start + random.below(8 * length);
         file[usize::try_from(bit / 8).unwrap()] ^= 1 << (bit % 8);
         let site = image.site(SMALL);
         let damaged = || Vec::from_iter(rows.keys().filter(|key| read_one(&site, key.a).ok() != Some(1)));
@@ -192,7 +193,7 @@ fn no_flipped_bit_in_a_segment_hurts_more_than_one_message_even_in_a_compaction(
         reported += before.len();
     }
     println!("{flips} flipped bits in segments: {reported} damaged one message, and the others changed no read");
-    assert!(reported >= flips / 3);
+    assert!(reported >= flips / 4);
 }
 
 #[test]
@@ -205,6 +206,27 @@ fn a_missing_segment_hurts_only_its_messages_until_it_is_back() {
     site.settle();
     assert_eq!(read_one(&site, 20).unwrap(), 1);
     std::fs::rename(site.path("away"), site.path("streams.values/1")).unwrap();
+    assert!(site.rows("a") == rows);
+}
+
+#[test]
+fn a_rotation_keeps_the_old_key_while_a_segment_is_away() {
+    let site = Site::with(SMALL);
+    let a = tenant("a");
+    let rows = thin_out(&site, 30);
+    let old = site.raw("a").1.remove(0).value;
+    let site = site.restart();
+    std::fs::rename(site.path("streams.values/1"), site.path("away")).unwrap();
+    site.store.rotate(&a).unwrap();
+    site.settle();
+    refused(site.store.is_rotating(&a), "the old key of 'a' is kept, because 2 of its rows cannot be read");
+    std::fs::rename(site.path("away"), site.path("streams.values/1")).unwrap();
+    assert!(site.rows("a") == rows);
+
+    site.store.rotate(&a).unwrap();
+    site.settle();
+    let head = site.store.tables.snapshot().unwrap().head(&a).unwrap().unwrap();
+    assert!(!head.is_rotating && !site.store.master.open(&a, &head).unwrap().knows(&old));
     assert!(site.rows("a") == rows);
 }
 

@@ -22,7 +22,7 @@ pub(super) fn downgrade(site: Site, version: u64) -> Image {
     transaction.rename_table(table("sizes-3"), table(if version == 1 { "sizes" } else { "sizes-2" })).unwrap();
     transaction.open_table(FORMAT).unwrap().insert((), version).unwrap();
     let since_2 = if version == 1 { &["format", "checksums", "garbage"][..] } else { &[] };
-    for name in ["checkpoint", "held", "segments"].iter().chain(since_2) {
+    for name in ["checkpoint", "held", "segments", "lineage"].iter().chain(since_2) {
         assert!(transaction.delete_table(table(name)).unwrap());
     }
     transaction.commit().unwrap();

@@ -59,10 +59,12 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
         ["stream_store", "URL without a password", "the embedded store",
-         "PostgreSQL database of the broker's [cell](CELL.md). This key and the next three are copied to its \
+         "PostgreSQL database of the broker's [cell](CELL.md). This key and the next five are copied to its \
           [configuration](CONFIG.md), so their paths are those of its machine. Not with `join`."],
         ["stream_store_ca", "file", "none", "CA of the database's certificate."],
         ["stream_store_password_file", "file", "none", "Password of the database."],
+        ["stream_store_client_certificate", "file", "none", "Certificate that the broker shows to the database."],
+        ["stream_store_client_key_file", "file", "none", "Its private key."],
         ["stream_key_file", "file", "in the broker's `state_dir`", "Master key of streams. All brokers of a cell need the same one."],
     ]),
     ("tenant", "An organisation. [LIMITS.md](LIMITS.md) explains rates, shares and memory.", &[

@@ -12,6 +12,7 @@ use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::TenantId;
 pub use glocal_store::Keys;
 use glocal_store::{EncryptedStore, Import, Inspection, StoreError};
+use glocal_stream::check::Finding;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -28,7 +29,7 @@ use crate::os::state::STORE_FILE;
 pub struct Request {
     /// Work to do.
     pub action: Action,
-    /// Tenant, or `None` to rotate the master key or to check all tenants.
+    /// Tenant, or `None` to rotate the master key, or to check or confirm all tenants.
     pub tenant: Option<String>,
     /// Content of the key file for an export or import, or `None` for the master key.
     pub key: Option<String>,
@@ -54,6 +55,8 @@ pub enum Action {
     Check,
     /// Let another broker of the cell take over.
     Handover,
+    /// Go on without the streams of a lost store.
+    Confirm,
 }
 
 /// Carries out a request, however long it takes, and answers it.
@@ -84,6 +87,9 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
         return Ok(describe(context, &inspection));
     }
+    if action == Action::Confirm {
+        return confirm(context, tenant.as_deref());
+    }
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
     let trust = context.trust();
@@ -100,7 +106,7 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
-        Action::Handover => return Err(refused("a handover concerns all tenants")),
+        Action::Handover | Action::Confirm => return Err(refused("this request concerns all tenants")),
         Action::Erase => subject.depose(move |store, tenant| store.erase(tenant, generation)).await?,
         Action::Export | Action::Close => {
             if action == Action::Close {
@@ -130,7 +136,21 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
             subject.depose(import).await?;
         }
     }
+    if action != Action::Rotate
+        && let Err(error) = context.streams.missing.settle(Some(&subject.tenant))
+    {
+        tracing::warn!("the list of missing streams cannot be written: {error}");
+    }
     Ok(json!({ "tenant": subject.tenant.as_str() }))
+}
+
+fn confirm(context: &Context, tenant: Option<&str>) -> Result<Value, StoreError> {
+    let tenant = tenant.map(TenantId::parse).transpose().map_err(refused)?;
+    let settled = context.streams.missing.settle(tenant.as_ref());
+    let settled =
+        settled.map_err(|error| refused(format!("the list of missing streams cannot be written: {error}")))?;
+    tracing::info!(tenants = settled.len(), "an operator has confirmed the loss of streams");
+    Ok(json!({ "confirmed": Vec::from_iter(settled.iter().map(TenantId::as_str)) }))
 }
 
 fn describe(context: &Context, inspection: &Inspection) -> Value {
@@ -142,10 +162,11 @@ fn describe(context: &Context, inspection: &Inspection) -> Value {
 }
 
 fn findings(inspection: &Inspection) -> Vec<Value> {
-    let findings = inspection.findings.iter();
-    findings
-        .map(|(tenant, one)| json!({ "tenant": tenant, "kind": one.kind, "stream": one.stream, "sequence": one.sequence }))
-        .collect()
+    let describe = |(tenant, one): &(String, Finding)| {
+        let Finding { kind, stream, sequence, missing } = one;
+        json!({ "tenant": tenant, "kind": kind, "stream": stream, "sequence": sequence, "missing": missing })
+    };
+    inspection.findings.iter().map(describe).collect()
 }
 
 /// Tenant of a request.

@@ -58,6 +58,9 @@ fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
         let command = format!("df -h {}", scene.directory);
         attention.add(Problem::new(Level::Critical, "The disk of the store is full", cause, command));
     }
+    attention.add_first(scene.context.streams.warnings(&scene.context.trust(), None), |line| {
+        Problem::new(Level::Critical, "Stored messages are missing", line, &status)
+    });
     attention.add_first(&scene.samples.refused_streams, |line| {
         Problem::new(Level::Critical, "A tenant cannot use its streams", line, &status)
     });

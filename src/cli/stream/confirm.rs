@@ -1,0 +1,41 @@
+//! `glocal stream confirm`: ends the warning of a home that has started without its store.
+
+use std::io;
+use std::process::ExitCode;
+
+use glocal_core::name::TenantId;
+use glocal_node::ops::admin::streams::Action;
+use serde_json::Value;
+
+use super::operate::{Common, receive, send};
+use crate::cli::output;
+use crate::cli::status::list;
+
+/// Arguments of `glocal stream confirm`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream confirm --state-dir state        all tenants go on without their earlier streams
+  glocal stream confirm acme --state-dir state
+
+A home that has lost its store warns in 'glocal status' until you have imported or confirmed each tenant.
+The command deletes nothing, and you can still import a backup later.")]
+pub(super) struct Args {
+    /// Tenant that needs no import; all by default.
+    #[arg(value_parser = TenantId::parse)]
+    tenant: Option<TenantId>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs the command.
+pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
+    let answer = receive(send(common.broker, Action::Confirm, tenant.as_ref(), None)?, &mut io::sink(), |_| ())?;
+    let names: Vec<_> = list(&answer, "confirmed").iter().filter_map(Value::as_str).collect();
+    let text = match (names.as_slice(), tenant) {
+        ([], None) => "this broker misses no streams; nothing was changed".to_owned(),
+        ([], Some(tenant)) => format!("this broker misses no streams of {tenant}; nothing was changed"),
+        _ => format!("this broker goes on without the earlier streams of {}", names.join(", ")),
+    };
+    output::print(common.json, &answer, |out| out.line(&text))
+}

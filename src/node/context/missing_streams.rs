@@ -1,0 +1,124 @@
+//! Tenants whose streams may be lost, because this home has started without the store that it once had.
+//!
+//! Such a home serves an empty store, and nothing else would tell the operator. There are two signs: the broker is a controller whose
+//! fabric is older than its `state_dir`, or the master key is still in `state_dir`. The file `missing-streams` then lists the tenants,
+//! one in each line, until the operator has imported, erased or confirmed each one. An empty file says that no streams are missing.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use glocal_core::access::bundle::Bundle;
+use glocal_core::format;
+use glocal_core::name::TenantId;
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use crate::os::state::{STORE_FILE, write_atomically};
+
+const FILE: &str = "missing-streams";
+/// Number of tenants that the warning names.
+const NAMED: usize = 5;
+
+/// Notes that the fabric of a controller is new, so that its first start misses no streams.
+///
+/// # Errors
+/// The error of the file system.
+pub fn note_new_fabric(state_dir: &Path) -> io::Result<()> {
+    write_atomically(&state_dir.join(FILE), b"")
+}
+
+/// Writes the list if the store is gone. It must run before the first incarnation is stored.
+pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
+    let has = |name| config.state_dir.join(name).exists();
+    let file = config.state_dir.join(FILE);
+    let has_store = has(STORE_FILE) || has("streams.log") || config.stream_store.is_some();
+    let has_orphaned_key = !has_store && has("stream-key");
+    if has(FILE) {
+        // An empty list stays only while it answers a sign that would come back.
+        let is_done = !has_orphaned_key && read(&file)?.is_empty();
+        return if is_done { std::fs::remove_file(file) } else { Ok(()) };
+    }
+    let is_restored = !has_store && config.controller.is_some() && !has("incarnation");
+    if !is_restored && !has_orphaned_key {
+        return Ok(());
+    }
+    write(&file, &at_home(config, bundle).collect())
+}
+
+fn at_home<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
+    let sections = bundle.sections();
+    sections.filter_map(|section| {
+        section.streams.as_ref()?.home.is_served_by(&config.node, false).then(|| section.tenant.clone())
+    })
+}
+
+fn read(file: &Path) -> io::Result<BTreeSet<TenantId>> {
+    let text = match std::fs::read_to_string(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        text => text?,
+    };
+    let lines =
+        format::after_version_line(&text, format::FIRST).map_err(|newer| io::Error::other(newer.to_string()))?;
+    Ok(lines.lines().filter_map(|line| TenantId::parse_namespace(line).ok()).collect())
+}
+
+fn write(file: &Path, tenants: &BTreeSet<TenantId>) -> io::Result<()> {
+    let lines: Vec<_> = tenants.iter().flat_map(|tenant| [tenant.as_str(), "\n"]).collect();
+    write_atomically(file, lines.concat().as_bytes())
+}
+
+/// The list of a running broker.
+#[derive(Debug)]
+pub(crate) struct MissingStreams {
+    file: PathBuf,
+    tenants: Mutex<BTreeSet<TenantId>>,
+}
+
+impl MissingStreams {
+    /// Reads the list, and logs its warning.
+    pub(crate) fn load(state_dir: &Path) -> Self {
+        let file = state_dir.join(FILE);
+        let tenants = read(&file).unwrap_or_else(|error| {
+            tracing::warn!("{} cannot be read: {error}", file.display());
+            BTreeSet::new()
+        });
+        let missing = Self { file, tenants: Mutex::new(tenants) };
+        if let Some(warning) = missing.warning(|_| true) {
+            tracing::warn!("{warning}");
+        }
+        missing
+    }
+
+    /// Returns a line about those of the tenants that `is_shown` selects.
+    pub(crate) fn warning(&self, is_shown: impl Fn(&TenantId) -> bool) -> Option<String> {
+        let tenants = self.tenants.lock();
+        let shown: Vec<_> = tenants.iter().filter(|tenant| is_shown(tenant)).map(TenantId::as_str).collect();
+        let mut names = shown.get(..NAMED).unwrap_or(&shown).join(", ");
+        if shown.len() > NAMED {
+            names = format!("{names} and {} more", shown.len() - NAMED);
+        }
+        (!shown.is_empty()).then(|| {
+            format!(
+                "this home has started without its store, so earlier streams of {names} are missing; restore each tenant with \
+                 'glocal stream import --replace', or go on without them with 'glocal stream confirm'"
+            )
+        })
+    }
+
+    /// Removes one tenant from the list, or all. Returns those that were in it.
+    pub(crate) fn settle(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
+        let mut tenants = self.tenants.lock();
+        let (settled, rest): (BTreeSet<_>, BTreeSet<_>) =
+            tenants.iter().cloned().partition(|tenant| only.is_none_or(|only| only == tenant));
+        if !settled.is_empty() {
+            write(&self.file, &rest)?;
+            if rest.is_empty() && self.file.with_file_name(STORE_FILE).exists() {
+                // An empty list would hide the next loss.
+                std::fs::remove_file(&self.file)?;
+            }
+            *tenants = rest;
+        }
+        Ok(settled.into_iter().collect())
+    }
+}

@@ -1,0 +1,115 @@
+//! Steps of a rotation: the rows get the tenant's newest key, and then its old keys are deleted.
+//!
+//! A row that cannot be read today may be back tomorrow, as when an operator has moved a segment away. So the old keys stay if any row
+//! is unreadable or missing.
+
+use glocal_core::limits::STORE_STEP_BYTES;
+use glocal_core::name::TenantId;
+use glocal_stream::check::{Census, Doubt};
+use glocal_stream::store::{KeyRange, Row, Rows};
+
+use super::check::Space;
+use super::{EncryptedStore, Writer, open_row, seal_rows, with_keys};
+use crate::StoreError;
+use crate::edit::Edit;
+use crate::limits::DOUBTS_STEP_MAX;
+
+/// Progress of a rotation.
+#[derive(Debug)]
+pub(super) struct Rotation {
+    pub(super) tenant: TenantId,
+    /// Rows that may still have an old key.
+    rest: Option<KeyRange>,
+    census: Census,
+    doubts: Vec<Doubt>,
+    /// Number of rows that may need an old key, and are unreadable or missing.
+    unread: u64,
+}
+
+impl Rotation {
+    pub(super) fn new(tenant: TenantId) -> Box<Self> {
+        Box::new(Self { tenant, rest: Some(KeyRange::ALL), census: Census::default(), doubts: Vec::new(), unread: 0 })
+    }
+}
+
+impl EncryptedStore {
+    /// Does one step. Returns true if more must follow. After an error, the same step can be repeated.
+    pub(super) fn continue_rotation(&self, writer: &mut Writer, rotation: &mut Rotation) -> Result<bool, StoreError> {
+        if self.tables.is_full() {
+            return Err(StoreError::Full);
+        }
+        let tenant = &rotation.tenant.clone();
+        let head = self.tables.snapshot()?.head(tenant)?;
+        let Some(head) = head.filter(|head| head.is_rotating) else { return Ok(false) };
+        self.master.check(&self.tables)?;
+        let keys = self.master.open(tenant, &head)?;
+        let space = Space { tenant, head: &head, keys: &keys };
+
+        if let Some(range) = rotation.rest {
+            self.reseal(&space, range, rotation)?;
+            return Ok(true);
+        }
+        for _ in 0..DOUBTS_STEP_MAX {
+            let Some(doubt) = rotation.doubts.last() else { break };
+            rotation.unread += space.settle(&self.tables.snapshot()?, doubt)?.iter().map(|gap| gap.rows()).sum::<u64>();
+            rotation.doubts.pop();
+        }
+        if !rotation.doubts.is_empty() {
+            return Ok(true);
+        }
+
+        if rotation.unread > 0 {
+            tracing::warn!("{}", stalled(tenant, rotation.unread));
+            writer.stalled.insert(tenant.clone(), rotation.unread);
+            return Ok(false);
+        }
+        let head = with_keys(head, tenant, &keys.without_old()?, &*self.master.durable(&self.tables)?)?;
+        self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
+        tracing::info!("the streams of '{tenant}' are encrypted with a new key, and the old key is deleted");
+        Ok(false)
+    }
+
+    /// Encrypts the first rows of a range with the newest key.
+    fn reseal(&self, space: &Space<'_>, range: KeyRange, rotation: &mut Rotation) -> Result<(), StoreError> {
+        let Space { tenant, head, keys } = *space;
+        // This fails while a damaged key hides sound rows, so the old key stays.
+        let Rows { rows, rest } = space.scan(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?.rows;
+        let mut plain = Vec::new();
+        let mut unread = 0;
+        let mut seen = Vec::new();
+        for row in &rows {
+            let is_old = !row.value.starts_with(&keys.label());
+            let is_needed = is_old || Census::reads(row.key.kind);
+            let value = is_needed.then(|| open_row(keys, tenant, row).ok()).flatten().map(|row| row.value);
+            match &value {
+                Some(value) if is_old => plain.push(Row { key: row.key, value: value.clone() }),
+                None if is_old => unread += 1,
+                _ => {}
+            }
+            seen.push((row.key, value));
+        }
+        if !plain.is_empty() {
+            self.tables.admit(head.space, &plain)?;
+            let edit = Edit { deleted: Vec::new(), written: seal_rows(keys, tenant, &plain)? };
+            self.tables.write(&[], vec![(head.space, edit)])?;
+        }
+
+        rotation.unread += unread;
+        for (key, value) in seen {
+            rotation.census.note(key, value.as_ref());
+        }
+        rotation.rest = rest.first().copied();
+        if rotation.rest.is_none() {
+            rotation.doubts = std::mem::take(&mut rotation.census).doubts();
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reason why a rotation has ended without deleting the old key.
+pub(super) fn stalled(tenant: &TenantId, rows: u64) -> String {
+    format!(
+        "the old key of '{tenant}' is kept, because {rows} of its rows cannot be read; 'glocal stream check' names them; put \
+         missing files back, delete these messages or import a backup, and then rotate again"
+    )
+}

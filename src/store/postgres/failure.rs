@@ -1,0 +1,108 @@
+//! Failures of statements and connections, with the next step for the operator.
+
+use glocal_stream::store::report;
+use tokio_postgres::Row;
+use tokio_postgres::error::{DbError, Severity, SqlState};
+use tokio_postgres::types::FromSql;
+
+use crate::StoreError;
+
+pub(super) const CERTIFICATE_KEYS: &str = "stream_store_client_certificate and stream_store_client_key_file";
+
+/// Reason why a statement has no result.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(super) text: String,
+    /// Code of the server's error.
+    pub(super) code: Option<SqlState>,
+    /// True if the statement may have had its effect, or may still have it.
+    pub(super) is_in_doubt: bool,
+}
+
+impl Failure {
+    pub(super) const fn unsent(text: String) -> Self {
+        Self { text, code: None, is_in_doubt: false }
+    }
+
+    pub(super) fn in_doubt(text: &str) -> Self {
+        Self { text: text.to_owned(), code: None, is_in_doubt: true }
+    }
+
+    /// Returns true if the term of the statement is over, or if the database has lost commits.
+    pub(super) fn is_deposed(&self) -> bool {
+        self.code.as_ref().is_some_and(|code| code.code() == "GL001")
+    }
+
+    /// Returns true if the tables or functions are not in their schema any more.
+    pub(super) fn is_misplaced(&self) -> bool {
+        let codes = [SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME];
+        self.code.as_ref().is_some_and(|code| codes.contains(code))
+    }
+
+    /// Returns true if the same statement may succeed on another connection.
+    pub(super) fn is_passing(&self) -> bool {
+        let Some(code) = &self.code else { return true };
+        // These are the classes of connections, conflicts, and interventions of an operator.
+        ["08", "40", "57"].iter().any(|class| code.code().starts_with(class))
+            || [SqlState::LOCK_NOT_AVAILABLE, SqlState::READ_ONLY_SQL_TRANSACTION].contains(code)
+    }
+}
+
+impl From<tokio_postgres::Error> for Failure {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let Some(answer) = error.as_db_error() else { return Self::in_doubt(&report(&error)) };
+        // A server that ends the session may have committed. A pooler reports a lost server in class 08.
+        let is_rolled_back =
+            answer.parsed_severity() == Some(Severity::Error) && !answer.code().code().starts_with("08");
+        Self { text: explain(answer), code: Some(answer.code().clone()), is_in_doubt: !is_rolled_back }
+    }
+}
+
+impl From<Failure> for StoreError {
+    fn from(failure: Failure) -> Self {
+        Self::Postgres(failure.text)
+    }
+}
+
+/// Returns the server's message with the next step.
+fn explain(error: &DbError) -> String {
+    let advice = match *error.code() {
+        SqlState::UNDEFINED_FUNCTION | SqlState::UNDEFINED_TABLE => {
+            "; the tables and functions of the cell are incomplete, so a restore is running or was not completed"
+        }
+        SqlState::INVALID_PASSWORD => "; check the role in stream_store, and the content of stream_store_password_file",
+        // One code stands for all refusals of a login. The server's function tells them apart in every language.
+        SqlState::INVALID_AUTHORIZATION_SPECIFICATION => match error.routine() {
+            Some("InitializeSessionUserId") => "; the role in stream_store must exist, and needs LOGIN",
+            Some("auth_failed") => "; check pg_hba.conf; a client certificate needs the role as its common name",
+            _ => {
+                return format!(
+                    "{}; the role needs a 'hostssl' line in pg_hba.conf; if that asks for a client certificate, set \
+                     {CERTIFICATE_KEYS}",
+                    error.message()
+                );
+            }
+        },
+        SqlState::INVALID_CATALOG_NAME => "; check stream_store, or run CREATE DATABASE with the role as its OWNER",
+        SqlState::INSUFFICIENT_PRIVILEGE | SqlState::INVALID_SCHEMA_NAME => {
+            "; all brokers must use one role, which may create tables: make it the OWNER of the database"
+        }
+        SqlState::LOCK_NOT_AVAILABLE => "; a commit may be waiting for the disk, or for a synchronous standby",
+        SqlState::QUERY_CANCELED => "; behind a pooler or proxy, the role needs statement_timeout = 0",
+        SqlState::T_R_SERIALIZATION_FAILURE if error.routine() != Some("exec_stmt_raise") => {
+            "; behind a pooler or proxy, the role needs default_transaction_isolation = 'read committed'"
+        }
+        _ => "",
+    };
+    format!("{}{advice}", error.message())
+}
+
+/// Returns a column of a result.
+pub(super) fn column<'r, T: FromSql<'r>>(row: &'r Row, position: usize) -> Result<T, StoreError> {
+    row.try_get(position).map_err(|error| StoreError::Postgres(format!("unexpected answer: {}", report(&error))))
+}
+
+/// Returns a column of the type `bigint`.
+pub(super) fn number(row: &Row, position: usize) -> Result<u64, StoreError> {
+    column(row, position).map(i64::cast_unsigned)
+}

@@ -1,0 +1,73 @@
+//! Search for the schema with the tables of a cell.
+//!
+//! The role's `search_path` can change at any time. If it alone chose the tables, two brokers could each be active in a set of their own.
+
+use tokio_postgres::Row;
+
+use super::failure::column;
+use crate::StoreError;
+
+/// Lists the schemas that have tables of a cell.
+pub(super) const FIND: &str = "SELECT pg_catalog.quote_ident(n.nspname), pg_catalog.pg_table_is_visible(c.oid), \
+     pg_catalog.pg_get_userbyid(c.relowner) = current_user, \
+     EXISTS (SELECT FROM pg_catalog.pg_class t WHERE t.relnamespace = n.oid AND t.relpersistence = 'u' \
+       AND t.relname IN ('glocal_owner', 'glocal_log', 'glocal_rows')) \
+     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+     WHERE c.relname = 'glocal_owner' AND c.relkind = 'r' AND c.relpersistence <> 't' ORDER BY 1";
+
+const NO_TABLES: &str = "the database has no tables of a cell; check stream_store, and run 'glocal stream init'";
+
+/// Schema with the tables of a cell.
+#[derive(Debug)]
+pub(super) struct Place {
+    /// Name, quoted for a statement.
+    pub(super) schema: String,
+    /// True if the role's `search_path` leads here.
+    pub(super) is_visible: bool,
+    /// True if the role owns the tables.
+    is_owned: bool,
+    is_unlogged: bool,
+}
+
+impl Place {
+    /// Parses a row of [`FIND`].
+    pub(super) fn parse(row: &Row) -> Result<Self, StoreError> {
+        Ok(Self {
+            schema: column(row, 0)?,
+            is_visible: column(row, 1)?,
+            is_owned: column(row, 2)?,
+            is_unlogged: column(row, 3)?,
+        })
+    }
+}
+
+/// Returns the place of this broker's tables. `last` is the schema that it has used so far.
+pub(super) fn choose<'p>(places: &'p [Place], last: Option<&str>) -> Result<&'p Place, StoreError> {
+    let mut usable: Vec<_> = places.iter().filter(|place| place.is_visible || place.is_owned).collect();
+    if let Some(place) = places.iter().find(|place| Some(place.schema.as_str()) == last) {
+        usable = vec![place];
+    }
+    let reason = match (usable.as_slice(), places.first()) {
+        ([place], _) if !place.is_unlogged => return Ok(place),
+        ([place], _) => format!(
+            "a table of the cell in the schema {} is unlogged, so a crash or a promotion would empty it; run ALTER TABLE … \
+             SET LOGGED",
+            place.schema
+        ),
+        ([], None) => NO_TABLES.to_owned(),
+        ([], Some(other)) => format!(
+            "the schema {} has the tables of a cell, but they belong to another role; all brokers of a cell must use one \
+             role, and each cell needs a database of its own",
+            other.schema
+        ),
+        (several, _) => {
+            let names: Vec<_> = several.iter().map(|place| place.schema.as_str()).collect();
+            format!(
+                "the schemas {} each have the tables of a cell, so two brokers could be active; export what you need, and \
+                 drop all but one set of tables",
+                names.join(" and ")
+            )
+        }
+    };
+    Err(StoreError::Postgres(reason))
+}

@@ -1,0 +1,234 @@
+//! Connections that are not in use, and the repetition of statements. Safety needs no session state, so a pooler may stand in between.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio_postgres::config::{ChannelBinding, SslMode};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::address::{Database, show_host};
+use super::connection::{Connection, Login, look_up};
+use super::failure::Failure;
+use super::place::{self, Place};
+use super::statement::{self, Call};
+use crate::StoreError;
+use crate::limits::{IDLE_CONNECTIONS_MAX, PLACE_MS_MAX, STATEMENT_PAUSE_MS};
+
+/// Values of a statement.
+pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
+
+/// Limits of one call.
+pub(super) struct Patience<'a> {
+    /// Time in which failed attempts are repeated.
+    pub(super) retries: Duration,
+    /// Gets the age of a statement, and returns false to give it up. Between statements and while connecting, it gets 0.
+    pub(super) waits: &'a dyn Fn(Duration) -> bool,
+}
+
+impl Patience<'_> {
+    fn is_wanted(&self) -> bool {
+        (self.waits)(Duration::ZERO)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    database: Database,
+    idle: Mutex<Vec<Connection>>,
+    known: Arc<Mutex<Known>>,
+}
+
+/// Findings that the pools of one broker share.
+#[derive(Debug, Default)]
+struct Known {
+    /// Position of the host that accepted the last connection.
+    host: usize,
+    /// Its address.
+    address: Option<SocketAddr>,
+    schema: Option<String>,
+    /// Time of the last search for the schema, unless a statement has missed the tables since.
+    found_at: Option<Instant>,
+    /// Addresses that a test gives each host, before its real ones.
+    #[cfg(test)]
+    first_addresses: Vec<SocketAddr>,
+}
+
+impl Pool {
+    pub(super) fn new(database: Database) -> Self {
+        Self { database, idle: Mutex::default(), known: Arc::default() }
+    }
+
+    /// Returns a pool with connections of its own, to the same tables.
+    pub(super) fn sibling(&self) -> Self {
+        Self { known: Arc::clone(&self.known), ..Self::new(self.database.clone()) }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn add_address(&self, address: SocketAddr) {
+        self.known.lock().first_addresses.push(address);
+    }
+
+    /// Calls a function as a transaction of its own, in one round trip. It must be harmless to call it twice.
+    pub(super) fn call(
+        &self,
+        call: Call,
+        arguments: &Parameters<'_>,
+        patience: &Patience<'_>,
+    ) -> Result<Vec<Row>, Failure> {
+        let schema = self.schema(patience)?;
+        let path = statement::search_path(&schema);
+        let last: &Parameters<'_> = &[(&path, Type::TEXT)];
+        let result = self.query(&call.text(&schema, arguments.len()), &[arguments, last].concat(), patience);
+        if result.as_ref().is_err_and(Failure::is_misplaced) {
+            self.known.lock().found_at = None;
+        }
+        result
+    }
+
+    /// Runs a statement without pinned settings. It must store nothing.
+    pub(super) fn query(
+        &self,
+        sql: &str,
+        values: &Parameters<'_>,
+        patience: &Patience<'_>,
+    ) -> Result<Vec<Row>, Failure> {
+        self.run(patience, async |client| client.query_typed(sql, values).await)
+    }
+
+    /// Runs several statements as one transaction, with the role's `search_path`.
+    pub(super) fn script(&self, sql: &str, patience: &Patience<'_>) -> Result<(), Failure> {
+        let pinned = format!("SELECT {}; {sql}", statement::PINS);
+        self.run(patience, async |client| client.batch_execute(&pinned).await)
+    }
+
+    /// Returns all schemas with the tables of a cell.
+    pub(super) fn places(&self, patience: &Patience<'_>) -> Result<Vec<Place>, StoreError> {
+        self.query(place::FIND, &[], patience)?.iter().map(Place::parse).collect()
+    }
+
+    /// Returns the quoted schema of this broker's tables.
+    pub(super) fn schema(&self, patience: &Patience<'_>) -> Result<String, Failure> {
+        let known = self.known.lock();
+        let is_fresh = known.found_at.is_some_and(|time| time.elapsed() < Duration::from_millis(PLACE_MS_MAX));
+        let last = known.schema.clone();
+        drop(known);
+        if let Some(schema) = last.as_ref().filter(|_| is_fresh) {
+            return Ok(schema.clone());
+        }
+
+        let found = self.places(patience).and_then(|all| Ok(place::choose(&all, last.as_deref())?.schema.clone()));
+        let schema = found.map_err(|error| Failure::unsent(error.report()))?;
+        let mut known = self.known.lock();
+        known.schema = Some(schema.clone());
+        known.found_at = Some(Instant::now());
+        Ok(schema)
+    }
+
+    fn run<T>(
+        &self,
+        patience: &Patience<'_>,
+        work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>,
+    ) -> Result<T, Failure> {
+        let began = Instant::now();
+        let mut is_in_doubt = false;
+        loop {
+            let idle = self.idle.lock().pop();
+            let was_idle = idle.is_some();
+            let failure = match idle.map_or_else(|| self.connect(patience), Ok) {
+                Ok(connection) => {
+                    let result = connection.run(work(&connection.client), patience.waits);
+                    self.give_back(connection, result.as_ref().err());
+                    match result {
+                        Ok(value) => return Ok(value),
+                        Err(failure) => failure,
+                    }
+                }
+                Err(failure) => failure,
+            };
+            is_in_doubt |= failure.is_in_doubt;
+            // The server may have closed an idle connection long ago, so its failure says nothing.
+            let is_stale = was_idle && failure.is_in_doubt;
+            let has_time = is_stale || began.elapsed() < patience.retries;
+            if !failure.is_passing() || !has_time || !patience.is_wanted() {
+                return Err(Failure { is_in_doubt, ..failure });
+            }
+            if !is_stale {
+                std::thread::sleep(Duration::from_millis(STATEMENT_PAUSE_MS));
+            }
+        }
+    }
+
+    fn give_back(&self, connection: Connection, failure: Option<&Failure>) {
+        let is_lost =
+            |failure: &Failure| failure.is_in_doubt || failure.code == Some(SqlState::READ_ONLY_SQL_TRANSACTION);
+        let mut idle = self.idle.lock();
+        if failure.is_some_and(is_lost) {
+            // The others lead to the same server.
+            idle.clear();
+        } else if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push(connection);
+        }
+    }
+
+    /// Connects to the first address that accepts writes. It begins with the one that did so last.
+    fn connect(&self, patience: &Patience<'_>) -> Result<Connection, Failure> {
+        let login = self.login()?;
+        let is_wanted = || patience.is_wanted();
+        let hosts = &self.database.url.hosts;
+        let first = self.known.lock().host;
+        let mut reasons = Vec::new();
+        for (position, (host, port)) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
+            let name = show_host(host, *port);
+            let addresses = self.addresses(host, *port, &is_wanted).unwrap_or_else(|failure| {
+                reasons.push(format!("{name}: {}", failure.text));
+                Vec::new()
+            });
+            for address in addresses {
+                match Connection::open(&login, host, address, &is_wanted) {
+                    Ok(connection) => {
+                        let mut known = self.known.lock();
+                        known.host = position;
+                        known.address = Some(address);
+                        return Ok(connection);
+                    }
+                    Err(failure) if address.to_string() == name => reasons.push(format!("{name}: {}", failure.text)),
+                    Err(failure) => reasons.push(format!("{name} at {}: {}", address.ip(), failure.text)),
+                }
+                if !is_wanted() {
+                    break;
+                }
+            }
+        }
+        // The text stays the same in whatever order the hosts were tried.
+        reasons.sort();
+        Err(Failure::unsent(format!("no connection to the database: {}", reasons.join("; "))))
+    }
+
+    fn login(&self) -> Result<Login, Failure> {
+        let Database { url, tls, .. } = &self.database;
+        let tls = MakeRustlsConnect::new(tls().map_err(Failure::unsent)?);
+        let mut config = tokio_postgres::Config::new();
+        config.user(&url.role).dbname(&url.database).application_name("glocal").ssl_mode(SslMode::Require);
+        if let Some(password) = self.database.password().map_err(|error| Failure::unsent(error.report()))? {
+            config.password(&*password);
+        }
+        if url.binds_channel {
+            config.channel_binding(ChannelBinding::Require);
+        }
+        Ok(Login { config, tls })
+    }
+
+    fn addresses(&self, host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Result<Vec<SocketAddr>, Failure> {
+        let mut addresses = look_up(host, port, is_wanted)?;
+        let known = self.known.lock();
+        #[cfg(test)]
+        addresses.splice(..0, known.first_addresses.iter().copied());
+        addresses.sort_by_key(|address| Some(*address) != known.address);
+        Ok(addresses)
+    }
+}

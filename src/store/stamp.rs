@@ -1,0 +1,193 @@
+//! Stamps, which show that database, log and segments belong together.
+//!
+//! A database from a backup would take the segments beside it for dead, and start the log again. So the database has a [`Lineage`],
+//! and the log and each segment have a block with a stamp:
+//!
+//! ```text
+//! stamp   0 · "stamp-1" · store u64 · run u64 · count u64 · checksum u64 · zeros to the end of the block
+//! ```
+//!
+//! A stamp is written only after its checkpoint is on stable storage, so no crash leaves one that is ahead of the database. It needs
+//! no sync of its own, and a file without a sound stamp is accepted. Releases that know no stamps pass over these blocks.
+
+use bytes::{Buf, BufMut};
+use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
+
+use crate::edit;
+use crate::limits::BLOCK_BYTES;
+
+const MAGIC: &[u8] = b"\0stamp-1";
+/// Length of a stamp without its zeros.
+pub(crate) const STAMP_BYTES: usize = MAGIC.len() + 4 * 8;
+
+/// Fields of the [`Lineage`], and their checksum.
+const LINEAGE: TableDefinition<(), (u64, u64, u64, u64, u64)> = TableDefinition::new("lineage");
+
+/// Mark of the checkpoint after which a file was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// Random id of the store.
+    store: u64,
+    /// Random id of the opening. It tells apart two copies of a store that have both gone on.
+    run: u64,
+    /// Number of checkpoints so far.
+    count: u64,
+}
+
+impl Stamp {
+    /// Returns the block with this stamp.
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut block = MAGIC.to_vec();
+        for number in [self.store, self.run, self.count] {
+            block.put_u64(number);
+        }
+        block.put_u64(edit::checksum(&block));
+        block.resize(BLOCK_BYTES, 0);
+        block
+    }
+
+    pub(crate) fn decode(block: &[u8]) -> Option<Self> {
+        let (covered, checksum) = block.get(..STAMP_BYTES)?.split_last_chunk()?;
+        let mut fields = covered.strip_prefix(MAGIC)?;
+        let stamp = Self { store: fields.get_u64(), run: fields.get_u64(), count: fields.get_u64() };
+        (edit::checksum(covered) == u64::from_be_bytes(*checksum)).then_some(stamp)
+    }
+}
+
+/// History of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    store: u64,
+    /// Run in the log's stamp, or 0 while the store is being opened.
+    run: u64,
+    count: u64,
+    /// Count in the last stamp of the log that was synced.
+    log_count: u64,
+}
+
+/// Lineage as a database has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recorded {
+    /// No release with stamps has made a checkpoint.
+    Absent,
+    Damaged,
+    Sound(Lineage),
+}
+
+/// Reason why a file does not belong to a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Misfit {
+    Foreign,
+    /// The file is newer than the database.
+    Newer,
+    Older,
+    /// The file is from a copy of the store that has gone on by itself.
+    Forked,
+}
+
+impl Misfit {
+    /// Returns the rest of a sentence about the file.
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Self::Foreign => "belongs to another store than streams.redb",
+            Self::Newer => "is newer than streams.redb",
+            Self::Older => "is older than streams.redb",
+            Self::Forked => "belongs to another copy of the store than streams.redb",
+        }
+    }
+}
+
+impl Lineage {
+    fn checksum(self) -> u64 {
+        edit::checksum([self.store, self.run, self.count, self.log_count].map(u64::to_be_bytes).as_flattened())
+    }
+}
+
+impl Recorded {
+    pub(crate) fn read(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
+        let table = match transaction.open_table(LINEAGE) {
+            Err(TableError::TableDoesNotExist(_)) => return Ok(Self::Absent),
+            table => table?,
+        };
+        let Some((_, row)) = table.first()? else { return Ok(Self::Damaged) };
+        let (store, run, count, log_count, checksum) = row.value();
+        let lineage = Lineage { store, run, count, log_count };
+        Ok(if lineage.checksum() == checksum { Self::Sound(lineage) } else { Self::Damaged })
+    }
+
+    pub(crate) const fn check_segment(self, stamp: Stamp) -> Result<(), Misfit> {
+        match self {
+            Self::Absent => Err(Misfit::Newer),
+            Self::Sound(lineage) if stamp.store != lineage.store => Err(Misfit::Foreign),
+            Self::Sound(lineage) if stamp.count > lineage.count => Err(Misfit::Newer),
+            Self::Sound(_) | Self::Damaged => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_log(self, stamp: Stamp) -> Result<(), Misfit> {
+        self.check_segment(stamp)?;
+        match self {
+            Self::Sound(lineage) if stamp.count < lineage.log_count => Err(Misfit::Older),
+            Self::Sound(lineage) if lineage.run != 0 && stamp.run != lineage.run => Err(Misfit::Forked),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// State of the stamps while a store is open.
+#[derive(Debug)]
+pub(crate) struct Stamper {
+    lineage: Lineage,
+    run: u64,
+    /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel shows.
+    last: Option<Stamp>,
+    /// Segments that were created since.
+    new_segments: Vec<u64>,
+}
+
+impl Stamper {
+    /// `newest` is the newest stamp in any file, and `random` has two new ids.
+    pub(crate) fn new(recorded: Recorded, newest: Option<Stamp>, [store, run]: [u64; 2]) -> Self {
+        let lineage = match (recorded, newest) {
+            (Recorded::Sound(lineage), _) => Lineage { run: 0, ..lineage },
+            (_, Some(Stamp { store, count, .. })) => Lineage { store, run: 0, count, log_count: 0 },
+            (_, None) => Lineage { store, run: 0, count: 0, log_count: 0 },
+        };
+        Self { lineage, run, last: None, new_segments: Vec::new() }
+    }
+
+    /// Returns the stamp with the highest count.
+    pub(crate) fn newest(stamps: impl Iterator<Item = Stamp>) -> Option<Stamp> {
+        stamps.max_by_key(|stamp| stamp.count)
+    }
+
+    /// Returns the first stamp of a new segment.
+    pub(crate) fn begin_segment(&mut self, number: u64) -> Option<Stamp> {
+        self.new_segments.push(number);
+        self.last
+    }
+
+    /// Counts a checkpoint in its transaction.
+    pub(crate) fn write(&mut self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
+        self.lineage.count += 1;
+        let Lineage { store, run, count, log_count } = self.lineage;
+        transaction.open_table(LINEAGE)?.insert((), (store, run, count, log_count, self.lineage.checksum()))?;
+        Ok(())
+    }
+
+    /// Returns the stamp of the checkpoint that has been stored, and the segments that need it besides the log. Without it, the
+    /// database from before this checkpoint would take them for the remains of a crash.
+    pub(crate) fn on_checkpoint(&mut self) -> (Stamp, Vec<u64>) {
+        let stamp = Stamp { store: self.lineage.store, run: self.run, count: self.lineage.count };
+        self.last = Some(stamp);
+        (stamp, std::mem::take(&mut self.new_segments))
+    }
+
+    /// Notes that the log's stamp is on stable storage. From the next checkpoint on, no earlier log is accepted.
+    pub(crate) const fn on_log_synced(&mut self) {
+        if let Some(Stamp { run, count, .. }) = self.last {
+            self.lineage.run = run;
+            self.lineage.log_count = count;
+        }
+    }
+}

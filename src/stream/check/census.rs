@@ -1,0 +1,331 @@
+//! Search for rows that are missing.
+//!
+//! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the messages, and
+//! the state counts messages and subjects. The home goes on while the rows are read, so a difference is only a [`Doubt`]. A second
+//! look at its few rows, all at one moment, settles it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::key::{Key, Kind};
+use crate::rows::{INDEX_BLOCK, StateRow, decode_block};
+
+/// Rows that are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// The row with this key.
+    Row(Key),
+    /// Rows that only the state of their stream has counted.
+    Count {
+        /// Kind of the rows.
+        kind: Kind,
+        /// Number of the stream.
+        stream: u32,
+        /// Number of the rows.
+        rows: u64,
+    },
+}
+
+impl Gap {
+    /// Returns the number of missing rows.
+    pub const fn rows(self) -> u64 {
+        match self {
+            Self::Row(_) => 1,
+            Self::Count { rows, .. } => rows,
+        }
+    }
+}
+
+/// Reader of all rows of one tenant, in the order of their keys.
+#[derive(Debug, Default)]
+pub struct Census {
+    /// Keys of the rows that come in pairs.
+    catalog: BTreeSet<Key>,
+    streams: BTreeMap<u32, Tally>,
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    state: Option<StateRow>,
+    /// Key of the first row of the index or of a message.
+    first: Option<Key>,
+    /// Messages in the index.
+    listed: Sequences,
+    /// Messages with a row.
+    stored: Sequences,
+    subjects: u64,
+}
+
+impl Census {
+    /// Returns true if [`Self::note`] looks at the values of this kind.
+    pub const fn reads(kind: Kind) -> bool {
+        matches!(kind, Kind::State | Kind::Index)
+    }
+
+    /// Counts a row. `value` is `None` if it does not decrypt.
+    pub fn note(&mut self, key: Key, value: Option<&Bytes>) {
+        if matches!(key.kind, Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position) {
+            self.catalog.insert(key);
+        }
+        if !matches!(key.kind, Kind::State | Kind::Index | Kind::Subject | Kind::Message) {
+            return;
+        }
+        let tally = self.streams.entry(key.stream).or_default();
+        match key.kind {
+            Kind::State => tally.state = value.and_then(|value| StateRow::decode(value)),
+            Kind::Subject => tally.subjects += 1,
+            Kind::Index => {
+                tally.first.get_or_insert(key);
+                for entry in value.and_then(|value| decode_block(value)).unwrap_or_default() {
+                    tally.listed.push(entry.seq);
+                }
+            }
+            _ => {
+                tally.first.get_or_insert(key);
+                tally.stored.push(key.a);
+            }
+        }
+    }
+
+    /// Returns the doubts after the last row.
+    pub fn doubts(self) -> Vec<Doubt> {
+        let tenant = Key::new(Kind::Tenant, 0, 0, 0);
+        // One witness is enough for each missing row.
+        let mut witnesses = BTreeMap::new();
+        for present in &self.catalog {
+            let partner = |kind| Key { kind, ..*present };
+            let wanted = match present.kind {
+                Kind::Stream => vec![tenant, partner(Kind::State)],
+                Kind::State => vec![partner(Kind::Stream)],
+                Kind::Consumer => vec![partner(Kind::Position)],
+                Kind::Position => vec![partner(Kind::Consumer)],
+                _ => Vec::new(),
+            };
+            witnesses.extend(wanted.into_iter().map(|wanted| (wanted, *present)));
+        }
+        if self.catalog.contains(&tenant) {
+            let firsts = self.streams.values().filter_map(|tally| tally.first);
+            witnesses.extend(firsts.map(|first| (Key::new(Kind::Stream, first.stream, 0, 0), first)));
+        }
+        witnesses.retain(|wanted, _| !self.catalog.contains(wanted));
+
+        let mut doubts: Vec<_> =
+            witnesses.into_iter().map(|(wanted, present)| Question::Pair { present, wanted }).collect();
+        for (stream, tally) in &self.streams {
+            doubts.extend(tally.questions(*stream));
+        }
+        doubts.into_iter().map(Doubt).collect()
+    }
+}
+
+impl Tally {
+    fn questions(&self, stream: u32) -> Vec<Question> {
+        let Some(state) = self.state else { return Vec::new() };
+        let mut questions = Vec::new();
+        let mut messages = 0;
+        let unlisted = self.stored.blocks().filter(|block| self.listed.mask(*block) == 0);
+        for block in self.listed.blocks().chain(unlisted) {
+            let live = live_mask(&state, block);
+            let listed = self.listed.mask(block) & live;
+            let stored = self.stored.mask(block) & live;
+            messages += u64::from((listed | stored).count_ones());
+            if listed != stored {
+                questions.push(Question::Block { stream, block, mask: listed ^ stored });
+            }
+        }
+        // The rows of subjects of a deleted stream go without a change of its state.
+        let subjects = if state.messages == 0 { 0 } else { state.subjects };
+        for (kind, counted, found) in
+            [(Kind::Message, state.messages, messages), (Kind::Subject, subjects, self.subjects)]
+        {
+            if counted > found {
+                let gap = Gap::Count { kind, stream, rows: counted - found };
+                questions.push(Question::Count { stream, state: Box::new(state), gap });
+            }
+        }
+        questions
+    }
+}
+
+/// Returns a bit for each sequence of a block that lies between the first and the last message of a stream.
+fn live_mask(state: &StateRow, block: u64) -> u64 {
+    let below = |seq: u64| match seq.saturating_sub(block.saturating_mul(INDEX_BLOCK)) {
+        INDEX_BLOCK.. => u64::MAX,
+        bits => (1 << bits) - 1,
+    };
+    below(state.last.saturating_add(1)) & !below(state.first)
+}
+
+/// Sign that rows may be missing.
+#[derive(Debug)]
+pub struct Doubt(Question);
+
+#[derive(Debug)]
+enum Question {
+    /// A row lacks the one that belongs to it.
+    Pair { present: Key, wanted: Key },
+    /// Index and messages differ in these sequences of a block.
+    Block { stream: u32, block: u64, mask: u64 },
+    /// A count is too high. That is certain only if the stream has not changed meanwhile.
+    Count { stream: u32, state: Box<StateRow>, gap: Gap },
+}
+
+impl Doubt {
+    /// Returns the keys of the rows that settle it, in their order.
+    pub fn keys(&self) -> Vec<Key> {
+        match self.0 {
+            Question::Pair { present, wanted } => vec![present.min(wanted), present.max(wanted)],
+            Question::Count { stream, .. } => vec![state_key(stream)],
+            Question::Block { stream, block, mask } => {
+                let first = [state_key(stream), Key::new(Kind::Index, stream, block, 0)];
+                first.into_iter().chain(messages(stream, block, mask)).collect()
+            }
+        }
+    }
+
+    /// Returns the gaps. `rows` has those of [`Self::keys`] that exist, with `None` for a value that does not decrypt.
+    pub fn settle(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
+        let state_of = |stream| StateRow::decode(rows.get(&state_key(stream))?.as_ref()?);
+        match &self.0 {
+            Question::Pair { present, wanted } if rows.contains_key(present) && !rows.contains_key(wanted) => {
+                vec![Gap::Row(*wanted)]
+            }
+            Question::Count { stream, state, gap } if state_of(*stream) == Some(**state) => vec![*gap],
+            Question::Block { stream, block, mask } => {
+                let live = state_of(*stream).map_or(0, |state| live_mask(&state, *block));
+                gaps_in_block(rows, Key::new(Kind::Index, *stream, *block, 0), mask & live)
+            }
+            Question::Pair { .. } | Question::Count { .. } => Vec::new(),
+        }
+    }
+}
+
+fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> Vec<Gap> {
+    let mut doubted = messages(index.stream, index.a, mask);
+    let Some(value) = rows.get(&index) else {
+        return Vec::from_iter(doubted.any(|key| rows.contains_key(&key)).then_some(Gap::Row(index)));
+    };
+    // A damaged row of the index is a finding of its own.
+    let entries = value.as_ref().and_then(|value| decode_block(value)).unwrap_or_default();
+    let is_missing = |key: &Key| !rows.contains_key(key) && entries.iter().any(|entry| entry.seq == key.a);
+    doubted.filter(is_missing).map(Gap::Row).collect()
+}
+
+const fn state_key(stream: u32) -> Key {
+    Key::new(Kind::State, stream, 0, 0)
+}
+
+fn messages(stream: u32, block: u64, mask: u64) -> impl Iterator<Item = Key> {
+    let bits = (0..INDEX_BLOCK).filter(move |bit| mask & (1 << bit) != 0);
+    bits.map(move |bit| Key::new(Kind::Message, stream, block * INDEX_BLOCK + bit, 0))
+}
+
+/// Set of sequences with a bit for each one. Neighbouring blocks with the same bits share an entry, so a stream without gaps needs few.
+#[derive(Debug, Default)]
+struct Sequences(Vec<Run>);
+
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    first_block: u64,
+    last_block: u64,
+    mask: u64,
+}
+
+impl Sequences {
+    /// Adds a sequence that is higher than all others.
+    fn push(&mut self, seq: u64) {
+        let block = seq / INDEX_BLOCK;
+        let bit = 1 << (seq % INDEX_BLOCK);
+        if let Some(last) = self.0.last_mut().filter(|last| last.first_block == block) {
+            last.mask |= bit;
+            return;
+        }
+        if let [.., earlier, last] = self.0.as_mut_slice()
+            && earlier.last_block + 1 == last.first_block
+            && earlier.mask == last.mask
+        {
+            earlier.last_block = last.last_block;
+            self.0.pop();
+        }
+        self.0.push(Run { first_block: block, last_block: block, mask: bit });
+    }
+
+    fn mask(&self, block: u64) -> u64 {
+        let run = self.0.get(self.0.partition_point(|run| run.last_block < block));
+        run.filter(|run| run.first_block <= block).map_or(0, |run| run.mask)
+    }
+
+    fn blocks(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().flat_map(|run| run.first_block..=run.last_block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::{Entry, encode_block};
+
+    type Rows = BTreeMap<Key, Option<Bytes>>;
+
+    fn message(seq: u64) -> Key {
+        Key::new(Kind::Message, 1, seq, 0)
+    }
+
+    /// Returns the rows of a stream with the messages from `first` to 1000, two subjects and a consumer.
+    fn stream(first: u64) -> Rows {
+        let state = StateRow { first, last: 1000, messages: 1001 - first, subjects: 2, ..StateRow::default() };
+        let others =
+            [(Kind::Stream, 0), (Kind::Consumer, 2), (Kind::Position, 2), (Kind::Subject, 7), (Kind::Subject, 8)];
+        let mut rows: Rows = others.into_iter().map(|(kind, a)| (Key::new(kind, 1, a, 0), None)).collect();
+        rows.insert(Key::new(Kind::Tenant, 0, 0, 0), None);
+        rows.insert(state_key(1), Some(state.encode().into()));
+        let entries: Vec<_> = (first..=1000).map(|seq| Entry { seq, ..Entry::default() }).collect();
+        for block in entries.chunk_by(|a, b| a.seq / INDEX_BLOCK == b.seq / INDEX_BLOCK) {
+            rows.insert(Key::new(Kind::Index, 1, block[0].seq / INDEX_BLOCK, 0), Some(encode_block(block).into()));
+        }
+        rows.extend(entries.iter().map(|entry| (message(entry.seq), None)));
+        rows
+    }
+
+    /// Returns the gaps if the first look finds `read`, and the second one `later`.
+    fn gaps(read: &Rows, later: &Rows) -> Vec<Gap> {
+        let mut census = Census::default();
+        for (key, value) in read {
+            census.note(*key, value.as_ref());
+        }
+        let settle = |doubt: Doubt| {
+            doubt.settle(&doubt.keys().into_iter().filter_map(|key| Some((key, later.get(&key)?.clone()))).collect())
+        };
+        census.doubts().into_iter().flat_map(settle).collect()
+    }
+
+    #[test]
+    fn every_missing_row_is_named() {
+        let whole = stream(1);
+        assert_eq!(gaps(&whole, &whole), []);
+        for key in whole.keys().filter(|key| key.kind != Kind::Message || key.a % 63 < 2 || key.a == 1000) {
+            let mut rows = whole.clone();
+            rows.remove(key);
+            let counted = Gap::Count { kind: Kind::Subject, stream: 1, rows: 1 };
+            assert_eq!(gaps(&rows, &rows), [if key.kind == Kind::Subject { counted } else { Gap::Row(*key) }]);
+        }
+
+        let mut rows = whole;
+        rows.retain(|key, _| !(message(128)..message(192)).contains(key) && *key != Key::new(Kind::Index, 1, 2, 0));
+        assert_eq!(gaps(&rows, &rows), [Gap::Count { kind: Kind::Message, stream: 1, rows: 64 }]);
+    }
+
+    #[test]
+    fn messages_that_the_home_deletes_meanwhile_are_not_missing() {
+        let later = stream(300);
+        for changed_from in [Kind::Index, Kind::Message] {
+            let mut read = stream(1);
+            read.retain(|key, _| key.kind < changed_from);
+            read.extend(
+                later.iter().filter(|(key, _)| key.kind >= changed_from).map(|(key, value)| (*key, value.clone())),
+            );
+            assert_eq!(gaps(&read, &later), []);
+        }
+    }
+}

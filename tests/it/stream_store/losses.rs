@@ -1,0 +1,84 @@
+//! Rows and whole stores that are missing, as the operator sees them.
+
+use glocal_core::name::TenantId;
+use glocal_store::Local;
+use glocal_stream::key::{Key, Kind};
+use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
+
+use super::{Queue, STREAM, operate, printed, single, state_dir};
+use crate::support::fabric::Fabric;
+use crate::support::node::{Process, REGION_A};
+
+const STATUS: &str = "status --state-dir state";
+
+fn start(fabric: &Fabric) -> Process {
+    Process::start_with(fabric, REGION_A, &[("lame_duck_ms", "0")], &[])
+}
+
+fn stop(mut node: Process) {
+    node.signal("TERM");
+    assert!(node.ended().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_export_and_rotation_name_missing_messages() {
+    let fabric = single();
+    let node = start(&fabric);
+    Queue::create(&fabric, &node, "alice").await.put_all(0..8).await;
+    stop(node);
+    let store = Local::new(state_dir(&fabric), state_dir(&fabric).join("stream-key"));
+    let tenant = TenantId::parse("tenantA").unwrap();
+    let term = store.own(&tenant).await.unwrap();
+    let deleted = vec![KeyRange::new(Key::new(Kind::Message, 1, 3, 0), Key::new(Kind::Message, 1, 5, 0))];
+    store.commit(&[TenantChanges { tenant, term, deleted, written: Vec::new() }]).await.unwrap();
+    drop(store);
+
+    let node = start(&fabric);
+    let found = printed(&fabric, "stream check --state-dir state").await;
+    let named = [3, 4].map(|seq| found.contains(&format!("message {seq} of stream {STREAM} is missing")));
+    assert!(named == [true; 2] && found.contains("2 damaged places"), "{found}");
+    assert!(operate(&fabric, REGION_A, "check").await.is_err());
+    let exported = printed(&fabric, "stream export tenantA a.streams --state-dir state --json").await;
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&exported).unwrap()["findings"][1]["missing"], 1);
+    let complaint = operate(&fabric, REGION_A, "rotate tenantA").await.unwrap_err();
+    assert!(complaint.contains("the old key of 'tenantA' is kept, because 2 of its rows"), "{complaint}");
+
+    let alice = Queue::connect(&fabric, &node, "alice").await;
+    for seq in [3, 4] {
+        alice.0.api(&format!("STREAM.MSG.DELETE.{STREAM}"), serde_json::json!({ "seq": seq })).await.unwrap();
+    }
+    operate(&fabric, REGION_A, "check").await.unwrap();
+    operate(&fabric, REGION_A, "rotate tenantA").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_home_without_its_store_warns_until_each_tenant_is_imported_or_confirmed() {
+    let fabric = single();
+    let state = state_dir(&fabric);
+    let node = start(&fabric);
+    Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
+    operate(&fabric, REGION_A, "export tenantA a.streams").await.unwrap();
+    assert!(!printed(&fabric, STATUS).await.contains("missing"));
+    stop(node);
+
+    std::fs::remove_file(state.join("streams.values/1")).unwrap();
+    let node = start(&fabric);
+    Queue::connect(&fabric, &node, "alice").await.served().await;
+    assert!(printed(&fabric, STATUS).await.contains("the segment 1 in streams.values is missing"));
+    stop(node);
+
+    for name in ["streams.redb", "streams.log"] {
+        std::fs::remove_file(state.join(name)).unwrap();
+    }
+    let node = start(&fabric);
+    assert!(printed(&fabric, STATUS).await.contains("earlier streams of tenantA, tenantB are missing"));
+    assert!(!printed(&fabric, &format!("{STATUS} --tenant tenantA")).await.contains("tenantB"));
+    operate(&fabric, REGION_A, "import tenantA a.streams").await.unwrap();
+    stop(node);
+    let _node = start(&fabric);
+    assert!(printed(&fabric, STATUS).await.contains("earlier streams of tenantB are missing"));
+    assert!(
+        printed(&fabric, "stream confirm --state-dir state").await.contains("without the earlier streams of tenantB")
+    );
+    assert!(!printed(&fabric, STATUS).await.contains("missing"));
+}
