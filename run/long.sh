@@ -30,7 +30,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              1.2 times; their space returns while the broker runs (needs 6 GiB in TMPDIR)
   kills      no answered publish or acknowledgement is lost when a home is killed 1,000 times under load (10 min)
   cell       a cell on PostgreSQL loses nothing answered, gives no stale read, and stores again within 5 s, in 200 rounds of faults
-             and in each scenario (run/tests/cell_test.sh; 10 min)
+             and in each scenario (run/tests/cell_test.sh; 10 min). The tests of streams pass on a broker of a cell that is alone
+             (run/tests/lone_cell_test.sh --all; 10 min)
   timing     the response times for 100,000 names of other tenants and of missing ones do not differ
              (Welch's t-test; 5 min)
   modes      mesh tests also pass with brokers in transition and in strict mode (20 min)
@@ -175,7 +176,8 @@ part_kills() { GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::
 # shellcheck disable=SC2329
 part_cell() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
-    prepare python openssl postgres pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
+    prepare python node openssl postgres pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
+        run/tests/lone_cell_test.sh --all &&
         GLOCAL_QUEUE_ROUNDS=1000 GLOCAL_POOL_MODE=statement cargo test -p glocal-store --lib settings -- --nocapture
 }
 

@@ -149,7 +149,7 @@ declare -A OPTIONS=(
     [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
-    [cell_test]='python openssl postgres'
+    [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
     [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]=python
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'

@@ -8,7 +8,7 @@ source "$REPO/run/postgres-lib.sh"
 
 usage() {
     cat <<'END_OF_USAGE'
-usage: run/tests/streams_differential_test.sh [--cell] [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N]
+usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--seeds SEED|FIRST..END] [--family pull|push] [--minutes N]
                                               [--steps N,N…] [--patience SECONDS]
 
 Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
@@ -16,6 +16,7 @@ servers, except for the differences in docs/STREAMS.md. Any other difference is 
 that repeats it.
 
   --cell      the home is a cell on PostgreSQL, so each restart is a takeover
+  --lone      the home is the only running broker, and all clients connect to it
   --seeds     the seeds to run, without END (default: 0..3)
   --family    pull: limits, schedules, pulls and acknowledgements, with the client at the home
               push: push consumers, buckets, time to live and batched gets, with the client in another region (default: both)
@@ -79,12 +80,16 @@ END_OF_PLAN
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 if [ -n "$STORE_KEYS" ]; then check 'the cell is set up' "$MESH_BIN" stream init -c "$MESH_DIR/nodes/global-broker/node.toml"; fi
-start_node far-broker
-await_node far-broker
+FAR=far-broker
+ARGUMENTS=()
+for argument in "$@"; do
+    if [ "$argument" = --lone ]; then FAR=global-broker; else ARGUMENTS+=("$argument"); fi
+done
+[ $FAR = global-broker ] || { start_node $FAR && await_node $FAR; }
 
 if python3 -B "$REPO/tests/differential" --glocal "$MESH_BIN" --node "$MESH_DIR/nodes/global-broker/node.toml" \
     --url "tls://127.0.0.1:$(node_key global-broker nats_port)" --agent "$MESH_DIR/agents/tenantA/alice@global" \
-    --far-url "tls://127.0.0.1:$(node_key far-broker nats_port)" --nats-server "$NATS_SERVER" --directory "$MESH_DIR" "$@"; then
+    --far-url "tls://127.0.0.1:$(node_key $FAR nats_port)" --nats-server "$NATS_SERVER" --directory "$MESH_DIR" "${ARGUMENTS[@]}"; then
     pass 'streams behave as those of nats-server'
 else
     fail 'streams behave as those of nats-server'

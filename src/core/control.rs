@@ -108,7 +108,7 @@ impl Control {
         }
         let mut interest = Interests::default();
         interest.begin_incarnation(incarnation);
-        Some(Self {
+        let mut control = Self {
             mesh: Mesh::new(topology, tenants, edges),
             subscriptions: Subscriptions::default(),
             presence: Presences::default(),
@@ -117,7 +117,10 @@ impl Control {
             version: (head.epoch, head.version),
             recarried: BTreeSet::new(),
             rerouted: BTreeSet::new(),
-        })
+        };
+        // A broker whose edges never come up needs routes, too: they carry its own term in a cell.
+        control.reroute();
+        Some(control)
     }
 
     /// Returns the fabric's brokers.

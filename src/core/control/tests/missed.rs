@@ -52,3 +52,12 @@ fn acknowledged_classes_accept_messages_for_an_unreachable_broker_for_a_limited_
     world.pass(6_000);
     assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false), "gone");
 }
+
+#[test]
+fn a_broker_whose_edges_were_never_up_knows_its_own_term() {
+    let mut world = World::new();
+    world.nodes[0].topology_mut().announce_term(3);
+    world.run();
+    let own = world.nodes[0].topology().own();
+    assert_eq!(world.tenants[0].by_id("tenantA").unwrap().table().routes().term(own), Some(3));
+}
