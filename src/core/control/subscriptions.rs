@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::bundle::EdgeTerms;
+use crate::access::identity::Role;
 use crate::deny::Deny;
 use crate::keys::TenantKey;
 use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
@@ -98,7 +99,9 @@ impl Subscriptions {
     pub(super) fn add(&mut self, mut sub: Subscription, reach: Reach, tenants: &Tenants) -> Result<SubRecord, Deny> {
         let session = Arc::clone(sub.session());
         let subs = self.sessions.entry(session.id()).or_default();
-        if subs.len() >= SESSION_SUBSCRIPTIONS_MAX || subs.contains_key(&sub.sid()) {
+        // A home reads no refusal, so it would lose the subject for good. The tenant's quotas limit its subscriptions.
+        let is_full = subs.len() >= SESSION_SUBSCRIPTIONS_MAX && session.principal().role() != Role::Internal;
+        if is_full || subs.contains_key(&sub.sid()) {
             return Err(Deny::Limit);
         }
         if !sub.reserve() {

@@ -57,3 +57,13 @@ pub const SUBJECT_CONSUMERS_MAX: usize = 256;
 pub const UNANSWERED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Size to which answers double this amount, in bytes. Clients buffer at least twice as much.
 pub const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Rate of the notices about a tenant's listeners on one broker, per second: more than twice the repetitions of a full home.
+pub const TENANT_NOTICES_PER_S: u64 = 8192;
+/// Burst of these notices: all listeners of a full home.
+pub const TENANT_NOTICES_BURST: u64 = TENANT_LISTENERS_MAX as u64;
+/// Number of acknowledgements for each delivery that do not count as messages: one that prolongs the lease, and the last one.
+pub const FREE_ACKS_PER_DELIVERY: u32 = 2;
+/// Number of such acknowledgements with which a tenant begins on a broker. Its workers may have got their jobs elsewhere.
+pub const FREE_ACKS_MIN: u32 = 1000;
+/// Maximum number of such acknowledgements that a tenant saves up on a broker: those of four full consumers.
+pub const FREE_ACKS_MAX: u32 = 131_072;

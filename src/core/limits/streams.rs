@@ -135,3 +135,11 @@ pub const SCHEDULE_PAGE_MAX: usize = 256;
 
 /// Maximum number of messages that one page of schedules passes, so that its answer comes in time from a stream of any size.
 pub const SCHEDULE_PAGE_SCANNED_MAX: usize = 1 << 20;
+/// Maximum size of the answers to a tenant's gets that wait for its rate limit, in bytes. Further gets are refused.
+pub const HELD_GETS_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as long.
+pub const PACED_PULL_MS_MAX: u64 = 1000;
+/// Longest time that a request for information waits until its stream has deleted expired messages, in milliseconds.
+pub const EXPIRY_WAIT_MS_MAX: u64 = 1000;
+/// Number of starts and imports for which a stream remembers the sequence with which it went on. Each takes 16 bytes.
+pub const RESUMPTIONS_MAX: usize = 8;

@@ -78,6 +78,12 @@ impl SessionListeners {
         self.untold = self.states.keys().cloned().collect();
     }
 
+    /// Returns true if [`Self::take_notice`] has a message.
+    #[must_use]
+    pub fn has_notice(&self) -> bool {
+        !self.untold.is_empty()
+    }
+
     /// Returns the next message for the home.
     pub fn take_notice(&mut self) -> Option<Notice> {
         let listener = self.untold.pop_first()?;

@@ -193,6 +193,7 @@ fn count_answer(session: &SessionHandle, message: &Message<'_>) {
     if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
         let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
         pulls.lock().served(inbox, bytes as u64);
+        message.tenant.ingress().note_delivery();
     } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
         pulls.lock().ended(inbox, unfilled);
     }

@@ -8,16 +8,32 @@ use parking_lot::Mutex;
 use super::TokenBucket;
 use crate::limits::{
     SESSION_COMMANDS_BURST, SESSION_COMMANDS_PER_S, TENANT_COMMANDS_BURST, TENANT_COMMANDS_PER_S, TENANT_COMMANDS_STEP,
+    TENANT_NOTICES_BURST, TENANT_NOTICES_PER_S,
 };
 use crate::time::Time;
 
 /// Rate limit for commands of all sessions of one tenant on one broker.
 #[derive(Debug)]
-pub struct TenantCommands(Mutex<TokenBucket>);
+pub struct TenantCommands {
+    commands: Mutex<TokenBucket>,
+    /// One command can cause thousands of notices about listeners, and the broker repeats them. So they have their own limit.
+    notices: Mutex<TokenBucket>,
+}
+
+impl TenantCommands {
+    /// Takes a token for one notice about a listener. Returns false if the notice must wait.
+    #[must_use]
+    pub fn pay_notice(&self, now: Time) -> bool {
+        self.notices.lock().take(1, now).is_ok()
+    }
+}
 
 impl Default for TenantCommands {
     fn default() -> Self {
-        Self(Mutex::new(TokenBucket::new(TENANT_COMMANDS_PER_S, TENANT_COMMANDS_BURST, Time(0))))
+        Self {
+            commands: Mutex::new(TokenBucket::new(TENANT_COMMANDS_PER_S, TENANT_COMMANDS_BURST, Time(0))),
+            notices: Mutex::new(TokenBucket::new(TENANT_NOTICES_PER_S, TENANT_NOTICES_BURST, Time(0))),
+        }
     }
 }
 
@@ -43,7 +59,7 @@ impl SessionCommands {
     pub fn pay(&mut self, tenant: &TenantCommands, now: Time) -> Result<(), Time> {
         self.own.take(1, now).map_err(|micros| now.plus_micros(micros))?;
         if self.stock == 0 {
-            if let Err(micros) = tenant.0.lock().take(TENANT_COMMANDS_STEP, now) {
+            if let Err(micros) = tenant.commands.lock().take(TENANT_COMMANDS_STEP, now) {
                 self.own.refund(1);
                 return Err(now.plus_micros(micros));
             }

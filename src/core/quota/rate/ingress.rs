@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::limits::least;
 use super::{Dual, RateLimits};
-use crate::limits::RATE_LEASE_MICROS;
+use crate::limits::{FREE_ACKS_MAX, FREE_ACKS_MIN, FREE_ACKS_PER_DELIVERY, RATE_LEASE_MICROS};
 use crate::name::Class;
 use crate::time::Time;
 
@@ -26,6 +26,8 @@ pub struct Ingress {
     /// Number of changes, and in the lowest bit whether there is any limit. Without limits a message costs one load of
     /// this value.
     state: AtomicU32,
+    /// Number of acknowledgements that deliveries have paid for.
+    free_acks: AtomicU32,
     buckets: Mutex<Buckets>,
 }
 
@@ -88,7 +90,11 @@ impl Ingress {
     #[must_use]
     pub fn new(limits: RateLimits) -> Self {
         let buckets = Buckets { limits, stale: true, all: Dual::default(), classes: Default::default() };
-        Self { state: AtomicU32::new(u32::from(limits.is_limited())), buckets: Mutex::new(buckets) }
+        Self {
+            state: AtomicU32::new(u32::from(limits.is_limited())),
+            free_acks: AtomicU32::new(FREE_ACKS_MIN),
+            buckets: Mutex::new(buckets),
+        }
     }
 
     /// Changes the limits. Sessions apply them from their next message on. Earned tokens stay, up to the new bursts.
@@ -110,6 +116,19 @@ impl Ingress {
     /// Returns the current limits.
     pub fn limits(&self) -> RateLimits {
         self.buckets.lock().limits
+    }
+
+    /// Notes the delivery of a stored message, whose acknowledgements do not count as messages.
+    #[inline]
+    pub fn note_delivery(&self) {
+        if Self::is_limited(self.state()) && self.free_acks.load(Ordering::Relaxed) < FREE_ACKS_MAX {
+            self.free_acks.fetch_add(FREE_ACKS_PER_DELIVERY, Ordering::Relaxed);
+        }
+    }
+
+    /// Uses up an acknowledgement that a delivery has paid for. Returns false if there is none.
+    pub(super) fn take_free_ack(&self) -> bool {
+        self.free_acks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Returns a number that differs after each change of the limits.

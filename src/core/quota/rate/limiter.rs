@@ -30,7 +30,7 @@ pub enum Excess {
     ByClass,
     /// The message waits in every class, because a stream may store it.
     Waits,
-    /// The message acknowledges a stored one. It costs only its bytes, and is never refused.
+    /// The message acknowledges a stored one. It is never refused, and costs only its bytes if a delivery has paid for it.
     Acknowledges,
 }
 
@@ -148,7 +148,8 @@ impl RateLimiter {
     }
 
     fn charge(&mut self, class: Class, bytes: u64, excess: Excess, waits: bool, now: Time) -> Result<(), Over> {
-        let tokens = [u64::from(excess != Excess::Acknowledges), bytes];
+        let is_free = excess == Excess::Acknowledges && self.ingress.take_free_ack();
+        let tokens = [u64::from(!is_free), bytes];
         let own_micros = self.own.wait_micros(tokens, waits, now);
         let stock = class.of_mut(&mut self.stock).as_mut();
         if own_micros == 0 && stock.is_some_and(|lease| lease.spend(tokens)) {

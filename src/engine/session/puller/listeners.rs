@@ -1,6 +1,7 @@
 //! Messages to the home about a session's listeners.
 //!
 //! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does not hear of.
+//! Notices above the tenant's rate wait.
 
 use glocal_core::home::{CREDIT_SUBJECT, LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::limits::{LISTEN_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, RELIABLE_TICK_MS, WORK_TABLE_NODE};
@@ -20,6 +21,9 @@ impl Puller {
             self.repeat_listeners(now, batch);
         }
         for _ in 0..PULL_REVIEW_INBOXES_MAX {
+            if self.pulls.lock().listeners.has_notice() && !self.tenant.commands().pay_notice(now) {
+                return Some(now.plus_millis(RELIABLE_TICK_MS));
+            }
             let Some(notice) = self.pulls.lock().listeners.take_notice() else { return self.repeats_at };
             if self.give_notice(&notice, now, batch).is_err() {
                 self.pulls.lock().listeners.put_back(notice);

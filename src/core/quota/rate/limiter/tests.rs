@@ -345,3 +345,18 @@ fn a_request_is_refused_at_once_and_whole_or_waits_for_its_rest() {
     let first_over = (0..20).find_map(|_| publish(limiter, Class::Bulk, 10, SECOND).err());
     assert!(matches!(first_over, Some(Over::Wait(_))), "{first_over:?}");
 }
+
+#[test]
+fn acknowledgements_without_deliveries_count_as_messages() {
+    use crate::limits::{FREE_ACKS_MIN, FREE_ACKS_PER_DELIVERY};
+    let (ingress, mut all) = limiters(messages(10), 1);
+    (0..500).for_each(|_| ingress.note_delivery());
+    let mut acknowledge = || {
+        let result = all[0].pay_with(Class::Ctrl, 10, Time(0), || Excess::Acknowledges);
+        all[0].done();
+        result.err()
+    };
+    let (passed, over) = (0..10_000).find_map(|count| Some((count, acknowledge()?))).unwrap();
+    assert_eq!(passed, FREE_ACKS_MIN + 500 * FREE_ACKS_PER_DELIVERY + 9, "one token is left to other classes");
+    assert!(matches!(over, Over::Wait(_)));
+}

@@ -1,7 +1,7 @@
 //! Subscribers of deliver subjects, and what their brokers tell the home. The home is region-b.
 
 use glocal_core::delivery::replies::Address;
-use glocal_core::limits::{LISTEN_REPEAT_MS, PUBLISHER_IDLE_MS, SUBJECT_LISTENERS_MAX};
+use glocal_core::limits::{LISTEN_REPEAT_MS, PUBLISHER_IDLE_MS, SESSION_SUBSCRIPTIONS_MAX, SUBJECT_LISTENERS_MAX};
 
 use super::*;
 use crate::session::home_port::Port;
@@ -170,4 +170,53 @@ fn subscriptions_above_the_limit_of_a_subject_are_counted() {
     let alice = line.client(B, "alice");
     line.nodes[B].subscribe_many(&alice, std::iter::repeat_n(SUBJECT.to_owned(), SUBJECT_LISTENERS_MAX + 1));
     assert_eq!(line.nodes[B].tenant("tenantA").counters().class(Class::Ctrl).drops(DropReason::Interest), 1);
+}
+
+#[test]
+fn notices_above_the_rate_of_their_tenant_wait() {
+    let (mut line, mut port) = Line::homed();
+    line.announce(&mut port, true);
+    let mut alice = line.listener(B);
+    let tenant = line.nodes[B].tenant("tenantA");
+    while tenant.commands().pay_notice(line.now) {}
+    assert_eq!(line.notices(B, &mut alice), [""; 0]);
+    line.now = line.now.plus_millis(RELIABLE_TICK_MS);
+    assert_eq!(line.notices(B, &mut alice), [LISTEN]);
+}
+
+#[test]
+fn an_announcement_arrives_although_memory_was_full() {
+    let (mut line, mut port) = Line::homed();
+    let mut far = line.listener(A);
+    let mut near = line.listener(B);
+    let accounts = [A, B].map(|at| Arc::clone(line.nodes[at].tenant("tenantA").memory()));
+    let reserved = accounts.each_ref().map(|account| {
+        let sizes = (0..40).rev().map(|bits| 1_usize << bits);
+        sizes.map(|bytes| bytes * std::iter::from_fn(|| account.reserve(bytes).then_some(())).count()).sum::<usize>()
+    });
+    line.announce(&mut port, true);
+    assert_eq!([line.notices(B, &mut near).len(), line.notices(A, &mut far).len()], [1, 0]);
+
+    accounts.iter().zip(reserved).for_each(|(account, bytes)| account.release(bytes));
+    for _ in 0..20 {
+        line.now = line.now.plus_millis(500);
+        for node in &mut line.nodes {
+            node.driver.follow(line.now);
+            node.driver.commit(line.now);
+        }
+        line.carry();
+    }
+    assert_eq!(line.notices(A, &mut far), [LISTEN]);
+}
+
+#[test]
+fn a_home_announces_more_subjects_than_a_client_may_subscribe_to() {
+    let (mut line, mut port) = Line::homed();
+    let alice = line.listener(B);
+    let home = &mut line.nodes[B];
+    let subjects = (0..SESSION_SUBSCRIPTIONS_MAX).map(|number| number.to_string()).chain([SUBJECT.to_owned()]);
+    for subject in subjects {
+        home.driver.apply(port.announce(&home.shared, subject.into(), true).unwrap());
+    }
+    assert!(alice.session.handle().unwrap().pulls().is_some_and(|pulls| pulls.lock().listeners.has_notice()));
 }
