@@ -74,6 +74,7 @@ impl Failure {
             }
             10060 | 10070 | WRONG_REVISION | 10185 => 412,
             TOO_LARGE => 413,
+            10167 => 429,
             UNAVAILABLE if description.contains("damaged") => 500,
             UNAVAILABLE => 503,
             10002 | 10026 | 10027 | 10028 | 10047 | 10077 => 507,

@@ -31,6 +31,7 @@ errors! {
     wrong_hidden_sequence = 400 / 10071, "wrong last sequence";
     resource_limits = 400 / 10002, "resource limits exceeded for account";
     unavailable = 503 / 10008, "JetStream system temporarily unavailable";
+    above_rate = 429 / 10167, "too many requests: the answers to gets exceed the tenant's rate limit";
     consumer_not_found = 404 / 10014, "consumer not found";
     consumer_name_differs = 400 / 10017, "consumer name in subject does not match durable name in request";
     too_many_consumers = 400 / 10026, "maximum consumers limit reached";

@@ -19,6 +19,7 @@ use glocal_core::limits::{
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::RawFilter;
 use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::rate::RateLimits;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_core::time::{Time, Timers};
 
@@ -190,6 +191,13 @@ impl Home {
         member.keeper.quota = quota;
         member.weight = weight;
         self.woken.insert(tenant);
+    }
+
+    /// Sets the rates for the work that a tenant causes without a publish, such as redeliveries. By default there are none.
+    pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_rates(limits);
+        }
     }
 
     /// Removes a tenant. Its pulls end, and operations that are in no commit yet are refused.

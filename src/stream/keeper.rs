@@ -29,6 +29,7 @@ mod answers;
 mod api;
 mod aside;
 mod batch;
+mod budget;
 mod cache;
 mod catalog;
 mod consumer;
@@ -42,6 +43,7 @@ mod expiry;
 mod flow;
 mod get;
 mod headers;
+mod held_gets;
 mod ids;
 mod job;
 mod jumps;
@@ -49,6 +51,7 @@ mod latest;
 mod listeners;
 mod messages;
 mod operation;
+mod overdue;
 mod owner;
 mod patch;
 mod pending;
@@ -59,6 +62,7 @@ mod pull;
 mod push;
 mod reach;
 mod results;
+mod resumption;
 mod retention;
 mod room;
 mod routes;
@@ -76,11 +80,13 @@ mod walk;
 
 use agenda::Agenda;
 use aside::Aside;
+use budget::Budget;
 use cache::Cache;
 use catalog::Catalog;
 use damage::Rebuild;
 use flow::Flow;
 pub use glocal_core::delivery::replies::Address;
+use held_gets::HeldGets;
 use ids::Ids;
 use job::Job;
 use jumps::Rescheduling;
@@ -188,6 +194,10 @@ pub(crate) struct Keeper {
     /// Acknowledged deliveries by number.
     finished: BTreeMap<u64, Finished>,
     flow: Flow,
+    budget: Budget,
+    held_gets: HeldGets,
+    /// Time in the tenant's row as the store is known to have it, see `resumption`.
+    stored_ns: u64,
     listeners: Listeners,
     rebuilds: VecDeque<Rebuild>,
     requests: Requests,
@@ -217,6 +227,9 @@ impl Keeper {
             ahead: Vec::new(),
             finished: BTreeMap::new(),
             flow: Flow::default(),
+            budget: Budget::default(),
+            held_gets: HeldGets::default(),
+            stored_ns: 0,
             listeners: Listeners::default(),
             rebuilds: VecDeque::new(),
             requests: Requests::default(),
@@ -234,6 +247,7 @@ impl Keeper {
             return Step::Missing(range);
         }
         self.end_dead_pulls();
+        self.held_gets.release(now.time, &mut self.output.answers);
 
         // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps aside.
         let due = if self.has_begun() { None } else { self.agenda.next(now.time, operation.is_some()) };
@@ -263,7 +277,7 @@ impl Keeper {
     /// Returns the time of the next work that needs no operation.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         let has_work = self.opening.is_some() || !self.rebuilds.is_empty() || self.flow.ends_pulls();
-        if has_work { Some(Time::IMMEDIATELY) } else { self.agenda.wakes_at() }
+        if has_work { Some(Time::IMMEDIATELY) } else { earliest(self.agenda.wakes_at(), self.held_gets.wakes_at()) }
     }
 
     /// Returns the cost of all work since the last call. The unit is one written byte, or about 10 ns of the processor.
@@ -305,7 +319,7 @@ impl Keeper {
         }
         self.cache.cost += operation.cost();
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
-            Some(("$JS.API.", request)) => self.request(request, operation),
+            Some(("$JS.API.", request)) => self.serve_request(request, operation),
             Some(("$JS.ACK.", _)) => self.acknowledge(operation),
             _ if operation.is_flow() => {
                 self.control_flow(operation);
@@ -331,6 +345,14 @@ impl Keeper {
             self.requests.total += 1;
         }
         self.job = None;
+        Ok(Progress::Done(()))
+    }
+
+    /// Makes one step of a request, and charges its answer to the tenant's rates.
+    fn serve_request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
+        let first = self.output.answers.len();
+        done!(self.request(request, operation)?);
+        self.charge_get(operation, first)?;
         Ok(Progress::Done(()))
     }
 
@@ -403,8 +425,9 @@ impl Keeper {
 
         let finished_at = self.finished.first_key_value().map(|(_, finished)| finished.until);
         let windows_at = earliest(self.forget_idle_windows(), self.forget_silent_listeners());
+        let next = [finished_at, windows_at, self.forget_full_buckets()].into_iter().flatten().min();
         // The delay lets one call free many entries.
-        Progress::Done(earliest(finished_at, windows_at).map(|time| time.plus_millis(ROW_CACHE_MS)))
+        Progress::Done(next.map(|time| time.plus_millis(ROW_CACHE_MS)))
     }
 
     fn job(&mut self) -> &mut Job {

@@ -77,6 +77,16 @@ pub(crate) struct StreamRow {
     pub(crate) is_deleted: bool,
     #[serde(default, skip_serializing_if = "Summarized::is_none")]
     pub(crate) summarized: Summarized,
+    /// Latest places at which the stream went on after its rows were read, oldest first.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) resumed: Box<[Resumption]>,
+}
+
+/// First sequence of a stream after a start or an import, with its time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resumption {
+    pub(crate) seq: u64,
+    pub(crate) ns: u64,
 }
 
 /// Spans of a stream that may have summaries.

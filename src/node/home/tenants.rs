@@ -110,6 +110,7 @@ impl Task {
         self.context.streams.store().set_generation(tenant.id(), generation);
         let secret = u128::from(rand_u64()) << 64 | u128::from(rand_u64());
         self.home.set(key, quota, tenant.section().weight, tenant.memory(), secret);
+        self.home.set_rates(key, tenant.ingress().limits());
 
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);

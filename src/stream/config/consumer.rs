@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{ACK_PENDING_MAX, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
+use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::ignored::{first_used, is_from_server};
+use super::ignored::{first_used, is_from_server, replaced};
 use super::{Retention, StreamConfig, UNLIMITED, invalid_json, is_default, is_name, literal, parse_filters};
 use crate::clock;
 use crate::error::ApiError;
@@ -300,9 +300,21 @@ impl ConsumerConfig {
         Ok(())
     }
 
+    /// Returns the names of the settings in a request that this completed configuration has lowered or overridden.
+    pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
+        let mut names =
+            replaced(settings, self, &["max_ack_pending", "max_waiting", "ack_wait", "max_ack_pending_per_subject"]);
+        // For the other settings, a negative number asks for the default.
+        names.retain(|name| *name == "max_ack_pending" || settings.get(*name).is_some_and(Value::is_u64));
+        names
+    }
+
     /// Returns the names of the settings that are stored without effect.
     pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
+        let is_too_short = |ns: &u64| self.ack_policy != AckPolicy::None && *ns < LEASE_MS_MIN * 1_000_000;
         let settings = [
+            ("ack_wait", self.backoff.is_empty() && is_too_short(&self.ack_wait)),
+            ("backoff", self.backoff.iter().any(is_too_short)),
             ("replay_policy", self.replay_policy == ReplayPolicy::Original),
             ("rate_limit_bps", self.rate_limit_bps != 0),
             ("sample_freq", !self.sample_freq.is_empty()),

@@ -30,6 +30,14 @@ pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) ->
     keys.iter().copied().find(|key| settings.get(*key).is_some_and(is_used))
 }
 
+/// Returns those of `keys` for which the settings of a request ask for another value than the completed configuration has.
+pub(super) fn replaced<'k>(settings: &Map<String, Value>, config: &impl Serialize, keys: &[&'k str]) -> Vec<&'k str> {
+    let config = serde_json::to_value(config).unwrap_or_default();
+    let differs =
+        |key: &&str| settings.get(*key).is_some_and(|asked| is_used(asked) && config.get(*key) != Some(asked));
+    keys.iter().copied().filter(differs).collect()
+}
+
 /// Returns the used settings that the configuration `T` does not have.
 pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Vec<String> {
     // A setting is known if it survives reading and writing, so no list of keys has to be kept.

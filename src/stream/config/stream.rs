@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX, TTL_NS_MIN};
+use glocal_core::limits::{
+    ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX, TTL_NS_MIN,
+};
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::ignored::{first_used, is_from_server};
+use super::ignored::{first_used, is_from_server, replaced};
 use super::{UNLIMITED, is_default, is_name, parse_filters, read_json};
 use crate::error::ApiError;
 
@@ -285,6 +287,11 @@ impl StreamConfig {
         }
     }
 
+    /// Returns the names of the settings in a request that a seal has overridden.
+    pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
+        if self.sealed { replaced(settings, self, &["max_age", "allow_rollup_hdrs"]) } else { Vec::new() }
+    }
+
     /// Returns the names of the settings that are stored without effect.
     pub(crate) fn ignored(&self) -> impl Iterator<Item = &'static str> {
         let settings = [
@@ -292,6 +299,9 @@ impl StreamConfig {
             ("compression", self.compression != Compression::None),
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct),
+            ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
+            // A time to live has whole seconds.
+            ("subject_delete_marker_ttl", self.subject_delete_marker_ttl.unsigned_abs() % TTL_NS_MIN != 0),
         ];
         settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }

@@ -286,6 +286,10 @@ impl Keeper {
             if self.set_open(id, seq, Some(open)).is_ok() {
                 self.catalog.tenant.delivered -= 1;
             }
+            // A worker that leaves again and again must not get its messages free of charge.
+            if let Ok(consumer) = self.catalog.consumer_mut(id) {
+                consumer.replay_to(seq);
+            }
         }
     }
 }

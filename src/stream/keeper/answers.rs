@@ -93,6 +93,7 @@ impl Operation {
             (400, 10003 | 10025) => "408 Bad Request",
             (403, _) => FORBIDDEN,
             (412, _) => API_LEVEL,
+            (429, _) => "429 Too Many Requests",
             (404, _) => "404 Message Not Found",
             _ => &format!("500 {}", error.description),
         };

@@ -19,6 +19,8 @@ pub(super) struct Query {
     pub(super) subject: String,
     pub(super) subjects_filter: String,
     pub(super) deleted_details: bool,
+    /// Asks for the places at which the stream went on after a start or an import.
+    pub(super) glocal_resumed: bool,
 }
 
 impl Keeper {
@@ -33,6 +35,7 @@ impl Keeper {
             return Ok(Progress::Done(()));
         }
         check_api_level(operation)?;
+        done!(self.expire_before_request(request)?);
         if let Some(request) = request.strip_prefix("DIRECT.GET.") {
             return self.get_directly(request, operation);
         }

@@ -132,12 +132,14 @@ impl Keeper {
             None => (which.up_to_seq != 0).then_some(which.up_to_seq),
         };
         let at_most = |asked: usize, max: usize| if asked == 0 { max } else { asked.min(max) };
+        // A client that names a size asks again for the rest, so its batch can keep to the rate limit.
+        let burst = self.budget.burst_messages().filter(|_| which.batch != 0).and_then(|burst| burst.try_into().ok());
         Ok(Progress::Done(Batch {
             stream,
             filters: filters.into(),
             next,
             up_to,
-            messages_max: at_most(which.batch, DIRECT_GET_MESSAGES_MAX),
+            messages_max: at_most(which.batch, DIRECT_GET_MESSAGES_MAX).min(burst.unwrap_or(usize::MAX)),
             bytes_max: at_most(which.max_bytes, DIRECT_GET_BYTES_MAX),
             messages: BTreeMap::new(),
             bytes: 0,

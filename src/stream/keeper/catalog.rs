@@ -30,6 +30,8 @@ pub(super) struct Stream {
     pub(super) filters: Box<[RawFilter]>,
     pub(super) state: StateRow,
     pub(super) spared: Spared,
+    /// True if the stream was read from the store, and has stored nothing since.
+    pub(super) is_loaded: bool,
 }
 
 /// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they stay,
@@ -53,7 +55,7 @@ impl Spared {
 
 impl Stream {
     pub(super) fn new(row: StreamRow, filters: Box<[RawFilter]>, state: StateRow) -> Self {
-        Self { row, filters, state, spared: Spared::default() }
+        Self { row, filters, state, spared: Spared::default(), is_loaded: false }
     }
 
     /// Returns the number of messages that count for the limits.

@@ -39,6 +39,12 @@ pub(super) struct Consumer {
     pub(super) late_floor: u64,
     /// Time of the last acknowledgement that came after the end of its lease.
     pub(super) late_at: Option<Time>,
+    /// Last sequence whose delivery is a repeat in any case, see [`super::budget`]. It is not stored.
+    pub(super) replay_end: u64,
+    /// Time from which the tenant's rates allow the next repeat.
+    pub(super) repeats_at: Time,
+    /// Time of the last redelivery.
+    pub(super) retried_at: Option<Time>,
     pub(super) counted: Counted,
     /// Number of messages that were closed since the consumer was loaded.
     pub(super) closed: u64,
@@ -94,6 +100,9 @@ impl Consumer {
             used_at,
             late_floor: 0,
             late_at: None,
+            replay_end: 0,
+            repeats_at: Time::default(),
+            retried_at: None,
             counted: Counted::default(),
             closed: 0,
             letters: 0,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::answers::{Page, merged};
+use super::budget::{Amount, Work};
 use super::catalog::config_bytes;
 use super::consumer::Consumer;
 use super::patch::{patch_in, patched};
@@ -92,10 +93,14 @@ impl Keeper {
         let filters = config.filters()?;
         self.check_reach(stream, &config, &filters, operation)?;
 
+        let mut replaced = config.replaced(&request.config);
         let id = match self.catalog.consumer_id(name, &config.name) {
             Ok(id) => {
                 let old = &self.catalog.consumer(id)?.row.config;
                 // A worker that creates its consumer at every start must not end a pause.
+                if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
+                    replaced.push("pause_until");
+                }
                 config.pause_until.clone_from(&old.pause_until);
                 if *old != config {
                     if request.action == "create" {
@@ -111,7 +116,7 @@ impl Keeper {
             Err(_) => done!(self.add_consumer(stream, config, filters)?),
         };
         done!(self.await_chosen(id)?);
-        let info = self.consumer_info(id)?;
+        let info = name_ignored(self.consumer_info(id)?, replaced);
         Ok(Progress::Done(name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config))))
     }
 
@@ -257,6 +262,9 @@ impl Keeper {
             consumer.begin_with(latest);
         }
         consumer.late_floor = self.catalog.tenant.delivery;
+        consumer.replay_to(state.last);
+        // Otherwise each new consumer would get one message, however large the debt is.
+        consumer.repeats_at = self.budget.paid_at(Work::Repeat, None, Amount::message(1), self.now);
         self.put_consumer(consumer);
         self.open_push(id);
         Ok(Progress::Done(id))
@@ -412,6 +420,7 @@ impl Keeper {
         self.check_interest(id)?;
         let late_floor = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
+        consumer.replay_to(consumer.position.looked);
         consumer.restart(next - 1, pending, &mut self.cache);
         consumer.late_floor = late_floor;
         self.agenda.wake(Owner::Consumer(id), self.now);

@@ -62,6 +62,7 @@ impl Keeper {
         // A step that misses a row after the copy would be repeated, and store the letter twice.
         self.prepare_finish(id, seq)?;
         self.append_copy(target, &letter, None)?;
+        self.note_moved(target);
         self.finish(id, seq)
     }
 
@@ -81,6 +82,7 @@ impl Keeper {
         let Some((&seq, dead)) = first else { return Ok(Progress::Done(json!({ "redriven": self.job().done }))) };
         let revived = consumer.undelivered(dead.lane);
         self.set_open(id, seq, Some(revived))?;
+        self.catalog.consumer_mut(id)?.replay_to(seq);
         self.job().done += 1;
         Ok(Progress::More)
     }
@@ -115,6 +117,7 @@ impl Keeper {
             self.check_room(target, &message, Allowance::credit(u64::MAX))?;
             self.prepare_removal(stream, seq)?;
             self.append_copy(target, &message, None)?;
+            self.note_moved(target);
             self.remove(stream, seq)?;
             self.job().done += 1;
         }

@@ -4,14 +4,16 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, STREAM_RETRY_MS};
+use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
+use super::budget::{Amount, Work};
 use super::messages::READ_AHEAD;
 use super::pull::{FORBIDDEN, Pulls};
 use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
+use crate::config::AckPolicy;
 use crate::error::ApiError;
 use crate::rows::{Open, Phase};
 
@@ -22,6 +24,8 @@ enum Standstill {
     Idle,
     /// It has a message, but each pull waits for credit or for a congested broker.
     Blocked,
+    /// It has a message that waits for the tenant's rate limit.
+    Paced,
 }
 
 /// Message that a consumer delivers next.
@@ -41,7 +45,7 @@ impl Keeper {
         if !consumer.pulls.queue.is_empty() {
             consumer.used_at = now;
         }
-        let visited = consumer.pulls.expire(now, &consumer.position, &mut self.output);
+        let visited = consumer.pulls.expire(now, &consumer.position, &mut self.budget, &mut self.output);
         self.cache.visit(visited);
         let pause_ns = consumer.row.config.pause_ns();
         let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
@@ -60,6 +64,10 @@ impl Keeper {
             // Pulls with `no_wait` stay, because "no messages" would be wrong.
             Standstill::Blocked => {
                 self.agenda.blocked.insert(id);
+            }
+            Standstill::Paced => {
+                let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
+                self.cache.visit(visited);
             }
             Standstill::Idle => {
                 let visited = consumer.pulls.end_no_wait(&mut self.output);
@@ -93,8 +101,10 @@ impl Keeper {
             Some(&(end, _)) => Some(end),
             None => None,
         };
+        let repeats_at = (standstill == Standstill::Paced).then_some(consumer.repeats_at);
+        let pulls = &consumer.pulls;
         let times =
-            [resumes_at, ends_at, retries_at, lease_end, consumer.pulls.wakes_at, consumer.pulls.signals.heartbeat_at];
+            [resumes_at, ends_at, retries_at, repeats_at, lease_end, pulls.wakes_at, pulls.signals.heartbeat_at];
         self.catalog.recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }
@@ -141,6 +151,10 @@ impl Keeper {
     /// Gives the next message to the first pull that may get one.
     fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<Standstill>, StepError> {
         let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(Standstill::Idle)) };
+        let Some(candidate) = done!(self.within_rates(id, candidate)?) else {
+            return Ok(Progress::Done(Standstill::Paced));
+        };
+        done!(self.expire_before_delivery(id.stream, candidate.seq)?);
         let consumer = self.catalog.consumer_mut(id)?;
         if consumer.is_stalled(&self.flow) {
             return Ok(Progress::Done(Standstill::Blocked));
@@ -154,6 +168,21 @@ impl Keeper {
         pulls.rotate_left(first);
         self.deliver(id, candidate)?;
         Ok(Progress::More)
+    }
+
+    /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can overtake it.
+    fn within_rates(&mut self, id: ConsumerId, candidate: Candidate) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.repeats_at <= self.now || !consumer.is_repeat(candidate.seq, candidate.open) {
+            return Ok(Progress::Done(Some(candidate)));
+        }
+        // With the policy `all`, the acknowledgement of a later message would finish the waiting one.
+        if consumer.row.config.ack_policy != AckPolicy::Explicit {
+            return Ok(Progress::Done(None));
+        }
+        let new = done!(self.next_new_message(id)?);
+        let consumer = self.catalog.consumer(id)?;
+        Ok(Progress::Done(new.filter(|new| !consumer.is_repeat(new.seq, new.open))))
     }
 
     /// Finds the next message of a consumer: first those that are due again, then new ones.
@@ -176,10 +205,18 @@ impl Keeper {
             }
             return Ok(Progress::Done(Some(Candidate { seq, open })));
         }
+        self.next_new_message(id)
+    }
 
+    /// Finds the first message that is not open, if the consumer has room for it.
+    fn next_new_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let config = &consumer.row.config;
+        let phases = &consumer.phases;
+        let active = (phases.waiting.len() + phases.due.len()) as u64;
         // Without memory, each consumer still makes progress with one message at a time.
         let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
-        let is_full = waiting >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
+        let is_full = active >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
         let has_new = consumer.position.pending > 0 || !consumer.chosen.sequences.is_empty();
         if !has_new || (is_full && consumer.acknowledges()) {
             return Ok(Progress::Done(None));
@@ -233,6 +270,7 @@ impl Keeper {
             return self.end_pull(id, "409 Message Size Exceeds MaxBytes");
         }
 
+        let payer = (self.budget.is_limited() && consumer.is_repeat(seq, open)).then(|| pull.to.clone());
         self.flow.send(pull, bytes, self.now);
         self.output.answers.push(Answer {
             target: Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(&message.subject)) },
@@ -251,7 +289,12 @@ impl Keeper {
             self.set_open(id, seq, None)?;
         }
         self.catalog.tenant.delivered += 1;
+        let repeats_at = payer.map(|to| self.charge(Work::Repeat, &to, Amount::message(bytes)));
         let consumer = self.catalog.consumer_mut(id)?;
+        consumer.repeats_at = repeats_at.unwrap_or(consumer.repeats_at);
+        if open.deliveries > 0 {
+            consumer.retried_at = Some(self.now);
+        }
         consumer.pulls.serve(bytes, self.now);
         let position = consumer.position_mut(&mut self.cache);
         position.delivery = delivery;

@@ -28,7 +28,7 @@ const MARKER_REASON: &str = "Nats-Marker-Reason";
 /// Value of the row among the schedules that deletes its message.
 const EXPIRES: &[u8] = &[1];
 /// End of a message that not even `max_age` deletes.
-const NEVER_NS: u64 = u64::MAX;
+pub(super) const NEVER_NS: u64 = u64::MAX;
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Time to live of a message.

@@ -15,13 +15,13 @@ use super::{Address, Keeper, Operation, Owner};
 
 /// Session of a client, as in its [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Session {
+pub(super) struct Session {
     origin: BrokerIndex,
     token: u64,
 }
 
 impl Session {
-    const fn of(address: &Address) -> Self {
+    pub(super) const fn of(address: &Address) -> Self {
         Self { origin: address.origin, token: address.token }
     }
 }

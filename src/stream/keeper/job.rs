@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::batch::Batch;
 use super::count::Count;
 use super::latest::Latest;
+use super::overdue::Expiry;
 use super::search::{STEP_COMPARISONS, Search};
 use super::{Cache, Keeper, Owner, Progress, StreamId};
 use crate::error::ApiError;
@@ -36,6 +37,7 @@ pub(super) struct Job {
     pub(super) count: Option<Count>,
     pub(super) latest: Option<Latest>,
     pub(super) batch: Option<Batch>,
+    pub(super) expiry: Expiry,
     /// Stream of a publish.
     pub(super) publishes_to: Option<StreamId>,
     /// Value of [`super::Catalog::consumer_changes`] for which `done` filters were compared.

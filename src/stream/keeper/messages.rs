@@ -64,6 +64,9 @@ impl Keeper {
         if seq % INDEX_BLOCK != 0 {
             self.cache.block(stream, seq)?;
         }
+        if self.catalog.stream(stream)?.is_loaded {
+            self.resume(stream)?;
+        }
         let state = self.state_mut(stream)?;
         if state.messages == 0 {
             state.first_ns = ns;

@@ -10,6 +10,7 @@ use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Stream;
 use super::consumer::Consumer;
 use super::pull::{MOVED, Pulls};
+use super::resumption::Revisions;
 use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, StreamId, Target};
 use crate::Now;
 use crate::clock::Clock;
@@ -27,11 +28,13 @@ pub(super) struct Opening {
     pub(super) rest: KeyRange,
     /// Pulls that have waited since before a failed commit.
     pulls: BTreeMap<ConsumerId, Pulls>,
+    revisions: Revisions,
 }
 
 impl Default for Opening {
     fn default() -> Self {
-        Self { rest: KeyRange::new(TENANT_KEY, Key::new(Kind::Index, 0, 0, 0)), pulls: BTreeMap::new() }
+        let rest = KeyRange::new(TENANT_KEY, Key::new(Kind::Index, 0, 0, 0));
+        Self { rest, pulls: BTreeMap::new(), revisions: Revisions::default() }
     }
 }
 
@@ -100,7 +103,10 @@ impl Keeper {
                 // Lists that have grown leave holes in the heap. Their copies have the exact size.
                 let filters = filters.collect::<Option<Vec<_>>>()?.as_slice().into();
                 let row = row.clone();
-                self.catalog.insert_stream(stream, Stream::new(row, filters, StateRow::default()));
+                self.catalog.insert_stream(
+                    stream,
+                    Stream { is_loaded: true, ..Stream::new(row, filters, StateRow::default()) },
+                );
                 // The state may have unfinished work, and the stream has no entry in the agenda yet.
                 self.agenda.unsettle(stream, 0);
             }
@@ -139,7 +145,9 @@ impl Keeper {
         }
         self.output.filters_changed = true;
 
-        for (id, pulls) in self.opening.take().unwrap_or_default().pulls {
+        let Opening { pulls, revisions, .. } = *self.opening.take().unwrap_or_default();
+        self.skip_revisions(&revisions);
+        for (id, pulls) in pulls {
             match self.catalog.consumer_mut(id) {
                 Ok(consumer) => consumer.pulls = pulls,
                 // The consumer was created by the commit that has failed, or the rows were replaced.
@@ -205,6 +213,7 @@ impl Keeper {
     /// Notes that the last changes are stored.
     pub(crate) const fn committed(&mut self) {
         self.cache.committed();
+        self.stored_ns = self.catalog.tenant.clock_ns;
     }
 
     /// Forgets everything except waiting pulls and listeners, so that the next steps begin with the stored rows.
@@ -212,8 +221,14 @@ impl Keeper {
     /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It ends with a
     /// status after which clients pull again. Returns these statuses.
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
+        let revisions = match &mut self.opening {
+            Some(opening) => std::mem::take(&mut opening.revisions),
+            None => self.revisions(),
+        };
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
+        self.opening.get_or_insert_default().revisions = revisions;
         self.clock = old.clock;
+        self.budget = old.budget;
         self.flow = old.flow;
         self.flow.forget_windows();
         self.listeners = old.listeners;

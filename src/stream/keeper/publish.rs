@@ -79,6 +79,7 @@ impl Keeper {
     fn store(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress, StepError> {
         let headers = Headers::decode(&operation.headers);
         self.check_headers(stream, &headers, operation)?;
+        done!(self.expire_before_publish(stream, operation)?);
         let config = &self.catalog.stream(stream)?.row.config;
         let ttl = Ttl::read(&headers, TTL, config)?;
         if config.discard == Discard::New && config.max_msgs_per_subject > 0 {
@@ -131,8 +132,7 @@ impl Keeper {
             self.cache.block(stream, self.state(stream)?.last)?;
         }
         if let Some(seq) = cancelled {
-            self.prepare_removal(stream, seq)?;
-            self.entries(stream, seq + 1)?;
+            self.prepare_further(&results, stream, seq)?;
         }
         self.finish_jobs(&results)?;
         if let Some(seq) = cancelled {

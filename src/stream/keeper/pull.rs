@@ -10,6 +10,7 @@ use glocal_core::time::Time;
 use serde::Deserialize;
 
 use super::api::check_api_level;
+use super::budget::{Amount, Budget, Work};
 use super::headers::raw_value;
 use super::push::Signals;
 use super::search::check_filters;
@@ -213,7 +214,13 @@ impl Request {
 
 impl Pulls {
     /// Ends expired pulls, and sends the heartbeats that are due. Returns the number of visited pulls.
-    pub(super) fn expire(&mut self, now: Time, position: &PositionRow, output: &mut Output) -> usize {
+    pub(super) fn expire(
+        &mut self,
+        now: Time,
+        position: &PositionRow,
+        budget: &mut Budget,
+        output: &mut Output,
+    ) -> usize {
         if self.wakes_at.is_none_or(|time| time > now) {
             return 0;
         }
@@ -230,6 +237,8 @@ impl Pulls {
                 let PositionRow { delivery, delivered, .. } = position;
                 let status =
                     format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
+                let paid_at = budget.charge(Work::Heartbeat, None, Amount::message(status.len() as u64), now);
+                heartbeat.next = heartbeat.next.max(paid_at);
                 output.heartbeats.push(Answer::status(pull.to.clone(), &status));
             }
             true
@@ -255,6 +264,19 @@ impl Pulls {
             !ends
         });
         visited
+    }
+
+    /// Lets the served pulls with `no_wait` end at a time, so that their clients need not wait for a whole batch at a low rate.
+    /// Returns the number of visited pulls.
+    pub(super) fn limit_no_wait(&mut self, end: Time) -> usize {
+        if !self.has_no_wait {
+            return 0;
+        }
+        for pull in self.queue.iter_mut().filter(|pull| pull.no_wait && pull.is_served) {
+            pull.expires = earliest(pull.expires, Some(end));
+            self.wakes_at = earliest(self.wakes_at, pull.expires);
+        }
+        self.queue.len()
     }
 
     /// Counts a message for the first pull. If it wants more, it waits behind the other pulls.

@@ -9,6 +9,7 @@ use glocal_core::home::FLOW_PREFIX;
 use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
 use glocal_core::time::Time;
 
+use super::budget::{Amount, Work};
 use super::cache::READ_BYTES_PER_COST;
 use super::consumer::Consumer;
 use super::flow::Flow;
@@ -152,6 +153,10 @@ impl Keeper {
             status.push_str("\r\nNats-Consumer-Stalled: ");
             status.push_str(&request.reply);
         }
+        let messages = consumer.pulls.queue.len() as u64;
+        let amount = Amount { messages, bytes: messages * status.len() as u64 };
+        let paid_at = self.budget.charge(Work::Heartbeat, None, amount, self.now);
+        signals.heartbeat_at = signals.heartbeat_at.map(|time| time.max(paid_at));
         self.tell_listeners(id, &status, "")
     }
 

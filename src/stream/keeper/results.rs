@@ -3,7 +3,7 @@
 //! One step stores the result and finishes its jobs, so one commit has all of it or nothing. These acknowledgements are always
 //! fenced: of two workers with the same job, only the one with the latest delivery stores a result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
@@ -17,6 +17,7 @@ use super::{ConsumerId, Keeper, Operation, StepError, StreamId};
 use crate::config::{AckPolicy, limit, literal};
 use crate::error::ApiError;
 use crate::rows::Stored;
+use crate::store::KeyRange;
 
 /// Jobs that a publish finishes.
 #[derive(Debug, Default)]
@@ -40,6 +41,10 @@ impl Results {
     pub(super) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
     }
+
+    fn messages(&self) -> BTreeSet<(StreamId, u64)> {
+        self.jobs.keys().map(|(id, seq)| (id.stream, *seq)).collect()
+    }
 }
 
 impl Keeper {
@@ -57,6 +62,9 @@ impl Keeper {
             }
             self.add_result(&mut results, subject, operation)?;
         }
+        if !results.is_empty() {
+            self.read_jobs(&mut results)?;
+        }
         Ok(results)
     }
 
@@ -73,17 +81,54 @@ impl Keeper {
             results.stale.get_or_insert(subject);
             return Ok(());
         };
+        results.jobs.insert((delivery.consumer, delivery.seq), delivery.number);
+        Ok(())
+    }
 
-        let (id, seq) = (delivery.consumer, delivery.seq);
-        let is_deleted = self.prepare_finish(id, seq)?;
-        // Each removal can make the next of these messages the first one of its stream.
-        self.entries(id.stream, seq + 1)?;
-        let is_new = results.jobs.insert((id, seq), delivery.number).is_none();
-        if is_new && is_deleted {
-            let bytes = self.entry(id.stream, seq)?.map_or(0, |entry| entry.bytes);
-            *results.freed_bytes.entry(id.stream).or_default() += bytes;
+    /// Reads the rows of all jobs, and notes their sizes. The jobs lie anywhere, so one read asks for all rows that are missing.
+    fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
+        let messages = results.messages();
+        let streams: BTreeSet<_> = messages.iter().map(|(stream, _)| *stream).collect();
+        let mut missing = Vec::new();
+        for stream in streams {
+            note_missing(self.read_front(stream, &messages), &mut missing)?;
+        }
+        // Single rows would cut the range at the front into many reads, so they follow it.
+        self.ask_for(&missing)?;
+
+        for &(id, seq) in results.jobs.keys() {
+            if note_missing(self.prepare_finish(id, seq), &mut missing)? == Some(true) {
+                let bytes = self.entry(id.stream, seq)?.map_or(0, |entry| entry.bytes);
+                *results.freed_bytes.entry(id.stream).or_default() += bytes;
+            }
+        }
+        self.ask_for(&missing)
+    }
+
+    /// Reads the rows for the removal of a further message, which follows that of the jobs.
+    pub(super) fn prepare_further(&mut self, results: &Results, stream: StreamId, seq: u64) -> Result<(), StepError> {
+        self.prepare_removal(stream, seq)?;
+        let mut removed = results.messages();
+        removed.insert((stream, seq));
+        self.read_front(stream, &removed)
+    }
+
+    /// Reads the index of a stream up to its first message that stays. Each removal before it makes the next one the first.
+    fn read_front(&self, stream: StreamId, removed: &BTreeSet<(StreamId, u64)>) -> Result<(), StepError> {
+        let mut seq = self.state(stream)?.first;
+        while removed.contains(&(stream, seq))
+            && let Some(next) = self.entries(stream, seq + 1)?.first()
+        {
+            seq = next.seq;
         }
         Ok(())
+    }
+
+    /// Ends the step if rows are missing. The read brings the first range, and the first row of each other one.
+    fn ask_for(&mut self, missing: &[KeyRange]) -> Result<(), StepError> {
+        let Some((first, others)) = missing.split_first() else { return Ok(()) };
+        self.cache.want(others.iter().map(|range| range.start));
+        Err(StepError::Missing(*first))
     }
 
     /// Refuses the publish if one of its acknowledgements is stale.
@@ -113,6 +158,18 @@ impl Keeper {
             self.count_done(id, seq, number)?;
         }
         Ok(())
+    }
+}
+
+/// Returns the result of a read, or adds its missing rows to a list.
+fn note_missing<T>(result: Result<T, StepError>, missing: &mut Vec<KeyRange>) -> Result<Option<T>, ApiError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(StepError::Missing(range)) => {
+            missing.push(range);
+            Ok(None)
+        }
+        Err(StepError::Refused(error)) => Err(error),
     }
 }
 

@@ -9,6 +9,7 @@ use glocal_core::headers::Headers;
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 
 use super::answers::rewrite;
+use super::budget::{Amount, Work};
 use super::expiry::{TTL, Ttl};
 use super::publish::value;
 use super::room::Allowance;
@@ -137,8 +138,11 @@ impl Keeper {
         };
 
         let headers = Headers::decode(&message.headers);
-        // Periods in which the home was down are skipped.
-        let next_ns = period_ns(&headers).map(|period_ns| ns.saturating_add(period_ns - (ns - key.a) % period_ns));
+        // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
+        let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
+        let from_ns = self.clock.ns_at(paid_at).max(ns);
+        let next_ns =
+            period_ns(&headers).map(|period_ns| from_ns.saturating_add(period_ns - (from_ns - key.a) % period_ns));
         let Some(target) = headers.value("Nats-Schedule-Target") else { return self.drop_schedule(key, entry) };
         let mut copy = copy_of(message, &headers, target, next_ns);
         let config = &self.catalog.stream(stream)?.row.config;
@@ -164,6 +168,7 @@ impl Keeper {
             (Err(missing), _) => return Err(missing),
         };
 
+        self.budget.charge(Work::Schedule, None, Amount::message(entry.bytes), self.now);
         // The time is a part of the schedule's key, so the row moves.
         self.cache.put(key, None);
         Ok(self.index(stream, Entry { due_ns, ..entry })?)

@@ -52,7 +52,13 @@ impl Keeper {
 
         let stream_id = StreamId(self.catalog.next_number()?);
         let first = config.first_seq.max(1);
-        let row = StreamRow { config, created_ns: self.clock.ns, is_deleted: false, summarized: Summarized::default() };
+        let row = StreamRow {
+            config,
+            created_ns: self.clock.ns,
+            is_deleted: false,
+            summarized: Summarized::default(),
+            resumed: Box::default(),
+        };
         let state = StateRow { first, last: first - 1, ..StateRow::default() };
         self.put_stream(stream_id, Stream::new(row, filters.into(), state));
         Ok(Progress::Done(stream_id))
@@ -60,8 +66,10 @@ impl Keeper {
 
     /// Returns the answer to a request with a configuration.
     fn configured(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
-        let unknown = unknown_settings::<StreamConfig>(&read_json(&operation.payload)?);
-        Ok(name_ignored(self.stream_info(stream_id, Value::Null)?, unknown))
+        let settings = read_json(&operation.payload)?;
+        let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
+        let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
+        Ok(name_ignored(info, unknown_settings::<StreamConfig>(&settings)))
     }
 
     /// Refuses more replicas than before, except in a cell. A stream that has come from a cell keeps its number.
@@ -112,10 +120,13 @@ impl Keeper {
             done!(self.check_subjects(Some(stream_id), &filters)?);
         }
 
-        let Stream { row, state, spared, .. } = self.catalog.remove_stream(stream_id)?;
-        self.put_stream(stream_id, Stream { row: StreamRow { config, ..row }, filters: filters.into(), state, spared });
+        let mut stream = self.catalog.remove_stream(stream_id)?;
+        stream.row.config = config;
+        stream.filters = filters.into();
+        let first = stream.state.first;
+        self.put_stream(stream_id, stream);
         if must_check {
-            self.check_from(stream_id, state.first)?;
+            self.check_from(stream_id, first)?;
         }
         // The next steps find the new configuration, apply its limits, and answer.
         Ok(Progress::More)
@@ -213,6 +224,7 @@ impl Keeper {
             "num_subjects": Some(count).filter(|count| *count > 0),
             "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
+            "glocal_resumed": query.glocal_resumed.then(|| self.resumptions(stream_id)).transpose()?,
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
     }

@@ -11,6 +11,7 @@ use glocal_core::time::Time;
 use super::consumer::Consumer;
 use super::{Keeper, Quota, Totals};
 use crate::Now;
+use crate::rows::Phase;
 
 /// Usage and backlog of one tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +83,8 @@ pub(super) struct Surveyed {
     finished: u64,
     /// Time of the first survey that found this number and a backlog.
     since: Time,
+    /// Time of the first of these surveys from which on messages have waited for a worker.
+    wanted_since: Option<Time>,
 }
 
 impl Backlog {
@@ -160,10 +163,24 @@ impl Consumer {
 
         let finished = if self.acknowledges() { self.closed } else { self.position.delivery };
         let unchanged = self.surveyed.filter(|last| last.finished == finished);
-        let surveyed = self.surveyed.insert(unchanged.unwrap_or(Surveyed { finished, since: now }));
-        backlog.waiting_ms = now.micros_since(surveyed.since) / 1000;
-        backlog.state = self.why_stuck(&backlog, now).unwrap_or(backlog.state);
+        let Surveyed { since, wanted_since, .. } =
+            unchanged.unwrap_or(Surveyed { finished, since: now, wanted_since: None });
+        let wanted_since = (!self.is_resting()).then(|| wanted_since.unwrap_or(now));
+        self.surveyed = Some(Surveyed { finished, since, wanted_since });
+        backlog.waiting_ms = now.micros_since(since) / 1000;
+        let stuck = wanted_since.and_then(|since| self.why_stuck(&backlog, now.micros_since(since) / 1000, now));
+        backlog.state = stuck.unwrap_or(backlog.state);
         backlog
+    }
+
+    /// Returns true if all messages wait for a later try that a worker or the backoff has asked for. Tries that follow each other
+    /// within [`QUEUE_STUCK_MS`] are no rest.
+    fn is_resting(&self) -> bool {
+        let Some(&(end, seq)) = self.phases.waiting.first() else { return false };
+        let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
+        let is_planned = is_delayed || !self.row.config.backoff.is_empty();
+        let is_brief = self.retried_at.is_some_and(|at| end < at.plus_millis(QUEUE_STUCK_MS));
+        is_planned && !is_brief && self.pending() == 0 && self.phases.due.is_empty()
     }
 
     /// Returns the state if the consumer is not stuck.
@@ -180,7 +197,7 @@ impl Consumer {
         }
     }
 
-    fn why_stuck(&self, backlog: &Backlog, now: Time) -> Option<QueueState> {
+    fn why_stuck(&self, backlog: &Backlog, wanted_ms: u64, now: Time) -> Option<QueueState> {
         let phases = &self.phases;
         let has_leases = !phases.waiting.is_empty();
         let lease_ms = if has_leases { self.row.config.lease_ns(1) / 1_000_000 } else { 0 };
@@ -188,7 +205,7 @@ impl Consumer {
         let others_wait = backlog.pending > 0 || !phases.due.is_empty() || phases.redelivered > 0;
         // Between two fetches, a worker has neither a lease nor a pull.
         let has_worker = has_leases || backlog.pulls > 0 || now < self.used_at.plus_millis(QUEUE_STUCK_MS);
-        if !others_wait || backlog.waiting_ms < QUEUE_STUCK_MS.max(lease_ms) {
+        if !others_wait || wanted_ms < QUEUE_STUCK_MS.max(lease_ms) {
             None
         } else if !has_worker {
             Some(QueueState::NoWorker)

@@ -88,7 +88,7 @@ impl Keeper {
     /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
-        let waiting_bytes = self.aside.held_bytes + self.flow.len() as u64 * WINDOW_BYTES;
+        let waiting_bytes = self.aside.held_bytes + self.held_gets.bytes + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
         self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + listeners_bytes + self.scan_bytes()
     }

@@ -153,3 +153,37 @@ fn jobs_in_any_blocks_of_the_index_are_finished_in_one_step() {
         assert_eq!(payloads(&home.pull("Q", "w", 5)), ["next"]);
     }
 }
+
+#[test]
+fn the_jobs_of_a_publish_are_read_together() {
+    let mut home = queue(json!({ "max_ack_pending": 10_000 }));
+    home.create("OUT", json!({ "subjects": ["out"] }));
+    costs::fill(&mut home, (0..2 * 64 * INDEX_BLOCK).map(|_| "q".to_owned()));
+    let jobs = home.pull("Q", "w", 2 * 64 * INDEX_BLOCK);
+    // From the last to the first, no read of a range brings the block of the next job.
+    let chosen: Vec<_> = jobs.iter().rev().step_by(128).collect();
+    home.keeper.cache.evict();
+    home.reads = 0;
+    assert_eq!(home.publish_with("out", &acks(&chosen), "result")["seq"], 1);
+    assert!(chosen.len() == 64 && home.reads <= 4, "{} reads", home.reads);
+}
+
+#[test]
+fn a_publish_finishes_a_job_and_cancels_the_schedule_before_it_in_one_step() {
+    let mut home = Home::new();
+    home.create("Q", json!({ "subjects": ["q.*"], "retention": "workqueue", "allow_msg_schedules": true }));
+    let config = json!({ "durable_name": "w", "ack_policy": "explicit", "filter_subject": "q.job" });
+    home.ask("CONSUMER.CREATE.Q.w", &json!({ "config": config }));
+    home.publish_with("q.plan", "Nats-Schedule: @every 1h\r\nNats-Schedule-Target: q.job", "");
+    costs::fill(&mut home, (0..6 * INDEX_BLOCK).map(|_| "q.job".to_owned()));
+    let jobs = home.pull("Q", "w", 4 * INDEX_BLOCK);
+    for job in &jobs[1..] {
+        assert!(home.ack(job, ""));
+    }
+    home.restart();
+    home.is_cold = true;
+    home.read_bytes = 1;
+    let headers = format!("{}\r\nNats-Schedule-Next: purge\r\nNats-Scheduler: q.plan", acks(&[&jobs[0]]));
+    assert_eq!(home.publish_with("q.done", &headers, "")["seq"], 6 * INDEX_BLOCK + 2);
+    assert_eq!(home.ask("STREAM.INFO.Q", &json!({}))["state"]["first_seq"], 4 * INDEX_BLOCK + 2);
+}

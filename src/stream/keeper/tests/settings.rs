@@ -90,3 +90,30 @@ fn only_a_cell_accepts_replicas_and_a_stream_keeps_them_after_a_move() {
     assert_eq!(home.ask("STREAM.UPDATE.R", &config(3))["config"]["num_replicas"], 3);
     assert_eq!(home.ask("STREAM.UPDATE.R", &config(5))["error"]["err_code"], 10074);
 }
+
+#[test]
+fn settings_that_are_lowered_raised_or_overridden_are_named() {
+    const SECOND_NS: u64 = 1_000_000_000;
+    for (config, names) in [
+        (json!({ "max_ack_pending": 20_000, "max_waiting": 10_000 }), json!("max_ack_pending, max_waiting")),
+        (json!({ "max_ack_pending": -1, "max_waiting": -1 }), json!("max_ack_pending")),
+        (json!({ "max_ack_pending": 16_384, "max_waiting": 4096, "ack_wait": 10_000_000 }), Value::Null),
+        (json!({ "ack_wait": 1000 }), json!("ack_wait")),
+        (json!({ "ack_wait": SECOND_NS, "backoff": [2 * SECOND_NS, 5] }), json!("backoff, ack_wait")),
+    ] {
+        let mut home = Home::new();
+        home.create("S", json!({}));
+        assert_eq!(*ignored(&consumer(&mut home, config.clone())), names, "{config}");
+        assert_eq!(*ignored(&consumer(&mut home, config.clone())), names, "a worker sends it at each start");
+    }
+
+    let mut home = Home::new();
+    let limits = json!({ "max_ack_pending": 20_000 });
+    let config = json!({ "name": "S", "consumer_limits": limits, "subject_delete_marker_ttl": 1_500_000_000 });
+    assert_eq!(ignored(&home.ask("STREAM.CREATE.S", &config)), "consumer_limits, subject_delete_marker_ttl");
+    consumer(&mut home, json!({}));
+    assert_eq!(ignored(&consumer(&mut home, json!({ "pause_until": "2099-01-01T00:00:00Z" }))), "pause_until");
+    home.create("T", json!({}));
+    let sealed = json!({ "name": "T", "sealed": true, "max_age": 600 * SECOND_NS });
+    assert_eq!(ignored(&home.ask("STREAM.UPDATE.T", &sealed)), "max_age");
+}

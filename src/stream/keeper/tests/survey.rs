@@ -118,3 +118,37 @@ fn a_survey_counts_all_consumers_lists_the_most_urgent_and_reads_no_rows() {
     assert!(queues.iter().any(|queue| queue.stream == "S" && queue.consumer == format!("c{last}")));
     assert!(!home.keeper.has_changes());
 }
+
+#[test]
+fn a_job_that_waits_for_a_later_try_is_not_stuck() {
+    const HOUR_MS: u64 = 3_600_000;
+    let backoff = json!({ "backoff": [SECOND_NS, 3600 * SECOND_NS, 3600 * SECOND_NS] });
+    for (config, word) in [(json!({}), "-NAK 1h"), (backoff, "+WPI")] {
+        let mut home = queue(config);
+        home.publish("q", "later");
+        for _ in 0..3 {
+            let message = home.pull("Q", "w", 1);
+            assert_eq!(state_after(&mut home, 0), QueueState::Ok, "{word}");
+            assert!(home.ack(&message[0], word));
+            let wait_ms = if word == "+WPI" && message[0].reply.starts_with("$JS.ACK.Q.w.1.") { 1000 } else { HOUR_MS };
+            for millis in [0, wait_ms / 2, wait_ms / 2 - 1, 1] {
+                assert_eq!(state_after(&mut home, millis), QueueState::Ok, "{word}");
+            }
+        }
+        assert_eq!(state_after(&mut home, QUEUE_STUCK_MS), QueueState::NoWorker, "{word}");
+    }
+}
+
+#[test]
+fn tries_with_short_delays_are_failing() {
+    let mut home = queue(json!({}));
+    home.publish("q", "poison");
+    let states = [(); 15].map(|()| {
+        let message = home.pull("Q", "w", 1);
+        assert!(home.ack(&message[0], "-NAK 5s"));
+        let state = state_after(&mut home, 1000);
+        home.pass(4000);
+        state
+    });
+    assert_eq!(states.last(), Some(&QueueState::Failing));
+}

@@ -1,0 +1,182 @@
+//! Rate limits for the work that a tenant causes without a publish.
+//!
+//! A publish has paid at its broker for being stored, and for one delivery to each consumer that exists. All further messages are
+//! charged here, at the tenant's rates. Each kind of [`Work`] has buckets of its own, so a job that fails again and again delays
+//! neither gets nor heartbeats.
+//!
+//! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier owners, so
+//! consumers and schedules take turns without a queue.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::ROW_CACHE_MS;
+use glocal_core::quota::rate::{RateLimits, TokenBucket};
+use glocal_core::time::Time;
+
+use super::consumer::Consumer;
+use super::flow::Session;
+use super::{Address, Keeper, Owner, StreamId};
+use crate::rows::Open;
+
+/// Kind of work that no publish has paid for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Work {
+    /// A redelivery, or the delivery of an old message to a new or moved consumer.
+    Repeat,
+    /// The answer to a get.
+    Get,
+    /// A message of a repeating schedule.
+    Schedule,
+    Heartbeat,
+}
+
+/// Amount of work. A part of 0 neither counts nor waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Amount {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+impl Amount {
+    pub(super) const fn message(bytes: u64) -> Self {
+        Self { messages: 1, bytes }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Unit {
+    Messages,
+    Bytes,
+}
+
+/// Identity of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Meter {
+    work: Work,
+    unit: Unit,
+    /// `None` for the whole tenant.
+    session: Option<Session>,
+}
+
+#[derive(Debug)]
+struct Bucket {
+    tokens: TokenBucket,
+    burst: u64,
+}
+
+/// Buckets of one tenant. A full one needs no entry.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    limits: RateLimits,
+    /// Smallest burst for the bytes of gets. Clients read a large message in several parts, and must get them all.
+    get_bytes_min: u64,
+    buckets: BTreeMap<Meter, Bucket>,
+}
+
+impl Budget {
+    pub(super) fn is_limited(&self) -> bool {
+        let RateLimits { messages_per_s, bytes_per_s, session_messages_per_s, session_bytes_per_s, .. } = self.limits;
+        messages_per_s.or(bytes_per_s).or(session_messages_per_s).or(session_bytes_per_s).is_some()
+    }
+
+    /// Returns the number of messages in a burst of the tenant and of each session, if there is a limit.
+    pub(super) fn burst_messages(&self) -> Option<u64> {
+        let rates = [self.limits.messages_per_s, self.limits.session_messages_per_s];
+        rates.into_iter().flatten().min().map(|rate| self.burst(rate))
+    }
+
+    fn burst(&self, rate: u64) -> u64 {
+        (rate.saturating_mul(self.limits.burst_ms.into()) / 1000).max(1)
+    }
+
+    /// Charges work that is done, also to the session that gets it. Returns the time at which the debt is gone.
+    pub(super) fn charge(&mut self, work: Work, to: Option<&Address>, amount: Amount, now: Time) -> Time {
+        self.each_bucket(work, to, amount, now, |bucket, tokens| bucket.charge(tokens, now));
+        self.paid_at(work, to, amount, now)
+    }
+
+    /// Returns the time at which the buckets for this work have no debt.
+    pub(super) fn paid_at(&mut self, work: Work, to: Option<&Address>, amount: Amount, now: Time) -> Time {
+        let mut micros = 0;
+        self.each_bucket(work, to, amount, now, |bucket, _| {
+            micros = micros.max(bucket.take(0, now).err().unwrap_or(0))
+        });
+        now.plus_micros(micros)
+    }
+
+    fn each_bucket(
+        &mut self,
+        work: Work,
+        to: Option<&Address>,
+        amount: Amount,
+        now: Time,
+        mut visit: impl FnMut(&mut TokenBucket, u64),
+    ) {
+        let limits = self.limits;
+        let session = to.map(Session::of);
+        for (unit, session, rate) in [
+            (Unit::Messages, None, limits.messages_per_s),
+            (Unit::Bytes, None, limits.bytes_per_s),
+            (Unit::Messages, session, session.and(limits.session_messages_per_s)),
+            (Unit::Bytes, session, session.and(limits.session_bytes_per_s)),
+        ] {
+            let tokens = if unit == Unit::Messages { amount.messages } else { amount.bytes };
+            let Some(rate) = rate.filter(|_| tokens > 0) else { continue };
+            let burst_min = if (work, unit) == (Work::Get, Unit::Bytes) { self.get_bytes_min } else { 0 };
+            let burst = self.burst(rate).max(burst_min);
+            let full = || Bucket { tokens: TokenBucket::new(rate, burst, now), burst };
+            visit(&mut self.buckets.entry(Meter { work, unit, session }).or_insert_with(full).tokens, tokens);
+        }
+    }
+}
+
+impl Consumer {
+    /// Returns true if no publish has paid for the next delivery of a message.
+    pub(super) const fn is_repeat(&self, seq: u64, open: Open) -> bool {
+        open.deliveries > 0 || seq <= self.replay_end
+    }
+
+    /// Makes all deliveries up to a sequence count as repeats.
+    pub(super) fn replay_to(&mut self, seq: u64) {
+        self.replay_end = self.replay_end.max(seq);
+    }
+}
+
+impl Keeper {
+    /// Adopts the tenant's rate limits. New ones begin without debt.
+    pub(crate) fn set_rates(&mut self, limits: RateLimits) {
+        if self.budget.limits == limits {
+            return;
+        }
+        // Base64 and the envelopes of the parts make a message larger.
+        let get_bytes_min = 2 * u64::from(self.quota.payload_bytes);
+        self.budget = Budget { limits, get_bytes_min, buckets: BTreeMap::new() };
+        for consumer in self.catalog.consumers.values_mut().filter(|consumer| consumer.repeats_at > self.now) {
+            consumer.repeats_at = self.now;
+            self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+        }
+    }
+
+    /// Charges work for a session, see [`Budget::charge`].
+    pub(super) fn charge(&mut self, work: Work, to: &Address, amount: Amount) -> Time {
+        self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
+        self.budget.charge(work, Some(to), amount, self.now)
+    }
+
+    /// Notes that the last message of a stream is a dead letter or was redriven. Such messages could go round for ever.
+    pub(super) fn note_moved(&mut self, stream: StreamId) {
+        let Some(state) = self.state(stream).ok().filter(|_| self.budget.is_limited()) else { return };
+        for consumer in self.catalog.consumers_of_mut(stream) {
+            self.cache.visit(1);
+            consumer.replay_to(state.last);
+        }
+    }
+
+    /// Forgets full buckets. Returns the time of the next call, while sessions have buckets.
+    pub(super) fn forget_full_buckets(&mut self) -> Option<Time> {
+        let buckets = &mut self.budget.buckets;
+        self.cache.visit(buckets.len());
+        buckets.retain(|_, bucket| bucket.tokens.tokens(self.now) < bucket.burst);
+        buckets.keys().any(|meter| meter.session.is_some()).then_some(self.now)
+    }
+}
