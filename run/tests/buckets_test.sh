@@ -82,6 +82,24 @@ kv put locks a x --create --ttl 1s >/dev/null
 check 'a watcher learns of an expired key' prints '2 purge a' kv watch locks --from 2 --count 1
 check 'an expired key can be created again' kv put locks a y --create
 
+kv create slow --history 5 --marker-ttl 1h --ttl 2h >/dev/null
+check 'a raised time to live is named' refuses 0 'expires after 1h, not 2s' kv put slow a x --create --ttl 2s
+check 'a lowered one, too' refuses 0 'expires after 2h, not 3h' kv purge slow a --ttl 3h
+
+fill_with_markers() {
+    local number
+    kv create full --history 2 --max-bytes 600 && kv put full kept x || return 1
+    for number in {1..20}; do kv put full "key$number" x && kv delete full "key$number" || return 0; done
+    return 1
+}
+check 'markers fill a bucket' fill_with_markers
+bad 1 "'glocal kv compact full' removes the markers" kv put full new "$(printf '%0100d' 0)"
+check 'young markers stay on request' prints 'removed 0 markers of full' kv compact full --older-than 1h
+check 'a full bucket is compacted' kv compact full
+check 'it has room again' kv put full new "$(printf '%0100d' 0)"
+check 'its values have stayed' prints x kv get full kept
+check 'the marker of an object is removed' prints 'removed 1 marker of theirs' object compact theirs
+
 bad 1 "there is no bucket 'nosuch'" kv get nosuch a
 bad 1 "the key 'purged' has no value" kv get ours purged
 bad 1 "the key 'a.b' has a value" kv put ours a.b x --create

@@ -8,7 +8,7 @@ use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, StreamErr
 use serde_json::{Value, json};
 
 use super::failure::{usage, with_hint};
-use super::output;
+use super::output::{self, counted};
 use super::status::text;
 use super::stream::{
     Home, STREAM_FULL, TOO_LARGE, advice, confirm, duration, print_list, show_duration, show_size, show_time,
@@ -33,6 +33,20 @@ pub(super) struct Settings {
     /// Text that 'list' and 'info' show.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
+}
+
+/// Arguments of `compact` for both kinds of buckets.
+#[derive(Debug, clap::Args)]
+pub(super) struct Compaction {
+    /// Name of the bucket.
+    #[arg(value_parser = name)]
+    bucket: String,
+    /// Keeps younger markers, so that slow watchers can still read them; such as 30m.
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = lifetime)]
+    older_than: Duration,
+    /// Does not ask for confirmation on a terminal.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Parses the name of a bucket.
@@ -120,6 +134,21 @@ impl Buckets<'_> {
         self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {bucket}"))
     }
 
+    /// Removes the markers of a bucket. On a terminal, it asks first.
+    pub(super) async fn compact(self, Compaction { bucket, older_than, yes }: Compaction) -> anyhow::Result<ExitCode> {
+        confirm(self.home, &format!("the markers of {bucket}, and the history behind them"), yes)?;
+        let streams = &self.home.streams;
+        let compacted = async {
+            match self.kind {
+                BucketKind::KeyValue => streams.key_value(&bucket).await?.compact(older_than).await,
+                BucketKind::Objects => streams.object_store(&bucket).await?.compact(older_than).await,
+            }
+        };
+        let markers = compacted.await.map_err(|error| self.advised(&bucket, error))?;
+        let line = format!("removed {} of {bucket}", counted(markers, "marker"));
+        self.home.say(&json!({ "bucket": bucket, "markers": markers }), &line)
+    }
+
     /// Adds the next step to an error about a bucket or its contents.
     pub(super) fn advised(self, bucket: &str, error: BucketError) -> anyhow::Error {
         let hint = self.advice(bucket, &error);
@@ -142,9 +171,10 @@ impl Buckets<'_> {
             }
             BucketError::Damaged { .. } => "put the object again, or delete it".to_owned(),
             BucketError::Stream(StreamError::Refused { err_code, .. }) => match *err_code {
-                STREAM_FULL => {
-                    format!("make room, or raise the limit: {command} create {bucket} --update --max-bytes SIZE")
-                }
+                STREAM_FULL => format!(
+                    "each deletion leaves a marker that takes room, and '{command} compact {bucket}' removes the markers; \
+                     or raise the limit: {command} create {bucket} --update --max-bytes SIZE"
+                ),
                 TOO_LARGE => format!("'{command} info {bucket}' shows its limits; 'glocal object' stores large files"),
                 10052 => "--ttl needs at least 100ms, and --marker-ttl at least 1s".to_owned(),
                 10058 | 10065 => "another stream has its name or its subjects; see 'glocal stream list'".to_owned(),
@@ -231,6 +261,7 @@ pub(super) fn without_nulls(mut object: Value) -> Value {
     object
 }
 
-fn nanos(duration: Duration) -> u64 {
+/// Returns a duration in nanoseconds, as the home counts.
+pub(super) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use glocal_client::{BucketConfig, BucketKind, KeyValue};
 use glocal_core::limits::BUCKET_HISTORY_MAX;
 
-use super::bucket::{Buckets, Settings, lifetime, name};
+use super::bucket::{Buckets, Compaction, Settings, lifetime, name};
+use super::output::complain;
 use super::stream::{Home, Remote};
 use super::units::size;
 
@@ -52,6 +53,8 @@ enum Command {
     Delete(Remote<write::Delete>),
     /// Deletes a key with its history.
     Purge(Remote<write::Purge>),
+    /// Removes the markers of deleted keys, which take room.
+    Compact(Remote<Compact>),
     /// Lists the buckets of your tenant.
     List(Remote<List>),
     /// Shows the settings and the size of a bucket.
@@ -69,6 +72,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Watch(remote) => remote.reconnecting(|_| true).run(read::watch),
         Command::Delete(remote) => remote.run(write::delete),
         Command::Purge(remote) => remote.run(write::purge),
+        Command::Compact(remote) => {
+            remote.reconnecting(|_| true).run(async |home, args| buckets(home).compact(args.compaction).await)
+        }
         Command::List(remote) => remote.run(async |home, _| buckets(home).list().await),
         Command::Info(remote) => remote.run(async |home, args| buckets(home).info(&args.bucket).await),
     }
@@ -98,8 +104,24 @@ struct Create {
 
 async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {
     let Create { settings, history, max_value_bytes, marker_ttl } = args;
+    if marker_ttl.is_some_and(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() > 0) {
+        complain("warning", "--marker-ttl counts only whole seconds");
+    }
     let more = BucketConfig { history, max_value_bytes, marker_ttl, ..BucketConfig::default() };
     buckets(home).create(settings, more).await
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal kv compact sessions
+  glocal kv compact config --older-than 1d
+
+The history of deleted keys goes with their markers. Keys with a value do not change.
+A watcher that has not read a marker yet does not learn of that deletion.")]
+struct Compact {
+    #[command(flatten)]
+    compaction: Compaction,
 }
 
 #[derive(Debug, clap::Args)]

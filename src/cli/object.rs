@@ -7,7 +7,7 @@ use glocal_client::{BucketConfig, BucketKind, ObjectInfo, ObjectStore};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::bucket::{Buckets, Settings, lifetime, name, print_facts, without_nulls};
+use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts, without_nulls};
 use super::output::counted;
 use super::status::text;
 use super::stream::{Home, Remote, confirm, print_list, show_size, show_time};
@@ -49,6 +49,8 @@ enum Command {
     Delete(Remote<Delete>),
     /// Deletes the chunks that killed puts have left.
     Prune(Remote<Prune>),
+    /// Removes the markers of deleted objects, which take room.
+    Compact(Remote<Compact>),
 }
 
 /// Runs the command.
@@ -61,6 +63,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Info(remote) => remote.run(info),
         Command::Delete(remote) => remote.reconnecting(|_| true).run(delete),
         Command::Prune(remote) => remote.reconnecting(|_| true).run(prune),
+        Command::Compact(remote) => {
+            remote.reconnecting(|_| true).run(async |home, args| buckets(home).compact(args.compaction).await)
+        }
     }
 }
 
@@ -187,6 +192,18 @@ async fn prune(home: &Home, Prune { bucket, idle }: Prune) -> anyhow::Result<Exi
     let chunks = open(home, &bucket).await?.prune(idle).await.map_err(|error| buckets(home).advised(&bucket, error))?;
     let line = format!("deleted {} of {bucket}", counted(chunks, "unused chunk"));
     home.say(&json!({ "bucket": bucket, "chunks": chunks }), &line)
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal object compact builds
+  glocal object compact builds --older-than 1d
+
+A watcher that has not read a marker yet does not learn of that deletion.")]
+struct Compact {
+    #[command(flatten)]
+    compaction: Compaction,
 }
 
 const fn buckets(home: &Home) -> Buckets<'_> {

@@ -6,6 +6,8 @@
 mod config;
 mod error;
 mod key_value;
+mod life;
+mod markers;
 mod names;
 mod objects;
 mod patience;

@@ -8,6 +8,7 @@ mod damage;
 mod failures;
 mod losses;
 mod outages;
+mod readers;
 
 use std::path::PathBuf;
 

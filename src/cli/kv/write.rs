@@ -1,18 +1,20 @@
 //! `glocal kv put`, `delete` and `purge`.
 
+use std::cmp::Ordering;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{BucketError, Condition};
+use glocal_client::{BucketError, Condition, KeyValue};
 use serde_json::json;
 
 use super::{KEY, buckets, open};
-use crate::cli::bucket::{lifetime, name};
+use crate::cli::bucket::{lifetime, name, nanos};
 use crate::cli::failure::with_hint;
+use crate::cli::output::complain;
 use crate::cli::publish::read_payload;
-use crate::cli::stream::{Home, confirm};
+use crate::cli::stream::{Home, confirm, show_duration};
 
 /// Arguments of `glocal kv put`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +26,7 @@ Examples:
   glocal kv put locks backup host-3 --create --ttl 1m  takes a lock that expires
 
 If the condition does not hold, nothing is stored, and the exit code is 1.
-In a bucket with a history, --ttl needs --create.")]
+In a bucket with a history, --ttl needs --create, and lasts at least as long as --marker-ttl.")]
 pub(super) struct Put {
     /// Name of the bucket.
     #[arg(value_parser = name)]
@@ -56,6 +58,9 @@ pub(super) async fn put(home: &Home, args: Put) -> anyhow::Result<ExitCode> {
     let value = read_payload(value.as_deref(), file.as_deref(), home.client.whoami().max_payload as usize).await?;
     let condition = if create { Condition::Absent } else { condition_of(revision) };
     let result = store.put_with(&key, value, condition, ttl).await;
+    if result.is_ok() {
+        warn_of_lifetime(&store, &bucket, ttl);
+    }
     Changing { home, bucket: &bucket, key: &key, condition }.report(result, "stored")
 }
 
@@ -128,7 +133,26 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     confirm(home, &format!("key {} of {bucket} with its history", key.escape_debug()), yes)?;
     let condition = condition_of(revision);
     let result = store.purge(&key, condition, ttl).await;
+    if result.is_ok() {
+        warn_of_lifetime(&store, &bucket, ttl);
+    }
     Changing { home, bucket: &bucket, key: &key, condition }.report(result, "purged")
+}
+
+/// Warns if the bucket keeps a revision for another time than `--ttl` says.
+fn warn_of_lifetime(store: &KeyValue, bucket: &str, ttl: Option<Duration>) {
+    let Some(asked) = ttl else { return };
+    let kept = store.lifetime(asked);
+    let cause = match kept.cmp(&asked) {
+        Ordering::Equal => return,
+        Ordering::Greater => "with a history, nothing expires before the bucket's --marker-ttl",
+        Ordering::Less => "nothing outlives the bucket's --ttl",
+    };
+    let [kept, asked] = [kept, asked].map(nanos).map(show_duration);
+    complain(
+        "warning",
+        &format!("the revision expires after {kept}, not {asked}: {cause}; see 'glocal kv info {bucket}'"),
+    );
 }
 
 fn condition_of(revision: Option<u64>) -> Condition {

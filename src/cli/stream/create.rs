@@ -257,6 +257,9 @@ async fn ensure(
             "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
         );
     }
+    if let Some(ignored) = at(&info, "/config/metadata/glocal.ignored").as_str() {
+        complain("warning", &format!("these settings of {about} do not apply as given: {}", ignored.escape_debug()));
+    }
     let line = format!("{action}d {about} for {}", subjects(&info));
     let change = if consumer.is_some() { Change::Consumer } else { change };
     Ok(Part { stream: stream.to_owned(), info, line, change })

@@ -187,6 +187,7 @@ pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
             10052 if description.contains("window") => "set --duplicate-window, from 100ms to --max-age and at most 1h",
             TOO_LARGE => "raise the stream's max_msg_size, or send a smaller message",
             10116 => "--deliveries must be at least the number of times in --lease",
+            10167 => "try again later, or ask the operator to raise the tenant's rates",
             10188 => "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams",
             10189 => "--every needs at least 1s",
             10065 => "'glocal stream list' shows the subjects in use; choose other ones with --subject",

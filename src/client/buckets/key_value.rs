@@ -13,7 +13,7 @@ use serde_json::json;
 use super::error::WRONG_REVISION;
 use super::names::{Names, Source};
 use super::reader::{Reader, Selection, Step, WatchFrom};
-use super::{Bucket, BucketError, BucketInfo, with_header};
+use super::{Bucket, BucketConfig, BucketError, BucketInfo, with_header};
 use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
 use crate::stored::StoredMessage;
@@ -47,6 +47,10 @@ pub struct KeyValue {
     prefix: String,
     /// True if the keys kept more than one revision when the bucket was opened.
     has_history: bool,
+    /// Age at which the bucket deleted all revisions then.
+    ttl: Option<Duration>,
+    /// Lifetime of the markers of expired keys then.
+    marker_ttl: Option<Duration>,
 }
 
 /// One revision of a key.
@@ -109,7 +113,16 @@ pub enum Watched {
 
 impl KeyValue {
     pub(super) fn new(bucket: Bucket, info: &BucketInfo) -> Self {
-        Self { prefix: format!("$KV.{}.", bucket.name), bucket, has_history: info.config.history != Some(1) }
+        let BucketConfig { history, ttl, marker_ttl, .. } = info.config;
+        Self { prefix: format!("$KV.{}.", bucket.name), bucket, has_history: history != Some(1), ttl, marker_ttl }
+    }
+
+    /// Returns the time for which the bucket keeps a revision with the time to live `ttl`, by the settings with which it was
+    /// opened. With a history, that is at least the lifetime of markers. It is at most the bucket's own time to live.
+    #[must_use]
+    pub fn lifetime(&self, ttl: Duration) -> Duration {
+        let shortest = self.marker_ttl.filter(|_| self.has_history).map_or(0, |marker_ttl| marker_ttl.as_secs());
+        ttl.max(Duration::from_secs(shortest)).min(self.ttl.unwrap_or(Duration::MAX))
     }
 
     /// Returns the value of a key, or `None` if it has none.
@@ -157,7 +170,8 @@ impl KeyValue {
         self.put_with(key, value, Condition::Revision(revision), None).await
     }
 
-    /// Sets the value of a key under a condition. With `ttl`, in whole seconds, the value expires.
+    /// Sets the value of a key under a condition. With `ttl`, in whole seconds, the value expires after
+    /// [`Self::lifetime`].
     ///
     /// # Errors
     /// [`BucketError::Conflict`] if the condition does not hold. In a bucket with a history, `ttl` needs
@@ -195,6 +209,17 @@ impl KeyValue {
         let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION, "PURGE");
         let marker = with_header(marker, "Nats-Rollup", "sub");
         self.store(key, with_ttl(marker, ttl)?, condition).await
+    }
+
+    /// Removes the markers of deleted, purged and expired keys that have the age `older_than`, with the history of these keys.
+    /// Returns their number. This also works in a full bucket. A watcher that has not read a marker yet keeps its key.
+    ///
+    /// # Errors
+    /// The error of a request. The markers before it are removed.
+    pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
+        let selection = Selection { headers_only: true, ..self.selection(">", WatchFrom::Latest)? };
+        let is_marker = |message: &StoredMessage| Change::of(message) != Change::Put;
+        self.bucket.remove_markers(Reader::new(&self.bucket, selection), older_than, is_marker).await
     }
 
     /// Returns the sorted keys that have a value and match a filter, such as `>` or `log.*`.
@@ -326,14 +351,20 @@ impl Watch {
     }
 }
 
+impl Change {
+    fn of(message: &StoredMessage) -> Self {
+        // The home gives its own markers a reason instead of an operation.
+        match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
+            (Some("DEL"), _) | (None, Some("Remove")) => Self::Delete,
+            (Some("PURGE"), _) | (None, Some(_)) => Self::Purge,
+            _ => Self::Put,
+        }
+    }
+}
+
 impl Entry {
     pub(super) fn new(message: StoredMessage, prefix: &str) -> Self {
-        // The home gives its own markers a reason instead of an operation.
-        let change = match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
-            (Some("DEL"), _) | (None, Some("Remove")) => Change::Delete,
-            (Some("PURGE"), _) | (None, Some(_)) => Change::Purge,
-            _ => Change::Put,
-        };
+        let change = Change::of(&message);
         let key = message.subject.strip_prefix(prefix).unwrap_or(&message.subject).to_owned();
         Self { key, value: message.payload, revision: message.seq, time: message.time, change }
     }

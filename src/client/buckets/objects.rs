@@ -192,6 +192,15 @@ impl ObjectStore {
         Ok(deleted)
     }
 
+    /// Removes the markers of deleted objects that have the age `older_than`. Returns their number.
+    ///
+    /// # Errors
+    /// The error of a request. The markers before it are removed.
+    pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
+        let is_marker = |message: &StoredMessage| matches!(ObjectInfo::read(&self.bucket.name, message), Ok(None));
+        self.bucket.remove_markers(self.description_reader(), older_than, is_marker).await
+    }
+
     /// Reads the message with the description of an object.
     async fn description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
         let found = self.bucket.latest(&self.description_subject(name)?).await?;

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::error::NO_CONSUMER;
+use super::life::{Life, Point};
 use super::patience::without_deadline;
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
@@ -60,18 +61,12 @@ pub(super) struct Reader {
     /// Lowest sequence that the caller has not passed yet.
     next_seq: u64,
     /// State of the bucket that `next_seq` refers to; `None` before the first consumer.
-    known: Option<Known>,
+    known: Option<Life>,
     consumer: Option<Consumer>,
     /// Earliest time for the next consumer.
     opens_at: Instant,
     is_caught_up: bool,
     is_interrupted: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Known {
-    created: SystemTime,
-    last_seq: u64,
 }
 
 #[derive(Debug)]
@@ -158,7 +153,7 @@ impl Reader {
                 Ok(Advance::Message(message)) if message.seq >= self.next_seq => {
                     self.next_seq = message.seq.saturating_add(1);
                     if let Some(known) = &mut self.known {
-                        known.last_seq = known.last_seq.max(message.seq);
+                        known.note(Point { revision: message.seq, time: message.time });
                     }
                     return Ok(Step::Message(message));
                 }
@@ -199,15 +194,15 @@ impl Reader {
 
     async fn open_consumer(&mut self) -> Result<(), BucketError> {
         self.opens_at = Instant::now() + Duration::from_millis(BUCKET_RETRY_MS);
-        let info = self.bucket.info().await?;
-        match self.known {
-            Some(known) if known.created != info.created || known.last_seq > info.revision => {
-                return Err(BucketError::Replaced(info.name));
-            }
+        let answer = self.bucket.api("STREAM.INFO", json!({ "glocal_resumed": true })).await?;
+        let info = self.bucket.describe(&answer)?;
+        let life = Life::of(&info, &answer);
+        match &self.known {
+            Some(known) if !known.continues_in(&life) => return Err(BucketError::Replaced(info.name)),
             None if self.selection.from == WatchFrom::Now => self.next_seq = info.revision.saturating_add(1),
             _ => {}
         }
-        self.known = Some(Known { created: info.created, last_seq: info.revision });
+        self.known = Some(life);
 
         // Until the caller has all latest revisions, a start at a sequence would mix older ones among them.
         let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;

@@ -1,0 +1,31 @@
+//! Removes the markers that deleted keys and objects leave for watchers. They count for the size of their bucket.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::reader::Reader;
+use super::{Bucket, BucketError};
+use crate::stored::StoredMessage;
+
+impl Bucket {
+    /// Removes the markers among a reader's messages that have an age, each with the earlier messages of its subject. Returns
+    /// their number.
+    pub(super) async fn remove_markers(
+        &self,
+        mut reader: Reader,
+        older_than: Duration,
+        is_marker: impl Fn(&StoredMessage) -> bool,
+    ) -> Result<u64, BucketError> {
+        let mut removed = 0;
+        while let Some(message) = reader.next_stored().await? {
+            if is_marker(&message) && message.time.elapsed().unwrap_or_default() >= older_than {
+                // A value that is stored meanwhile has a higher sequence, and stays.
+                let up_to_marker = json!({ "filter": message.subject, "seq": message.seq.saturating_add(1) });
+                let answer = self.api_patiently("STREAM.PURGE", up_to_marker).await?;
+                removed += u64::from(answer.get("purged").is_some_and(|purged| *purged != 0));
+            }
+        }
+        Ok(removed)
+    }
+}
