@@ -337,7 +337,8 @@ async fn carry(
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
     let mut follower = Follower::new(context, link, connection, allowance, tenants);
-    let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len());
+    let (path, to_answer) =
+        Path::new(connection, features, link.edge().accepted().len(), context.config().bridge_grace_ms);
     let path = Arc::new(path);
     let write = async {
         match &queues {

@@ -133,6 +133,8 @@ pub struct Config {
     pub runtime_threads: usize,
     /// `bridge_threads`: threads of bridges; 0 means one for every two cores.
     pub bridge_threads: usize,
+    /// `bridge_grace_ms`: further time before the peer of a bridge counts as dead.
+    pub bridge_grace_ms: u64,
     /// `busy_poll_us`: time to poll for the next input of a client; 0 means never.
     pub busy_poll_us: u64,
     /// `[[edges]]`, in file order.

@@ -2,7 +2,7 @@
 //!
 //! A peer is dead if it has sent nothing for max(1 s, 4 × RTT). QUIC sends keep-alives on an idle connection, so a
 //! count of received frames and the clock are enough. A data stream is dead if a probe in it has no answer for max(2 s,
-//! 4 × RTT, 100 µs × tenants).
+//! 4 × RTT, 100 µs × tenants). The operator can add a *grace* to both times.
 
 use glocal_core::limits::{
     BRIDGE_STREAMS, DEAD_MS_MIN, LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS,
@@ -18,13 +18,26 @@ pub struct Liveness {
     received: u64,
     silent_micros: u64,
     checked: Time,
+    grace_micros: u64,
 }
 
 impl Liveness {
     /// Creates the state of a peer that has sent `received` frames until `now`.
     #[must_use]
     pub const fn new(received: u64, now: Time) -> Self {
-        Self { received, silent_micros: 0, checked: now }
+        Self { received, silent_micros: 0, checked: now, grace_micros: 0 }
+    }
+
+    /// Gives the peer more time.
+    #[must_use]
+    pub const fn with_grace(self, grace_ms: u64) -> Self {
+        Self { grace_micros: grace_ms * 1000, ..self }
+    }
+
+    /// Returns the time since the last call of [`Self::is_dead`] for which this process did not run.
+    #[must_use]
+    pub fn pause_micros(&self, now: Time) -> u64 {
+        now.micros_since(self.checked).saturating_sub(LIVENESS_GAP_MS_MAX * 1000)
     }
 
     /// Returns true if the peer is dead. `received` is the total number of frames received from it.
@@ -33,7 +46,7 @@ impl Liveness {
         self.checked = now;
         self.silent_micros = if received == self.received { self.silent_micros + passed } else { 0 };
         self.received = received;
-        self.silent_micros >= (DEAD_MS_MIN * 1000).max(rtt_micros.saturating_mul(4))
+        self.silent_micros.saturating_sub(self.grace_micros) >= (DEAD_MS_MIN * 1000).max(rtt_micros.saturating_mul(4))
     }
 }
 
@@ -92,6 +105,20 @@ impl PathProbes {
             written: 0,
             base: Totals { written: 0, transmitted },
             timeout_micros,
+        }
+    }
+
+    /// Gives the peer more time for each answer.
+    #[must_use]
+    pub const fn with_grace(mut self, grace_ms: u64) -> Self {
+        self.timeout_micros += grace_ms * 1000;
+        self
+    }
+
+    /// Extends the time of the open probes by a pause of this process, in which it could read no answer.
+    pub fn excuse(&mut self, pause_micros: u64) {
+        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
+            asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
         }
     }
 
@@ -198,6 +225,28 @@ mod tests {
         assert!(path.is_stuck(1_500, 1_000_000, ms(4_010)));
         path.on_answer(2, ms(4_020));
         assert!(!path.is_stuck(1_500, 0, ms(60_000)));
+    }
+
+    #[test]
+    fn time_in_which_this_process_stood_still_does_not_count_against_a_probe() {
+        let ms = Time::from_millis;
+        let liveness = Liveness::new(1, ms(0));
+        let mut path = PathProbes::new(0, 1);
+        path.wrote(0, 100);
+        path.ask(200, ms(0));
+        assert!(!path.is_stuck(200, 0, ms(0)));
+        assert_eq!(liveness.pause_micros(ms(200)), 0);
+        path.excuse(liveness.pause_micros(ms(3_000)));
+        assert_eq!([3_000, 4_749, 4_750].map(|now| path.is_stuck(200, 0, ms(now))), [false, false, true]);
+    }
+
+    #[test]
+    fn a_grace_extends_both_deadlines() {
+        assert_eq!(dead_after(&mut Liveness::new(7, Time(0)).with_grace(3_000), 7, 0, 0), 4_000);
+        let mut path = PathProbes::new(0, 1).with_grace(3_000);
+        path.wrote(0, 100);
+        path.ask(200, Time(0));
+        assert_eq!([0, 4_999, 5_000].map(|ms| path.is_stuck(200, 0, Time::from_millis(ms))), [false, false, true]);
     }
 
     #[test]

@@ -31,15 +31,23 @@ pub(super) struct Path {
     /// `None` if the peer does not support probes.
     probes: Option<Mutex<PathProbes>>,
     answers: mpsc::Sender<u64>,
+    /// `bridge_grace_ms`.
+    grace_ms: u64,
 }
 
 impl Path {
     /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be answered.
-    pub(super) fn new(connection: &quinn::Connection, features: u64, tenants: usize) -> (Self, mpsc::Receiver<u64>) {
+    pub(super) fn new(
+        connection: &quinn::Connection,
+        features: u64,
+        tenants: usize,
+        grace_ms: u64,
+    ) -> (Self, mpsc::Receiver<u64>) {
         let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
-        let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(PathProbes::new(transmitted, tenants)));
-        (Self { connection: connection.clone(), probes, answers }, to_answer)
+        let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms);
+        let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
+        (Self { connection: connection.clone(), probes, answers, grace_ms }, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `on_rtt` is called at each check with the smoothed round-trip time in
@@ -47,7 +55,8 @@ impl Path {
     pub(super) async fn watch(&self, clock: Clock, edge: &EdgeStatus, on_rtt: impl Fn(u64)) -> Ended {
         let mut sent = 0;
         let mut arrived = 0;
-        let mut liveness = Liveness::new(received(&self.connection.stats().frame_rx), clock.now());
+        let mut liveness =
+            Liveness::new(received(&self.connection.stats().frame_rx), clock.now()).with_grace(self.grace_ms);
         let mut checks = tokio::time::interval(Duration::from_millis(LIVENESS_CHECK_MS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -60,6 +69,9 @@ impl Path {
             edge.received_bytes.add(stats.udp_rx.bytes - arrived);
             sent = stats.udp_tx.bytes;
             arrived = stats.udp_rx.bytes;
+            if let Some(probes) = &self.probes {
+                probes.lock().excuse(liveness.pause_micros(now));
+            }
             if liveness.is_dead(received(&stats.frame_rx), rtt_micros, now) {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }

@@ -434,6 +434,7 @@ fn assemble(
         ready_file: table.get("ready_file"),
         runtime_threads: table.integer("runtime_threads")?,
         bridge_threads: table.integer("bridge_threads")?,
+        bridge_grace_ms: table.get("bridge_grace_ms")?,
         busy_poll_us: table.get("busy_poll_us")?,
         edges: edges?,
         uses_edges_of_bundle: table.given("edges").is_none(),

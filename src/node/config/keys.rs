@@ -3,8 +3,9 @@
 //! Checks, suggestions and `docs/CONFIG.md` all use this table, so they always agree.
 
 use glocal_core::limits::{
-    BUSY_POLL_US_MAX, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, LAME_DUCK_MS_MAX, MEMORY_BYTES_MAX,
-    MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
+    BRIDGE_IDLE_MS_MAX, BUSY_POLL_US_MAX, DEAD_MS_MIN, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN,
+    LAME_DUCK_MS_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
+    RUNTIME_THREADS_MAX,
 };
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
 
@@ -422,6 +423,15 @@ pub const KEYS: &[Key] = &[
         Presence::Default("0"),
         "Number of threads for bridges. They are separate from the threads of sessions, so that a flood from clients \
          does not slow down bridges. 0 means one for every two cores.",
+    ),
+    Key::new(
+        "bridge_grace_ms",
+        // Later, QUIC itself ends a silent connection.
+        Kind::Duration { unit: MILLISECOND, max: BRIDGE_IDLE_MS_MAX - 2 * DEAD_MS_MIN },
+        Presence::Default("0"),
+        "Further time in milliseconds before a silent peer of a bridge counts as dead. Raise it at both ends if an \
+         overloaded machine loses its bridges, and with them the `live` and `tele` messages on their way. A failover \
+         takes that much longer.",
     ),
     Key::new(
         "busy_poll_us",

@@ -187,6 +187,7 @@ const FIXED: &[Compared] = &[
     Compared(&["ready_file"], |old, new| old.ready_file != new.ready_file),
     Compared(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
     Compared(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),
+    Compared(&["bridge_grace_ms"], |old, new| old.bridge_grace_ms != new.bridge_grace_ms),
 ];
 
 /// Keys that can change on a running node, without `edges`.

@@ -17,7 +17,7 @@ const ANSWERS: u32 = u32::MAX - 1;
 /// Payload of requests that all responders answer.
 pub(super) const EVERYBODY: &str = "everybody";
 /// Time limit for messages that must arrive.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Observed result of a cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

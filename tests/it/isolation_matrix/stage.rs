@@ -27,6 +27,9 @@ pub(super) const NODES: [&str; 4] = ["a/broker", "a_b/broker", "c/broker", "d/br
 /// First pause between messages that are sent until they arrive. Each pause is twice as long as the last one.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// A bridge that closes loses the markers of `live`. On an overloaded machine, a broker can stand still for more than the usual 2 s.
+const GRACE: (&str, &str) = ("bridge_grace_ms", "8000");
+
 /// Superuser that gets all messages at one broker.
 struct Watcher {
     client: Client,
@@ -34,8 +37,9 @@ struct Watcher {
 }
 
 pub(super) struct Stage {
-    fabric: Fabric,
+    /// They end before the fabric, because a failure prints the logs in its directory.
     brokers: Vec<Process>,
+    fabric: Fabric,
     /// Configuration of each broker without the settings of a mode.
     configurations: Vec<String>,
     watchers: Vec<Watcher>,
@@ -59,12 +63,12 @@ impl Stage {
             configurations.push(text);
             let guards = [("GLOCAL_GUARDS_OFF", guards_off)];
             let guards = if brokers.is_empty() && !guards_off.is_empty() { &guards[..] } else { &[] };
-            brokers.push(Process::start_with(&fabric, node, &NATS_TLS_FIRST, guards));
+            brokers.push(Process::start_with(&fabric, node, &[&NATS_TLS_FIRST[..], &[GRACE]].concat(), guards));
         }
         let watchers = Vec::new();
         let actors = Vec::new();
         let responders = JoinSet::new();
-        let mut stage = Self { fabric, brokers, configurations, watchers, actors, responders, mark: 0 };
+        let mut stage = Self { brokers, fabric, configurations, watchers, actors, responders, mark: 0 };
         stage.connect().await;
         stage
     }
