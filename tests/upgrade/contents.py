@@ -15,11 +15,13 @@ QUESTIONS = [
     ("STREAM.MSG.GET.orders-dead", '{"seq":1}'),
 ]
 # The same for `fill_readings` and `fill_buckets`.
-QUESTIONS_SINCE_BUCKETS = [
+QUESTIONS_OF_READINGS = [
     ("STREAM.INFO.readings", '{"subjects_filter":">"}'),
     ("STREAM.MSG.GET.readings", '{"seq":1,"next_by_subj":"readings.30"}'),
     ("STREAM.MSG.GET.readings", '{"last_by_subj":"readings.10"}'),
     ("CONSUMER.LIST.readings", ""),
+]
+QUESTIONS_OF_BUCKETS = [
     *(("STREAM.MSG.GET.KV_config", json.dumps({"seq": seq})) for seq in range(1, 6)),
     *(("STREAM.MSG.GET.OBJ_files", json.dumps({"seq": seq})) for seq in range(1, 3)),
 ]

@@ -16,7 +16,15 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from contents import LARGE, QUESTIONS, QUESTIONS_SINCE_BUCKETS, fill_buckets, fill_readings, fill_streams
+from contents import (
+    LARGE,
+    QUESTIONS,
+    QUESTIONS_OF_BUCKETS,
+    QUESTIONS_OF_READINGS,
+    fill_buckets,
+    fill_readings,
+    fill_streams,
+)
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, shell, wait_for
 from sample_keys import kinds_of_keys, save, write_keys
@@ -85,7 +93,7 @@ def store_readings(mesh, binary, export):
 def record_answers(mesh, binary, lease, file):
     answers = [
         {"request": request, "body": body, "answer": mesh.jetstream(binary, request, body)}
-        for request, body in QUESTIONS + QUESTIONS_SINCE_BUCKETS
+        for request, body in QUESTIONS + QUESTIONS_OF_READINGS + QUESTIONS_OF_BUCKETS
     ]
     file.write_text(json.dumps({"lease": lease, "answers": answers}, indent=1) + "\n")
 

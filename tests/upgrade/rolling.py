@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from contents import LARGE, QUESTIONS, QUESTIONS_SINCE_BUCKETS, fill_buckets, fill_readings, fill_streams
+from contents import LARGE, QUESTIONS, QUESTIONS_OF_BUCKETS, fill_buckets, fill_streams
 from joined import B1, HQ
 from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, wait_for
 from rolling_cell import upgrade_cell
@@ -43,10 +43,9 @@ class Stored:
         self.mesh = mesh
         self.has_buckets = mesh.has_command(old, "kv")
         if self.has_buckets:
-            fill_readings(mesh, old)
             fill_buckets(mesh, old)
         self.lease = fill_streams(mesh, old)
-        questions = QUESTIONS + QUESTIONS_SINCE_BUCKETS if self.has_buckets else QUESTIONS
+        questions = QUESTIONS + QUESTIONS_OF_BUCKETS if self.has_buckets else QUESTIONS
         self.answers = [(request, body, mesh.jetstream(old, request, body)) for request, body in questions]
         mesh.run(old, "stream", "create", "alarms", "--queue", "--context", "alice")
 
