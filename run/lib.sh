@@ -16,6 +16,8 @@ STOP_GRACE_S=10
 # How long one command of a client may take, in seconds: a backstop, above every script's own deadlines.
 CLIENT_SECONDS_MAX=120
 [ "${CHECK_BOUNDS:-1}" != 0 ] || CLIENT_SECONDS_MAX=600
+# Seed of all random cases of a test. run/long.sh chooses a new one for each run.
+export TEST_SEED=${TEST_SEED:-0}
 PASSED=0
 FAILED=0
 
@@ -39,6 +41,9 @@ need_tool() {
     { apt-get update -qq && apt-get install -y -qq --no-install-recommends "${2:-$1}"; } >/dev/null 2>&1 ||
         die "$1 is missing" 'apt-get failed; install it by hand'
 }
+
+# noise BYTES: prints bytes that no program can compress. They follow from TEST_SEED.
+noise() { python3 -c 'import random, sys; sys.stdout.buffer.write(random.Random(sys.argv[1]).randbytes(int(sys.argv[2])))' "$TEST_SEED" "$1"; }
 
 # ── Counting checks ───────────────────────────────────────────────────────────
 

@@ -50,6 +50,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
 
 'release', 'clients', 'join', 'cost', 'cell', 'http' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
 binaries to use instead.
+
+Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repeats the cases of that run.
 END
 }
 
@@ -59,6 +61,7 @@ PARTS=(release clients upgrade failover join turns power flips cost kills cell t
 UNBUILT=()
 [ -n "${MESH_BIN:-}" ] || UNBUILT+=(--bin glocal)
 [ -n "${HOP_BIN:-}" ] || UNBUILT+=(--example hop)
+export TEST_SEED=${TEST_SEED:-$((SRANDOM % 1000000000))}
 # shellcheck source=run/lib.sh
 source run/lib.sh
 # shellcheck source=run/machine-lib.sh
@@ -67,14 +70,18 @@ source run/machine-lib.sh
 source run/steps-lib.sh
 HOP_BIN=${HOP_BIN:-$TARGET_DIR/release/examples/hop}
 
+# require_machine NEED…: sets up the machine, and fails if it still lacks something.
+require_machine() {
+    set_up_machine cargo cc make flock "$@"
+    [ ${#MISSING[@]} -gt 0 ] || return 0
+    say 'this machine lacks'
+    name_missing
+    return 1
+}
+
 # prepare NEED…: sets up the machine, and makes the release build.
 prepare() {
-    set_up_machine cargo cc make flock "$@"
-    if [ ${#MISSING[@]} -gt 0 ]; then
-        say 'this machine lacks'
-        name_missing
-        return 1
-    fi
+    require_machine "$@" || return 1
     [ ${#UNBUILT[@]} -eq 0 ] || cargo build --release --locked "${UNBUILT[@]}"
 }
 
@@ -134,7 +141,7 @@ part_clients() {
 }
 
 # shellcheck disable=SC2329
-part_upgrade() { tests/upgrade/run.sh; }
+part_upgrade() { require_machine python openssl postgres && tests/upgrade/run.sh; }
 
 # shellcheck disable=SC2329
 part_failover() {
@@ -157,13 +164,15 @@ part_join() {
 }
 
 # shellcheck disable=SC2329
-part_turns() { run/bench/turns.sh 600; }
+part_turns() { run/bench/turns.sh 600 "$TEST_SEED"; }
 
 # shellcheck disable=SC2329
 part_power() { GLOCAL_POWER_SEEDS=25 cargo test -p glocal-store --lib power -- --nocapture; }
 
 # shellcheck disable=SC2329
-part_flips() { GLOCAL_FLIPS=1000 cargo test -p glocal-store --lib -- no_flipped_bit a_damaged_key --nocapture; }
+part_flips() {
+    GLOCAL_FLIPS=1000 GLOCAL_FLIPS_SEED=$TEST_SEED cargo test -p glocal-store --lib -- no_flipped_bit a_damaged_key --nocapture
+}
 
 # shellcheck disable=SC2329
 part_cost() {
@@ -204,10 +213,11 @@ part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
 
 # shellcheck disable=SC2329
 part_models() {
-    GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers bundles_change &&
+    GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers \
+        bundles_change tests::cell:: tests::sealed:: &&
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
-        GLOCAL_STREAM_SEEDS=0..2000 cargo test -p glocal-sim --lib streams -- --nocapture &&
+        GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture &&
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
@@ -223,8 +233,9 @@ part_cellsoak() { run/tests/streams_soak.sh --minutes 60 --cell; }
 
 # shellcheck disable=SC2329
 part_differential() {
-    prepare python openssl postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds 0..1000000 --minutes 20 &&
-        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds 0..1000000 --minutes 10
+    local seeds=$TEST_SEED..$((TEST_SEED + 1000000))
+    prepare python openssl postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds "$seeds" --minutes 20 &&
+        MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds "$seeds" --minutes 10
 }
 
 WANTED=()
@@ -239,6 +250,7 @@ for argument in "$@"; do
 done
 [ ${#WANTED[@]} -gt 0 ] || WANTED=("${PARTS[@]}")
 
+say "TEST_SEED=$TEST_SEED"
 RESULTS=()
 FAILURES=0
 for part in "${WANTED[@]}"; do
@@ -249,4 +261,5 @@ for part in "${WANTED[@]}"; do
 done
 printf '\n'
 printf '%s\n' "${TIMES[@]}" "${RESULTS[@]}"
+say "repeat with: TEST_SEED=$TEST_SEED run/long.sh ${WANTED[*]}"
 exit "$FAILURES"

@@ -4,6 +4,8 @@
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 unset GLOCAL_GUARDS_BUILD GLOCAL_GUARDS_OFF
+# Without these, proptest takes its cases, and Python the order of its sets, from the system's randomness.
+export PROPTEST_RNG_SEED=$TEST_SEED PYTHONHASHSEED=$TEST_SEED
 
 # Variables for the unoptimised build. Debug information and incremental data only pay off in later builds. The cryptography seeds
 # itself from the system, because seeding from the processor's jitter costs each of some thousand processes 70 ms.
@@ -79,15 +81,16 @@ finish_jobs() {
     return 1
 }
 
-# Builds the tests, the examples and target/debug/glocal, with the guards that tests may switch off.
-build_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --no-run --quiet; }
+# Builds the tests, target/debug/glocal and the examples that scripts run, with the guards that tests may switch off. The lints compile
+# the other examples.
+build_tests() { GLOCAL_GUARDS_BUILD=1 cargo build --profile test --workspace --locked --quiet --tests --example hop --example agent; }
 
 # run_tests THREADS [FILTER | --skip FILTER]…: tests are not retried, because one that fails now and then has found something.
 run_tests() {
     local threads=$1
     shift
     if cargo nextest --version >/dev/null 2>&1; then
-        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked --test-threads "$threads" -- "$@"
+        GLOCAL_GUARDS_BUILD=1 cargo nextest run --workspace --locked --tests --test-threads "$threads" -- "$@"
     else
         say 'note: cargo-nextest is not installed; cargo test takes longer'
         GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --lib --bins --tests -- --test-threads "$threads" "$@"

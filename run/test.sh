@@ -10,16 +10,17 @@ usage: run/test.sh [--quick] [--complete]
 Runs these steps, and stops after the first that fails:
   machine      finds the programs that the tests need; as root on Debian, installs the missing ones
   format       cargo fmt --check
-  lints        cargo clippy, also without 'glocal bench'; warnings are errors
   build        one unoptimised build for all tests and scripts, with the guards that tests may switch off
   beside       ran during the builds: shellcheck, ruff, mypy, eslint, tsc, and the downloads of NATS clients
   tests        every test of the workspace
+  scripts      run/tests/*.sh with meshes of real processes, four or five at a time. These wait much, so the next two run beside them:
+  lints        cargo clippy, also without 'glocal bench'; warnings are errors
   doc-tests    the examples in the documentation
-  scripts      run/tests/*.sh with meshes of real processes; four at a time
 
-  --quick      leaves out the scripts
+  --quick      leaves out the scripts, and runs the lints before the build
   --complete   fails at once if the machine lacks something. Without it, the tests that need it are left out and listed.
 
+Each run has the same random cases; TEST_SEED=N chooses others.
 No step has a bound on latency, speed, memory or instructions. 'run/long.sh release' checks these, and 'run/long.sh clients' tests the clients
 of NATS in Rust, Go, C and Chromium.
 END
@@ -115,7 +116,7 @@ start_linters_and_downloads() {
     is_missing python || start_job tests/clients/install.sh python
     $QUICK || is_missing python || start_job tests/clients/install.sh http
     if $QUICK || is_missing python || is_missing node; then return 0; fi
-    start_job tests/clients/install.sh javascript python-programs
+    start_job tests/clients/install.sh javascript
     start_job run/bench/peers/install.sh nats-2.15
     is_missing node_20 || start_job tests/clients/browser/install.sh --no-chromium
 }
@@ -129,6 +130,17 @@ lints() (
         cargo clippy --workspace --bin glocal --example agent --no-default-features --locked --quiet -- -D warnings
 )
 
+doc_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet; }
+
+# One job, because each would wait for the other's lock of the build directory. The brokers of the scripts have priority.
+lints_and_doc_tests() {
+    local status=0
+    renice -n 5 -p "$BASHPID" >/dev/null
+    doc_tests || status=1
+    lints || status=1
+    return "$status"
+}
+
 tests() {
     local skipped=()
     can_run 'the commands and charts in the documents' python curl jq || skipped+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
@@ -141,16 +153,16 @@ tests() {
 }
 
 # Options and needs of the scripts that have any.
-# The workspace's tests have tried 500 cells of the matrix in all naming modes, and 'run/long.sh release' runs each script in full.
+# 'run/long.sh release' runs each script in full.
 declare -A OPTIONS=(
-    [insider_test]=--short [memory_limit_test]=--short [streams_soak]=--short [federation_failover_test]=--short
+    [insider_test]=--short [memory_limit_test]=--short [streams_soak]='--short --cell' [federation_failover_test]=--short
     [enrolment_test]=--short [lifetimes_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short
-    [isolation_matrix_test]='--cells 20' [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
-    [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]=python
+    [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]='python openssl postgres'
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
@@ -160,32 +172,42 @@ declare -A NEEDS=(
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
     [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
-    [http_test]='python curl jq'
+    [http_test]='python curl jq' [released_names_test]='python openssl'
 )
 
+# Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
+REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test)
+# The longest scripts start first, so that the run does not end with one of them alone.
+LONGEST=(page_test enrolment_test lifetimes_test http_test nats_streams_test nats_workers_test streams_soak cell_test)
+
+# start_script NAME
+start_script() {
+    local options
+    read -ra options <<<"${OPTIONS[$1]:-}"
+    start_if_possible "${NEEDS[$1]:-}" "run/tests/$1.sh" "${options[@]}"
+}
+
 scripts() {
-    local script name options
+    local script name JOBS_MAX=5
     export MESH_BIN=$TARGET_DIR/debug/glocal GUARDS_BIN=$TARGET_DIR/debug/glocal
     export HOP_BIN=$TARGET_DIR/debug/examples/hop AGENT_BIN=$TARGET_DIR/debug/examples/agent
+    start_job lints_and_doc_tests
+    for name in "${LONGEST[@]}"; do start_script "$name"; done
     for script in run/tests/*.sh; do
         name=$(basename "$script" .sh)
-        read -ra options <<<"${OPTIONS[$name]:-}"
-        start_if_possible "${NEEDS[$name]:-}" "$script" "${options[@]}"
+        [[ " ${LONGEST[*]} ${REPEATS[*]} " == *" $name "* ]] || start_script "$name"
     done
-    start_if_possible 'python openssl postgres' run/tests/streams_soak.sh --short --cell
-    start_if_possible 'python openssl postgres' run/tests/streams_differential_test.sh --cell --seeds 3
     finish_jobs
 }
 
 step machine machine
 step format cargo fmt --all --check
 start_linters_and_downloads
-step lints lints
+if $QUICK; then step lints lints; fi
 step build build_tests
 step beside finish_jobs
 step tests tests
-step doc-tests env GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet
-$QUICK || step scripts scripts
+if $QUICK; then step doc-tests doc_tests; else step scripts scripts; fi
 report
 if [ ${#LEFT_OUT[@]} -eq 0 ]; then
     printf '\nsteps: %d passed, 0 failed\n' "$STEPS"

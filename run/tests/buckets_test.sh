@@ -23,7 +23,7 @@ await_bridges global-broker-g $NEAR $FAR
 FILE=$MESH_DIR/file
 SAVED=$MESH_DIR/a/b/saved
 mkdir -p "$SAVED"
-head -c 400000 /dev/urandom >"$FILE"
+noise 400000 >"$FILE"
 head -c 1000 "$FILE" >"$FILE.value"
 
 kv() { client $ALICE $NEAR kv "$@"; }

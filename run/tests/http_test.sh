@@ -171,7 +171,8 @@ schemathesis() (
     NO_PROXY='*' "$PYTHON/st" run openapi.json --url "$URL_A" --tls-verify "$ROOT" --request-cert "$FUZZED.pem" \
         --request-cert-key "$FUZZED.key" --request-timeout "$(patience 20)" --phases "$PHASES" --max-examples "$EXAMPLES" \
         --checks not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance \
-        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --no-color "$@" >schemathesis.log 2>&1 ||
+        --exclude-operation-id subscribe --suppress-health-check all --generation-database none --seed "$TEST_SEED" --no-color \
+        "$@" >schemathesis.log 2>&1 ||
         { tail -n 100 schemathesis.log && return 1; }
     grep -E '^ +[0-9]+ generated' schemathesis.log >>schemathesis.totals
 )

@@ -13,12 +13,12 @@ usage() {
 usage: run/tests/isolation_matrix_test.sh [--cells N|all] [--seed S]
        run/tests/isolation_matrix_test.sh --cell NUMBER
 
-Tries N of the cells (500), chosen by a seed, or all of them, or only one.
+Tries N of the cells (500), chosen by a seed (TEST_SEED, or 0), or all of them, or only one.
 END
 }
 
 CELLS=500
-SEED=$(date +%s)
+SEED=$TEST_SEED
 CELL=0
 while [ $# -gt 0 ]; do
     case $1 in

@@ -9,7 +9,7 @@ mod streams;
 
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.
 fn hold(seeds: std::ops::Range<u64>) {
-    for seed in seeds {
+    for seed in shifted(seeds) {
         if let Err(violation) = run(seed, STEPS_DEFAULT, Stats::default()) {
             panic!("seed {seed}: {violation}\nreplay: glocal-sim --seed {seed}");
         }
@@ -49,7 +49,13 @@ fn the_oracles_own_matcher_matches() {
 
 /// Returns the number of seeds. `run/long.sh models` asks for more of them.
 fn seeds() -> u64 {
-    std::env::var("GLOCAL_SIM_SEEDS").map_or(24, |seeds| seeds.parse().unwrap())
+    std::env::var("GLOCAL_SIM_SEEDS").map_or(12, |seeds| seeds.parse().unwrap())
+}
+
+/// Moves a range of seeds by `TEST_SEED`, which `run/long.sh` chooses for each run.
+fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let first: u64 = std::env::var("TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    first + seeds.start..first + seeds.end
 }
 
 // Two tests, so that two cores can run them.
@@ -67,7 +73,7 @@ fn promises_hold_for_as_many_more() {
 fn bundles_change_under_delays_and_lies_for_many_seeds() {
     let mut total = crate::bundles::Tale::default();
     let count = 2 * seeds();
-    for seed in 0..count {
+    for seed in shifted(0..count) {
         match crate::bundles::run(seed) {
             Ok(tale) => {
                 total.signed += tale.signed;

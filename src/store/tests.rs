@@ -259,6 +259,12 @@ fn refused<T>(result: Result<T, impl std::error::Error>, reason: &str) {
     assert!(text.contains(reason), "'{text}' does not say '{reason}'");
 }
 
+/// Returns `count` seeds from `TEST_SEED` on, which `run/long.sh` chooses for each run.
+fn seeds_from_first(count: u64) -> std::ops::Range<u64> {
+    let first = std::env::var("TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    first..first + count
+}
+
 /// Generator `SplitMix64`.
 #[derive(Debug, Default)]
 struct Random(u64);

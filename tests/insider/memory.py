@@ -215,9 +215,10 @@ def pages(flood: Flood) -> None:
     flood.start()
     publishes = [request(b"pages", bytes(size)) for size in (300,) * 200 + (3_000, 9_000, 30_000, 140_000)]
     stored = 0
+    chance = random.Random(os.environ.get("TEST_SEED", "0"))
     for _ in range(flood.options.stored_mib):
         stored += sum(ask(client, publishes) for _ in range(4))
-        ask(client, [request(b"$JS.API.STREAM.MSG.GET.pages", {"seq": random.randint(1, stored)}) for _ in range(50)])
+        ask(client, [request(b"$JS.API.STREAM.MSG.GET.pages", {"seq": chance.randint(1, stored)}) for _ in range(50)])
     flood.sent += stored * sum(map(len, publishes)) // len(publishes)
 
 

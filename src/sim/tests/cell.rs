@@ -223,7 +223,7 @@ fn run(seed: u64, tale: &mut Tale) -> Result<(), Violation> {
 #[test]
 fn a_cell_stores_again_within_five_seconds_and_never_lacks_responders() {
     let mut tale = Tale::default();
-    for seed in 0..super::seeds() / 3 {
+    for seed in super::shifted(0..super::seeds() / 3) {
         run(seed, &mut tale).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
     println!("{tale:?}");

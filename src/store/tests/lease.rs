@@ -211,7 +211,7 @@ impl World {
 #[test]
 fn never_may_two_brokers_answer_and_one_does_soon_after_each_fault() {
     let seeds = std::env::var("GLOCAL_LEASE_SEEDS").map_or(40, |count| count.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in super::seeds_from_first(seeds) {
         let outcome = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
             world.has_faults = true;
@@ -230,7 +230,7 @@ fn never_may_two_brokers_answer_and_one_does_soon_after_each_fault() {
             world.brokers[active].frozen_until = u64::MAX;
             assert!(world.succession(active) < TAKEOVER_MS + 1000);
         });
-        assert!(outcome.is_ok(), "seed {seed}; repeat it with GLOCAL_LEASE_SEEDS={}", seed + 1);
+        assert!(outcome.is_ok(), "repeat with: TEST_SEED={seed} cargo test -p glocal-store lease");
     }
 }
 

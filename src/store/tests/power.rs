@@ -22,10 +22,10 @@ struct Trial {
 #[test]
 fn every_answered_commit_survives_a_power_cut() {
     let mut trial = Trial::default();
-    for seed in 0..seeds().into() {
+    for seed in super::seeds_from_first(seeds().into()) {
         trial.random = Random(seed);
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| trial.history()));
-        assert!(result.is_ok(), "repeat with: GLOCAL_POWER_SEEDS={} cargo test -p glocal-store power", seed + 1);
+        assert!(result.is_ok(), "repeat with: TEST_SEED={seed} cargo test -p glocal-store power");
     }
     println!("{} power cuts, nothing lost: {:?}", trial.cuts.values().sum::<usize>(), trial.cuts);
     assert_eq!(trial.cuts.len(), 10, "each moment was tried");
@@ -134,7 +134,7 @@ fn with_fault(site: &Site, fault: fn(u64) -> Fault, good_syncs: u64, work: impl 
 fn fail_each_sync(moment: &'static str, image: &Image, state: &State, work: impl Fn(&Site)) -> u64 {
     let mut trial = Trial::default();
     let mut syncs = 0;
-    for seed in 0..seeds().into() {
+    for seed in super::seeds_from_first(seeds().into()) {
         let site = image.site(SMALL);
         record(&site, seed);
         work(&site);

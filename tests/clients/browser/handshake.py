@@ -5,12 +5,14 @@ import argparse
 import base64
 import json
 import os
+import random
 import socket
 import ssl
 import struct
 import sys
 
 SECONDS = 10
+CHANCE = random.Random(os.environ.get("TEST_SEED", "0"))
 CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
 
 
@@ -73,7 +75,7 @@ class Peer:
         """The status that the server answers; closed without one is an error."""
         lines = [request, "Host: 127.0.0.1"]
         if websocket:
-            key = base64.b64encode(os.urandom(16)).decode()
+            key = base64.b64encode(CHANCE.randbytes(16)).decode()
             lines += ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {key}"]
         self.send("\r\n".join([*lines, *headers, "", ""]).encode())
         return int(self.until(b"\r\n\r\n").split()[1])
@@ -89,7 +91,7 @@ class Peer:
             head += bytes([bit | 126]) + struct.pack(">H", size)
         else:
             head += bytes([bit | 127]) + struct.pack(">Q", size)
-        mask = os.urandom(4) if masked else b""
+        mask = CHANCE.randbytes(4) if masked else b""
         if masked:
             payload = bytes(byte ^ mask[n % 4] for n, byte in enumerate(payload))
         self.send(head + mask + payload)
@@ -196,7 +198,7 @@ def main():
     check("after a refusal the connection ends, and says nothing of the server", no_info_after_refusal)
     check("a request without an upgrade ends", lambda: ends(lambda p: p.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")))
     check("POST ends", lambda: ends(lambda p: equal(p.upgrade(request="POST / HTTP/1.1") == 101, False)))
-    check("garbage ends", lambda: ends(lambda p: p.send(os.urandom(600) + b"\r\n\r\n")))
+    check("garbage ends", lambda: ends(lambda p: p.send(CHANCE.randbytes(600) + b"\r\n\r\n")))
     check("the NATS protocol without WebSocket ends", lambda: ends(lambda p: p.send(b"CONNECT {}\r\nPING\r\n")))
     check("half a request ends in time", lambda: ends(lambda p: p.send(b"GET / HTTP/1.1\r\nHost: x\r\n")))
     check("a request without an end is not read for ever", lambda: ends(lambda p: p.send(b"GET /" + b"a" * 300_000)))

@@ -9,6 +9,7 @@ import hashlib
 import http.client
 import json
 import os
+import random
 import signal
 import ssl
 import subprocess
@@ -23,6 +24,7 @@ NODES = {"region-a": "region-a-broker-a", "region-b": "region-b-broker-b"}
 ALICE, ANNA = "tenantA/alice@region-a", "tenantA/anna@region-b"
 BOB, BERTA = "tenantB/bob@region-a", "tenantB/berta@region-b"
 MIB = 1024 * 1024
+CHANCE = random.Random(os.environ.get("TEST_SEED", "0"))
 PATIENCE = 60
 
 
@@ -207,7 +209,7 @@ def large_bodies():
     alice.expect(413, "POST", "publish/large", iter([bytes(MIB), b"1"]))
     alice.expect(413, "POST", "publish", [{"subject": "large"}] * 1025)
 
-    largest = os.urandom(MIB)
+    largest = CHANCE.randbytes(MIB)
     alice.ok("POST", "publish/large", largest)
     alice.ok("POST", "publish", [{"subject": "large", "data": base64.b64encode(largest).decode()}])
     assert payloads(alice.ok("POST", "streams/large/consumers/c/next")) == [largest]
@@ -378,7 +380,7 @@ def exchange():
     import nats
 
     alice = Agent(ALICE)
-    contents = os.urandom(300_000)
+    contents = CHANCE.randbytes(300_000)
     name = "a b/ü.bin"
 
     async def run():
