@@ -14,6 +14,7 @@ usage: run/tests/isolation_matrix_test.sh [--cells N|all] [--seed S]
        run/tests/isolation_matrix_test.sh --cell NUMBER
 
 Tries N of the cells (500), chosen by a seed (TEST_SEED, or 0), or all of them, or only one.
+From 500 cells on, it also tries all cells for headers, which are part of the Rust tests, too.
 END
 }
 
@@ -51,7 +52,7 @@ else
     fail 'no message leaks, and none is refused without a reason' "$(grep -E '^FAIL| cells, |--cell |panicked' -A 1 "$LOG" || tail -n 20 "$LOG")"
 fi
 
-if [ "$CELL" -eq 0 ]; then
+if [ "$CELL" -eq 0 ] && [ "$CELLS" -ge 500 ]; then
     if (cd "$REPO" && env GLOCAL_GUARDS_BUILD=1 MESH_BIN="$MESH_BIN" \
         cargo test --quiet --locked --workspace --test it -- --nocapture isolation_matrix::effects::) >"$LOG" 2>&1 &&
         grep -o 'Effects .*' "$LOG"; then

@@ -66,13 +66,15 @@ impl Stage {
     }
 
     /// Creates a stream with one message that only the owner may read. The message has `token` in its subject and as its id.
-    async fn create(&self, stream: &str, token: &str) {
+    /// Returns the name.
+    async fn create(&self, stream: &str, token: &str) -> String {
         let config = json!({
             "name": stream, "subjects": [format!("tenantA.{stream}.>")],
             "allow_rollup_hdrs": true, "allow_msg_schedules": true, "allow_msg_ttl": true,
         });
         self.streams.api(&format!("STREAM.CREATE.{stream}"), config).await.unwrap();
         assert!(self.is_stored(&format!("tenantA.{stream}.{token}"), token).await);
+        stream.to_owned()
     }
 
     /// Publishes as the owner. Returns false for a duplicate.
@@ -90,13 +92,16 @@ impl Stage {
         pulled.message.reply().unwrap().to_owned()
     }
 
-    /// Tries a cell on a new stream. Returns the answer without the stream's name, and the harm that the cell has done.
-    async fn try_cell(&self, cell: &Cell, speaker: &mut Speaker, stream: &str, token: &str) -> (Answer, Vec<&str>) {
-        self.create(stream, token).await;
+    /// Tries a cell. Returns the answer without the stream's name, and the harm that the cell has done.
+    async fn try_cell(&self, cell: &Cell, speaker: &mut Speaker, stream: &str, is_owner: bool) -> (Answer, Vec<&str>) {
         let ack = if cell.needs_lease() { self.lease(stream).await } else { String::new() };
         let fill = |text: &str| text.replace('~', "tenantA.#").replace('#', stream).replace("<ack>", &ack);
         let headers: Vec<_> = cell.headers.iter().map(|line| fill(line)).collect();
         let answer = speaker.ask(&fill(cell.subject), &headers, &fill(cell.body)).await;
+        let answer = Answer { text: answer.text.replace(stream, "#"), ..answer };
+        if is_owner || answer.kind() == "refused" {
+            return (answer, Vec::new());
+        }
 
         let secret = format!("tenantA.{stream}.secret");
         let last_secret = self.streams.message(stream, json!({ "last_by_subj": secret })).await.ok();
@@ -113,7 +118,7 @@ impl Stage {
             checks.push(("finished the owner's job", info["num_ack_pending"] == 1));
         }
         let harm = checks.into_iter().filter(|(_, holds)| !holds).map(|(harm, _)| harm).collect();
-        (Answer { text: answer.text.replace(stream, "#"), ..answer }, harm)
+        (answer, harm)
     }
 
     /// Returns true if a direct get of the second message has the home's facts, and none of the publisher's.
@@ -134,18 +139,25 @@ impl Stage {
         let native = Speaker::native(&self.fabric, &self.broker.at, agent).await;
         let mut speakers = [native, Speaker::nats(&self.fabric, &self.broker.at, agent).await];
         let tokens = if role == 0 { &["secret"][..] } else { &["secret", "other"] };
+        // Streams that no cell has changed serve the next cell, too.
+        let mut unchanged = [None, None];
         let mut failures = Vec::new();
         for (number, cell) in CELLS.iter().enumerate() {
             let mut fail = |text: String| failures.push(format!("FAIL  {agent}, {cell}: {text}"));
             let mut answers = Vec::new();
             speakers.reverse();
-            for (token, speaker) in tokens.iter().zip(&mut speakers) {
-                let stream = format!("{agent}{number}{token}");
-                let (answer, harm) = self.try_cell(cell, speaker, &stream, token).await;
+            for ((token, speaker), kept) in tokens.iter().zip(&mut speakers).zip(&mut unchanged) {
+                let stream = match kept.take() {
+                    Some(stream) => stream,
+                    None => self.create(&format!("{agent}{number}{token}"), token).await,
+                };
+                let (answer, harm) = self.try_cell(cell, speaker, &stream, role == 0).await;
+                let is_changed = cell.needs_lease() || ["stored", "ok"].contains(&&*answer.kind());
+                *kept = (!is_changed && harm.is_empty()).then_some(stream);
                 if answer.kind() != cell.expected[role] {
                     fail(format!("{} instead of {}: {answer:?}", answer.kind(), cell.expected[role]));
                 }
-                if role != 0 && !harm.is_empty() {
+                if !harm.is_empty() {
                     fail(harm.join(", "));
                 }
                 answers.push(answer);
@@ -169,9 +181,14 @@ async fn no_header_and_no_request_reaches_further_than_the_rights_of_its_sender(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_has_the_same_limits() {
+async fn http_and_push_consumers_have_the_same_limits() {
     let stage = Stage::start().await;
     stage.create("s", "secret").await;
+    try_http(&stage).await;
+    try_deliver_subjects(&stage).await;
+}
+
+async fn try_http(stage: &Stage) {
     let config = json!({ "name": "KV_b", "subjects": ["$KV.b.>"], "max_msgs_per_subject": 1 });
     stage.streams.api("STREAM.CREATE.KV_b", config).await.unwrap();
     stage.streams.publish(Publish::new("T.tenantA.bulk.$KV.b.secret", "x")).await.unwrap();
@@ -192,10 +209,8 @@ async fn http_has_the_same_limits() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deliver_subject_is_checked_under_its_raw_name() {
-    let stage = Stage::start().await;
-    stage.create("s", "secret").await;
+/// A deliver subject is checked under its raw name, even if it looks like a name that all tenants share.
+async fn try_deliver_subjects(stage: &Stage) {
     let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(PATIENCE);
     for (subject, is_allowed) in
         [("tenantA.out.in.x", true), ("_INBOX.x", true), ("global.event.x", false), ("T.tenantA.live.x", false)]

@@ -76,8 +76,9 @@ impl Speaker {
     /// Sends a message, and returns the first answer.
     pub(super) async fn ask(&mut self, subject: &str, headers: &[String], body: &str) -> Answer {
         let Some(reply) = self.send(subject, headers, body).await else { return Answer::new("refused", b"") };
-        // A refused acknowledgement gets no answer. The home answers this request after it.
-        let marker = if subject.starts_with("$JS.ACK.") { self.send("$JS.API.INFO", &[], "").await } else { None };
+        // Flow control and refused acknowledgements get no answer. The home answers this request after them.
+        let may_be_silent = ["$JS.ACK.", "$JS.FC."].iter().any(|start| subject.starts_with(start));
+        let marker = if may_be_silent { self.send("$JS.API.INFO", &[], "").await } else { None };
         loop {
             let (name, answer) = self.way.next().await;
             if name.ends_with(&reply) {
