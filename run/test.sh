@@ -162,7 +162,7 @@ declare -A OPTIONS=(
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
-    [dedicated_bridge_test]=python [insider_test]=python [memory_limit_test]=python [streams_soak]='python openssl postgres'
+    [dedicated_bridge_test]=python [insider_test]='python openssl curl jq' [memory_limit_test]=python [streams_soak]='python openssl postgres'
     [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'

@@ -35,6 +35,7 @@ mod owner;
 mod page;
 mod pki;
 mod publish;
+mod reach;
 mod reload;
 mod renew;
 mod reply;

@@ -19,6 +19,7 @@ Runs the named parts, or all of them. --short leaves out 'restore' and 'growth',
   revocation       a revoked agent learns the reason, cannot renew, and joins again at once
   restore          a controller from a backup undoes no revocation and no other change
   own_ca           a tenant's own CA issues agents of this tenant, and nothing else
+  reach            a broker serves only its tenants; commands name a broker that lacks a change, and tokens that end with a CA
   crashes          kill -9 of the joiner or the controller wastes no token
   growth           brokers, edges and tenants come and go while a stream is written
   opaque           the name of an opaque tenant stays at the controller
@@ -28,7 +29,7 @@ MESH_BIN names another binary than target/release/glocal; KEEP=1 keeps the logs.
 END
 }
 
-PARTS=(est tokens administrators revocation restore own_ca crashes growth opaque adoption)
+PARTS=(est tokens administrators revocation restore own_ca reach crashes growth opaque adoption)
 # Times at which a joiner is killed, in sixths of a join's duration.
 KILL_SIXTHS=(2 3 4 5 6)
 # Numbers of used tokens at which the controller is killed.
@@ -479,6 +480,50 @@ part_own_ca() {
     check 'a chain of the old CA is refused, although the broker has verified it before' leaf_is_refused honest
 }
 
+# field FILTER COMMAND…: prints a part of the command's JSON, also if the command fails.
+field() { { "${@:2}" --json 2>/dev/null || true; } | jq -c "$1"; }
+
+part_reach() {
+    local plan token
+    must 'the controller starts' start_controller acme beta
+    plan=$(state_of hq)/fabric/plan.toml
+    must 'a broker of beta joins' join_broker plant/b1 beta
+    must 'a broker of acme joins in the same region' join_broker plant/x acme
+    must 'an agent of beta joins' join_agent beta/plant/meter meter
+    check 'it is sent only to the broker of its tenant' same "$(jq '.servers | length' "$(file_of meter.joined)")" 1
+    check 'the other broker refuses it' fails_with 'certificate|tenant' on meter whoami --server "127.0.0.1:$(node_key x broker_port)"
+    check "'fabric plan' lists each broker's tenants" same "$(field '[.nodes[].tenants]' on hq fabric plan "$plan")" '[["acme","beta"],["beta"],["acme"]]'
+    check 'a wrong region gets the right ones' fails_with 'only hq, plant' on hq token create --agent acme/plnat/x
+    check 'also for an administrator that revokes' fails_with 'only hq, plant' on hq revoke --agent acme/plnat/x --context admin
+
+    cp "$plan" "$(file_of narrow.toml)"
+    sed '/^name = "plant\/x"/,/^tenants/ s/^tenants.*//' "$plan" >"$(file_of wide.toml)"
+    check 'a plan without the list is applied' on hq fabric apply "$(file_of wide.toml)" --wait
+    check 'the broker serves its whole region' on meter whoami --server "127.0.0.1:$(node_key x broker_port)"
+    new_ca "$(file_of beta-ca)" 'own CA'
+    must 'acme gets a CA of its own' on hq fabric add tenant acme --ca "$(file_of beta-ca.pem)" --administrators hq/thief
+    own_leaf thief /O=acme/OU=hq/CN=thief
+    read_token "$(<"$MESH_DIR/run/x.token")"
+    fetch thief "https://$ADDRESS/glocal/v1/tokens" --cert "$(file_of thief.pem)" --key "$(file_of thief.key)" \
+        --data '{"agent": "acme/hq/planted-*", "uses": 5, "ttl_s": 3600}' >/dev/null
+    token=$(jq -r .token "$(file_of thief.answer)")
+    must 'an agent joins with a token of its administrator' join_with "$token" planted
+    sed 's/^administrators = \["hq\/admin"/&, "hq\/thief"/' "$(file_of narrow.toml)" >"$(file_of without-ca.toml)"
+    check 'the removal of the CA lists this agent' has 'enrolled.*acme/hq/planted-' on hq fabric apply "$(file_of without-ca.toml)" --yes --wait
+    check 'the token has ended' fails_with 'has ended' on second join "$token"
+    check 'with its list back, the broker has dropped the other tenant' \
+        fails_with 'certificate|tenant' on meter whoami --server "127.0.0.1:$(node_key x broker_port)"
+
+    stop_broker x
+    check "'revoke --wait' fails, and names a broker that is out of reach" \
+        fails_with 'acme/plant/a still connects at plant/x' on hq revoke --agent acme/plant/a --force --wait 1s
+    check 'the same for an administrator' \
+        fails_with 'acme/plant/b still connects at plant/x' on hq revoke --agent acme/plant/b --force --wait 1s --context admin
+    check 'other changes fail with --wait, too' fails_with 'plant/x did not confirm' on hq fabric add tenant gamma --wait 1s
+    must 'the broker starts again' start_broker x
+    check "'fabric apply --wait' succeeds once it has the change" on hq fabric apply --wait
+}
+
 # Prints the number of certificates that have used a token.
 uses() { compgen -G "$(state_of hq)/fabric/tokens/*/*.use" | wc -l; }
 has_uses() { [ "$(uses)" -ge "$1" ]; }
@@ -674,7 +719,7 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --short)
-            PARTS=(est tokens administrators revocation own_ca crashes opaque adoption)
+            PARTS=(est tokens administrators revocation own_ca reach crashes opaque adoption)
             KILL_SIXTHS=()
             KILL_USES=(1)
             ;;

@@ -5,7 +5,7 @@
 #
 #   run/tests/insider_test.sh                 every attack for some seconds
 #   run/tests/insider_test.sh --long a3 h2    these two, each for 20 s
-#   run/tests/insider_test.sh --short         one attack, without the bounds on latency and memory
+#   run/tests/insider_test.sh --short         one attack and one flood of a controller, without the bounds on latency and memory
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -22,10 +22,10 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --long) ATTACK_S=20 ;;
-        --short) WANTED+=(a5) && export CHECK_BOUNDS=0 ;;
-        a[1-9] | a10 | a12 | g1 | g3 | h[12] | j[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
+        --short) WANTED+=(a5 c1) && export CHECK_BOUNDS=0 ;;
+        a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[12] | l1 | s1 | w1) WANTED+=("$argument") ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long|--short] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1|j2|l1|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
@@ -197,5 +197,13 @@ if wanted h2; then
     check 'h2   a region whose stolen key was replaced is connected again' wait_for 20 bridged "$A"
     beside h2 'after a stolen key has spoken of the future and was revoked' sleep 1
 fi
+
+# ── Floods of a controller ────────────────────────────────────────────────────
+
+FLOODS=()
+for name in c1 c2 c3 c4 c5 c6; do
+    if wanted "$name"; then FLOODS+=("$name"); fi
+done
+if [ ${#FLOODS[@]} -gt 0 ]; then checks "$INSIDER/controller.sh" "${FLOODS[@]}"; fi
 
 summary || exit "$FAILED"

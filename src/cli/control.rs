@@ -7,24 +7,25 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use glocal_controller::Directory;
-use glocal_controller::directory::{Change, ChangeError, Changed, Turn, reports};
+use glocal_controller::directory::{Change, ChangeError, Changed, Turn};
 use glocal_controller::edit::Draft;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::PEM_BYTES_MAX;
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, some};
-use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{Action, Plan, pki};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::failure::with_hint;
-use super::output::{self, complain};
+use super::output::complain;
 use super::site::{Site, SiteArgs};
 use super::{status, usage};
 
-/// Longest wait for the brokers.
-const PATIENCE: Duration = Duration::from_secs(10);
+mod spread;
+
+/// Longest wait for the brokers, without `--wait`.
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Flags of all commands that change a running fabric.
@@ -38,6 +39,35 @@ pub(crate) struct ChangeArgs {
     /// Seals a tenant or gives it its own CA, although a broker has not reported that it knows such sections.
     #[arg(long)]
     upgraded: bool,
+    #[command(flatten)]
+    pub(crate) wait: WaitArgs,
+}
+
+/// The flag of all commands that change the bundle.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Waits until every broker has the change, and fails if one has not after this time; 1m without a value.
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1m", value_parser = super::units::seconds)]
+    pub(crate) wait: Option<Duration>,
+}
+
+impl WaitArgs {
+    /// Refuses the flag for a command that sends no change to the brokers.
+    pub(crate) fn refuse(self) -> anyhow::Result<()> {
+        if self.wait.is_none() {
+            return Ok(());
+        }
+        Err(usage("--wait has no effect, because this command sends no change to the brokers", "leave it out"))
+    }
+
+    /// Fails if the flag is given, and brokers lack a change.
+    pub(crate) fn require(self, version: u64, lacking: &[String], hint: &str) -> anyhow::Result<()> {
+        if self.wait.is_none() || lacking.is_empty() {
+            return Ok(());
+        }
+        let error = anyhow::anyhow!("bundle {version} is signed, but {} did not confirm it", lacking.join(", "));
+        Err(with_hint(error, hint))
+    }
 }
 
 /// The controller of this machine.
@@ -46,17 +76,7 @@ pub(crate) struct Control {
     pub(crate) directory: Directory,
     root_key: Option<Vec<u8>>,
     is_upgraded: bool,
-}
-
-/// The brokers that have a bundle.
-pub(crate) struct Spread {
-    version: u64,
-    confirmed: Vec<NodeId>,
-    /// Brokers that fetch their bundle, and have not fetched this one.
-    pending: Vec<NodeId>,
-    /// Brokers that have never fetched: they have not joined yet, or get their files by copy.
-    absent: Vec<NodeId>,
-    is_controller_running: bool,
+    wait: WaitArgs,
 }
 
 impl ChangeArgs {
@@ -80,7 +100,7 @@ impl ChangeArgs {
             key.with_context(|| format!("--root-key: cannot read '{}'", path.display()))
         };
         let root_key = self.root_key.as_ref().map(read).transpose()?;
-        Ok(Control { directory: site.directory(), site, root_key, is_upgraded: self.upgraded })
+        Ok(Control { directory: site.directory(), site, root_key, is_upgraded: self.upgraded, wait: self.wait })
     }
 }
 
@@ -130,28 +150,6 @@ impl Control {
         decision(Issuer { directory: &self.directory, plan: &plan, bundle: &bundle, now: now() })
     }
 
-    /// Makes the controller take a change, and waits for the brokers that follow it.
-    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Spread> {
-        let signed_at = now();
-        self.tell_remarks(changed);
-        let version = changed.applied.bundle_version;
-        let is_controller_running = self.site.is_running();
-        if is_controller_running {
-            self.await_controller(version)?;
-        }
-        let deadline = Instant::now() + PATIENCE;
-        let mut spread = self.survey(&changed.plan, version, is_controller_running);
-        while is_controller_running && !spread.pending.is_empty() && Instant::now() < deadline {
-            std::thread::sleep(LOOK);
-            spread = self.survey(&changed.plan, version, true);
-        }
-        // A revocation covers the whole of this second, and would also hit the token that is made next.
-        while changed.revokes && now() == signed_at {
-            std::thread::sleep(LOOK);
-        }
-        Ok(spread)
-    }
-
     /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of JSON.
     pub(crate) fn conclude(
         &self,
@@ -182,22 +180,6 @@ impl Control {
         }
     }
 
-    fn survey(&self, plan: &Plan, version: u64, is_controller_running: bool) -> Spread {
-        let mut spread =
-            Spread { version, confirmed: Vec::new(), pending: Vec::new(), absent: Vec::new(), is_controller_running };
-        for node in &plan.nodes {
-            let list = match reports::read(&self.directory, &node.id) {
-                _ if node.enroll_port.is_some() && is_controller_running => &mut spread.confirmed,
-                _ if node.enroll_port.is_some() => &mut spread.pending,
-                Some(report) if report.version >= version => &mut spread.confirmed,
-                Some(_) => &mut spread.pending,
-                None => &mut spread.absent,
-            };
-            list.push(node.id.clone());
-        }
-        spread
-    }
-
     fn tell_remarks(&self, changed: &Changed) {
         for note in &changed.applied.notes {
             complain("note", note);
@@ -218,59 +200,6 @@ impl Control {
                 ),
             );
         }
-    }
-}
-
-impl Spread {
-    /// Prints the result of a change, see [`Control::conclude`].
-    pub(crate) fn print(
-        &self,
-        changed: &Changed,
-        done: &[String],
-        details: Value,
-        json: bool,
-    ) -> anyhow::Result<ExitCode> {
-        let mut document = self.document();
-        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
-            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
-            document.extend(details);
-        }
-        output::print(json, &document, |out| {
-            out.lines(done)?;
-            out.lines(self.lines())
-        })
-    }
-
-    /// Returns true if a broker may run with an older bundle. One that has not joined has no bundle, and a revoked one no edge.
-    pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
-        self.pending.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
-    }
-
-    fn document(&self) -> Value {
-        let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-        json!({"version": self.version, "confirmed": names(&self.confirmed), "pending": names(&self.pending), "absent": names(&self.absent)})
-    }
-
-    /// Returns the lines that say which brokers have the bundle.
-    pub(crate) fn lines(&self) -> Vec<String> {
-        let version = self.version;
-        if !self.is_controller_running {
-            return vec![format!("bundle {version} is signed; it takes effect when the controller starts")];
-        }
-        let mut lines = vec![format!("bundle {version} is in force at {}", some(self.confirmed.iter()))];
-        if !self.pending.is_empty() {
-            lines.push(format!(
-                "no answer from {}: they fetch it when they reach the controller",
-                join(self.pending.iter())
-            ));
-        }
-        if !self.absent.is_empty() {
-            lines.push(format!(
-                "not reached, because not joined, revoked, or with copied files: {}",
-                some(self.absent.iter())
-            ));
-        }
-        lines
     }
 }
 

@@ -9,7 +9,7 @@ use glocal_core::name::TenantId;
 use glocal_fabric::apply::{Hit, now};
 use glocal_fabric::diff::join;
 use glocal_fabric::inspect::date;
-use glocal_fabric::plan::tenant_name;
+use glocal_fabric::plan::{NodePlan, tenant_name};
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
 use serde_json::{Value, json};
 
@@ -65,7 +65,7 @@ enum Command {
     RenewCa(running::Common),
     /// Gives a fabric with copied files a controller, so that machines can join and renew.
     Adopt(adopt::Args),
-    /// Shows the files that a plan would make; writes nothing.
+    /// Shows a plan's brokers with their tenants, those whose loss splits a tenant, and the files that it would make; writes nothing.
     #[command(after_help = "\
 Examples:
   glocal fabric plan fabric.toml                 everything the plan describes
@@ -100,7 +100,7 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         /// File of the plan; the controller's own by default.
         file: Option<PathBuf>,
         /// Output directory; created if missing.
-        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "root_key", "upgraded"])]
+        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "root_key", "upgraded", "wait"])]
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
@@ -300,6 +300,7 @@ fn hit_lines(word: &str, revocation: &NewRevocation) -> Vec<String> {
 }
 
 fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<()> {
+    let splits = plan.splits();
     out.line(&format!("fabric '{}', operator '{}'", plan.fabric, plan.operator))?;
     for node in &plan.nodes {
         let mut ports = format!("tcp {}, quic {}, bridge {}", node.broker_port, node.quic_port, node.bridge_port);
@@ -311,6 +312,11 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         out.line(&format!("  node   {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
         let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; re-signer of the bundle" } else { "" };
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
+        let tenants = join(bundle::sections_of(plan, &node.id).iter());
+        out.line(&format!("         serves {}", if tenants.is_empty() { "no tenant" } else { &tenants }))?;
+        if let Some(tenants) = splits.get(&node.id) {
+            out.line(&format!("         its loss splits {}; an edge around it prevents this", join(tenants.iter())))?;
+        }
     }
     for edge in &plan.edges {
         let tenants = join(edge.tenants.iter());
@@ -383,8 +389,17 @@ fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
     let hit = |hit: &Hit| json!({"path": hit.path.display().to_string(), "owner": hit.owner, "serial": hit.serial});
     let revocation = |new: &NewRevocation| json!({"index": new.index, "what": new.what, "hits": new.hits.iter().map(hit).collect::<Vec<_>>()});
     let warnings = [texts(&plan.warnings), applied.warnings.clone()].concat();
+    let splits = plan.splits();
+    let node = |node: &NodePlan| {
+        json!({
+            "name": node.id.to_string(),
+            "tenants": texts(&bundle::sections_of(plan, &node.id)),
+            "splits": texts(splits.get(&node.id).map_or(&[][..], Vec::as_slice)),
+        })
+    };
     json!({
         "fabric": plan.fabric.as_str(),
+        "nodes": plan.nodes.iter().map(node).collect::<Vec<_>>(),
         "made": applied.made,
         "updated": applied.updated,
         "kept": applied.kept,

@@ -147,6 +147,7 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         id,
         name: None,
         regions: vec![region.clone()],
+        brokers: Vec::new(),
         administrators: Vec::new(),
         home: None,
         ca: None,

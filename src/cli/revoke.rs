@@ -19,20 +19,23 @@ use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::node_name;
 use serde_json::json;
 
-use super::control::{Control, advised, tenant_id, with_tenant_id};
+use super::connect::block_on;
+use super::control::{Control, WaitArgs, advised, tenant_id, with_tenant_id};
 use super::failure::with_hint;
 use super::input::{agrees, is_interactive};
 use super::output::{self, complain, counted};
+use super::reach::{self, Reporter};
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal revoke --agent acme/plant/press-7
+  glocal revoke --agent acme/plant/press-7 --wait 5m    fails unless every broker confirms it
   glocal revoke --broker plant/b1
   glocal revoke --tenant beta --crl beta.crl       for a tenant with its own CA
 
-Connections end at once, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
+Connections end at each broker that has the change, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
 A revocation cannot be taken back, but the name can join again with a new token.
 Away from the controller's machine, or with --context, an administrator can revoke agents of its own tenant.";
 
@@ -70,7 +73,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(agent) = agent {
         return match common.actor()? {
             Actor::Operator(control) => control.site.as_owner(|| of_agent(&control, &agent, force, json)),
-            Actor::Administrator(options) => as_administrator(&options, &agent, force, json),
+            Actor::Administrator(options) => as_administrator(&options, &agent, force, common.change.wait, json),
         };
     }
     if common.connect.has_context_flag() {
@@ -130,13 +133,18 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
     drop(turn);
     let enrolled = consequences(&tokens, &name, &place);
-    control.conclude(&changed, &lines(&name, &enrolled), json!({"revoked": name, "enrolled_by_it": enrolled}), json)
+    let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
+    let open = spread.lacking(&changed.plan, Some(&tenant));
+    let mut done = lines(&name, &enrolled);
+    done.extend(still_connects(&name, &open));
+    spread.print(&changed, &done, json!({"revoked": name, "enrolled_by_it": enrolled, "still_connects_at": open}), json)
 }
 
 fn as_administrator(
     options: &glocal_client::ConnectOptions,
     agent: &str,
     force: bool,
+    wait: WaitArgs,
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let (tenant, place) = parse_agent(agent)?;
@@ -145,15 +153,40 @@ fn as_administrator(
     }
     // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
     let tokens = token::list(&Actor::Administrator(Box::new(options.clone()))).ok();
+    let reporter = block_on(Reporter::open(options, wait))?;
+    if let Some(Reporter { regions, .. }) = &reporter {
+        let region = place.region().to_string();
+        anyhow::ensure!(
+            regions.contains(&region),
+            "'{tenant}' has no region '{region}', only {}",
+            some(regions.iter())
+        );
+    }
     if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
         check_spelling(agent, tokens, Vec::new())?;
     }
     let version = tenant::revoke(options, &tenant, || all_of(&place))?;
     let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place)).unwrap_or_default();
-    output::print(json, &json!({"version": version, "revoked": agent, "enrolled_by_it": enrolled}), |out| {
+    let open = match &reporter {
+        Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
+        None => None,
+    };
+    let document = json!({"version": version, "revoked": agent, "enrolled_by_it": enrolled, "still_connects_at": open});
+    let code = output::print(json, &document, |out| {
         out.lines(lines(agent, &enrolled))?;
-        out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))
-    })
+        out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))?;
+        match &open {
+            Some(open) => out.lines(still_connects(agent, open)),
+            None => out.line(&format!("{agent} still connects at each broker that is cut off from the re-signer")),
+        }
+    })?;
+    reach::require(wait, version, open.as_deref()).map(|()| code)
+}
+
+/// Returns the warning about brokers that have not confirmed a revocation, if there are any.
+fn still_connects(holder: &str, brokers: &[String]) -> Option<String> {
+    let names = brokers.join(", ");
+    (!brokers.is_empty()).then(|| format!("{holder} still connects at {names}, until the change arrives there"))
 }
 
 /// Refuses an agent of another tenant. Asks an administrator at a terminal before it locks itself out.
@@ -241,8 +274,14 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
         "note",
         &format!("stop {broker} if you can: until its bundle expires, it serves its own clients by the old rules"),
     );
-    let done = [format!("revoked {broker}; 'glocal token create --broker {broker}' lets it join again")];
-    control.conclude(&changed, &done, json!({"revoked": broker.to_string()}), json)
+    let spread = control.spread(&changed)?;
+    let ends = plan.edges_of(broker).flat_map(|edge| [&edge.dial, &edge.accept]);
+    let neighbours: Vec<_> = ends.filter(|end| *end != broker).map(NodeId::to_string).collect();
+    let mut open = spread.lacking(&plan, None);
+    open.retain(|name| neighbours.contains(name));
+    let mut done = vec![format!("revoked {broker}; 'glocal token create --broker {broker}' lets it join again")];
+    done.extend(still_connects(&broker.to_string(), &open));
+    spread.print(&changed, &done, json!({"revoked": broker.to_string(), "still_connects_at": open}), json)
 }
 
 fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
@@ -257,15 +296,16 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
             .section(tenant.as_str())
             .with_context(|| format!("the controller lacks the section of '{tenant}'"))?;
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
-        let new = listed.iter().filter(|one| !section.revocations.contains(one)).count();
-        let done = [
-            format!("the CRL lists {}, {new} of them new", counted(listed.len(), "certificate")),
-            SCHEDULES_STAY.to_owned(),
-        ];
-        let details = json!({"listed": listed.len(), "new": new});
-        let revocations = Revocations { of_agents: [(tenant, listed)].into(), ..Revocations::default() };
+        let new = section.lacking(&listed).count();
+        let count = listed.len();
+        let revocations = Revocations { of_agents: [(tenant.clone(), listed)].into(), ..Revocations::default() };
         let changed = turn.apply(Change { revocations, ..control.change() }).map_err(advised)?;
         drop(turn);
-        control.conclude(&changed, &done, details, json)
+        let spread = control.spread(&changed)?;
+        let open = spread.lacking(&changed.plan, Some(&tenant));
+        let mut done = vec![format!("the CRL lists {}, {new} of them new", counted(count, "certificate"))];
+        done.push(SCHEDULES_STAY.to_owned());
+        done.extend(still_connects("each agent in the CRL", &open));
+        spread.print(&changed, &done, json!({"listed": count, "new": new, "still_connects_at": open}), json)
     })
 }

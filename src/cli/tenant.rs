@@ -16,10 +16,12 @@ use glocal_wire::bundle::{SignedRequest, decode_answer};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, connect};
+use super::control::WaitArgs;
 use super::fabric::{grants_document, rules_document};
 use super::failure::{may_have_arrived, outcome_unknown, with_hint};
 use super::input::read_plan_text;
 use super::output::{self, escape};
+use super::reach::{self, Reporter};
 use super::units::seconds;
 use super::usage;
 
@@ -61,6 +63,7 @@ enum Command {
     #[command(after_help = "\
 Examples:
   glocal tenant apply rules.toml
+  glocal tenant apply rules.toml --wait     fails unless every broker of the tenant confirms it
   glocal tenant apply rules.toml --json | jq .version
 
 If another administrator has changed the rules since 'show', the file is refused because of its
@@ -68,6 +71,8 @@ line 'base'. Without this line, it replaces every version. Revocations can only 
     Apply {
         /// File with the new rules.
         file: PathBuf,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         common: Common,
     },
@@ -87,19 +92,25 @@ struct Common {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (common, file, applies) = match args.command {
-        Command::Show(common) => (common, None, false),
-        Command::Diff { file, common } => (common, Some(file), false),
-        Command::Apply { file, common } => (common, Some(file), true),
+    let (common, file, applies, wait) = match args.command {
+        Command::Show(common) => (common, None, false, WaitArgs::default()),
+        Command::Diff { file, common } => (common, Some(file), false, WaitArgs::default()),
+        Command::Apply { file, wait, common } => (common, Some(file), true, wait),
     };
     block_on(async move {
-        let desk = Desk::open(common.connect.options()?, common.timeout).await?;
+        let options = common.connect.options()?;
+        let desk = Desk::open(options.clone(), common.timeout).await?;
+        let reporter = if wait.wait.is_some() { Reporter::open(&options, wait).await? } else { None };
         let result = match file {
             Some(file) => desk.change(&file, applies, common.json).await,
             None => desk.show(common.json).await,
         };
         desk.close().await;
-        result
+        let (code, version) = result?;
+        if let Some(reporter) = reporter {
+            reach::require(wait, version, reporter.pending(version).await.as_deref())?;
+        }
+        Ok(code)
     })
 }
 
@@ -168,7 +179,8 @@ impl Desk {
         }
     }
 
-    async fn show(&self, json: bool) -> anyhow::Result<ExitCode> {
+    /// Returns the exit code, and the version of the bundle.
+    async fn show(&self, json: bool) -> anyhow::Result<(ExitCode, u64)> {
         let answer = self.ask(None).await?;
         let part = &answer.part;
         let value = json!({
@@ -177,12 +189,13 @@ impl Desk {
             "owner_only_replies": part.owner_only_replies,
             "rules": rules_document(&part.rules),
             "grants": grants_document(&part.grants),
-            "revocations": part.revocations.len(),
+            "revocations": answer.revocations().count() as u64 + answer.left_out(),
         });
-        output::print(json, &value, |out| out.raw(render_part(&answer).as_bytes()))
+        Ok((output::print(json, &value, |out| out.raw(render_part(&answer).as_bytes()))?, answer.version))
     }
 
-    async fn change(&self, file: &Path, applies: bool, json: bool) -> anyhow::Result<ExitCode> {
+    /// Returns the exit code, and the version of the bundle afterwards.
+    async fn change(&self, file: &Path, applies: bool, json: bool) -> anyhow::Result<(ExitCode, u64)> {
         let name = file.display().to_string();
         let text = read_plan_text(file)?;
         let (base, part) = parse_part(&text, &name)?;
@@ -211,7 +224,7 @@ impl Desk {
                 (false, false) => Ok(()),
             }
         })?;
-        Ok(if applies || lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok((if applies || lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, version))
     }
 
     /// Sends a signed request to the re-signer.

@@ -1,5 +1,6 @@
 //! `glocal token`: makes, lists and deletes the tokens with which machines join.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,7 +9,11 @@ use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, CreatedToken, NewToken, Purpose, TokenInfo};
-use glocal_enroll::{Controller, Token};
+use glocal_enroll::{Chain, Controller, Token};
+use glocal_fabric::Plan;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::{sections_of, tenants_of};
+use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::{loopback, node_name};
 use serde_json::json;
 
@@ -83,7 +88,7 @@ pub(crate) struct BrokerArgs {
     /// Name or address under which clients and brokers dial the broker; repeat for several. Without it, it listens on loopback.
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
-    /// Tenants that get the broker's region and cross its edge. In a fabric with one tenant, that one by default.
+    /// Tenants that the broker serves. They get its region, and cross its edge. In a fabric with one tenant, that one by default.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', alias = "tenant")]
     tenants: Vec<String>,
     /// Broker that the new one dials; the controller by default.
@@ -136,6 +141,11 @@ fn validity(text: &str) -> Result<Duration, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    match &args.command {
+        Command::Create(args) if args.broker.is_some() => {}
+        Command::Create(args) => args.common.change.wait.refuse()?,
+        Command::List(common) | Command::Delete { common, .. } => common.change.wait.refuse()?,
+    }
     match args.command {
         Command::Create(args) => show_new(&create(&args)?, args.common.json),
         Command::List(common) => show_list(&list(&common.actor()?)?, common.json),
@@ -166,9 +176,14 @@ fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
     let uses = args.uses;
     let ttl_s = args.of_broker.ttl.as_secs();
     match args.common.actor()? {
-        Actor::Administrator(options) => call(&options, async |controller| {
-            controller.post(api::TOKENS, &NewToken { agent: agent.clone(), uses, ttl_s }).await
-        }),
+        Actor::Administrator(options) => {
+            let request = NewToken { agent, uses, ttl_s };
+            let created = call(&options, async |controller| controller.post(api::TOKENS, &request).await)?;
+            if Chain::of(&options).is_ok_and(|chain| chain.ends().0 < now().0.saturating_add_unsigned(ttl_s)) {
+                complain("warning", "the token ends before its --ttl, together with your certificate");
+            }
+            Ok(created)
+        }
         Actor::Operator(control) => control.site.as_owner(|| {
             control.decide(|issuer| {
                 let purpose = Purpose { broker: false, name: with_tenant_id(issuer.plan, &agent)? };
@@ -190,6 +205,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     let PortArgs { port, nats_port } = args.ports;
     let broker = NewBroker { id: id.clone(), hosts: args.hosts.clone(), port, nats_port };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
+    let before = control.directory.applied()?;
     let changed = control.edit(|draft| {
         let plan = draft.before();
         let is_closed = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
@@ -209,9 +225,12 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         }
         Ok(draft.add_broker(&broker, &tenants, args.via.as_ref())?)
     })?;
-    for line in control.spread(&changed)?.lines() {
+    let spread = control.spread(&changed)?;
+    for line in spread.lines() {
         note(&line);
     }
+    spread.require()?;
+    tell_place(&before, &changed.plan, id);
     if has_joined {
         complain(
             "warning",
@@ -229,6 +248,27 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         }
         Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?)
     })
+}
+
+/// Tells the tenants of a broker, those that other brokers get because of it, and its dependence on the brokers that it dials.
+fn tell_place(before: &Plan, plan: &Plan, id: &NodeId) {
+    note(&format!("{id} serves {}", join(tenants_of(plan, id).iter())));
+    let splits = plan.splits();
+    let peers = plan.edges_of(id).flat_map(|edge| [&edge.dial, &edge.accept]).filter(|end| *end != id);
+    for peer in peers {
+        let had: BTreeSet<_> = sections_of(before, peer).into_iter().collect();
+        let gained = some(sections_of(plan, peer).iter().filter(|tenant| !had.contains(*tenant)));
+        if !gained.is_empty() {
+            complain("warning", &format!("{peer} is on the way, so it also serves {gained}"));
+        }
+        if let Some(tenants) = splits.get(peer) {
+            let tenants = some(tenants.iter());
+            complain(
+                "note",
+                &format!("the loss of {peer} splits {tenants}; 'glocal fabric add edge' adds a way around it"),
+            );
+        }
+    }
 }
 
 /// Prints only the token to standard output, so that scripts can capture it.

@@ -4,7 +4,7 @@
 //! above the controller's bundle in force. The controller then reads the result like any bundle file.
 
 pub(crate) mod agents;
-mod removed;
+pub(crate) mod removed;
 pub mod reports;
 mod restored;
 pub mod tokens;

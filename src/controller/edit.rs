@@ -19,6 +19,7 @@ mod config;
 mod own_cas;
 mod reach;
 mod removals;
+mod sites;
 
 /// Port that NATS clients expect.
 pub const NATS_PORT_DEFAULT: u16 = 4222;
@@ -58,6 +59,8 @@ pub struct NewTenant {
     pub name: Option<String>,
     /// Regions of its agents.
     pub regions: Vec<Label>,
+    /// Brokers of these regions that serve it; none for all brokers of the regions that are new to it.
+    pub brokers: Vec<NodeId>,
     /// Agents that may change its rules and make tokens.
     pub administrators: Vec<NodeId>,
     /// Broker that stores its streams; by default the controller, or another broker of its regions.
@@ -137,8 +140,8 @@ impl Draft {
         }
     }
 
-    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. If the broker exists, sets the
-    /// given values, and adds an edge only for given tenants.
+    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. It serves no others. If the
+    /// broker exists, sets the given values, and adds the given tenants with an edge.
     ///
     /// # Errors
     /// [`EditError`] for the controller itself, and for unknown names.
@@ -158,11 +161,19 @@ impl Draft {
         }
         let is_new = self.before.node(&broker.id).is_none();
         if is_new {
-            describe_broker(append(&mut self.document, "node"), broker, NodeRole::Region);
+            let table = append(&mut self.document, "node");
+            describe_broker(table, broker, NodeRole::Region);
+            extend(table, "tenants", tenants.iter().map(TenantId::as_str));
         }
         if let Some(table) = self.find("node", "name", &broker.id.to_string()) {
             set_given(table, broker);
             table.insert("join", value(true));
+        }
+        self.serve(&broker.id, tenants);
+        let has_region =
+            |id: &TenantId| self.before.tenant(id.as_str()).is_some_and(|known| known.regions.contains(region));
+        if !tenants.iter().all(has_region) {
+            self.keep_away(region, &[broker.id.clone()].into());
         }
         for tenant in tenants {
             if let Some(table) = self.find("tenant", "id", tenant.as_str()) {
@@ -177,7 +188,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds a tenant, or further regions and administrators of one. The edges between its regions carry it.
+    /// Adds a tenant, or further regions, brokers and administrators of one. The edges between its brokers carry it.
     ///
     /// # Errors
     /// [`EditError`] for unknown names.
@@ -192,11 +203,9 @@ impl Draft {
         let is_new = known.is_none();
         let regions = [known.unwrap_or_default(), tenant.regions.clone()].concat();
         let named_home = tenant.home.as_ref().map(|broker| self.before.home_at(broker));
+        let home = if is_new { self.first_home(tenant)? } else { named_home.clone() };
+        let serving = self.choose_brokers(tenant, home.as_ref().map_or(&[][..], Home::brokers))?;
         if is_new {
-            let controller = self.controller()?;
-            let nearby = self.before.nodes.iter().map(|node| &node.id).filter(|node| regions.contains(node.region()));
-            let nearest = nearby.min_by_key(|node| **node != controller);
-            let home = named_home.or_else(|| nearest.map(|broker| self.before.home_at(broker)));
             describe_tenant(append(&mut self.document, "tenant"), tenant, home.as_ref());
         } else if let Some(table) = self.find("tenant", "id", tenant.id.as_str()) {
             if let Some(home) = &named_home {
@@ -210,15 +219,27 @@ impl Draft {
         }
 
         // Regions that the tenant already had may be unconnected on purpose.
-        let is_between = |a: &Label, b: &Label| regions.contains(a) && tenant.regions.contains(b);
+        let is_given = |node: &NodeId| tenant.regions.contains(node.region()) || tenant.brokers.contains(node);
         let edges = self.before.edges.iter().filter(|edge| {
-            let [a, b] = [&edge.dial, &edge.accept].map(NodeId::region);
-            is_between(a, b) || is_between(b, a)
+            let ends = [&edge.dial, &edge.accept];
+            ends.iter().all(|end| regions.contains(end.region()) && serving.contains(*end))
+                && ends.into_iter().any(is_given)
         });
         for name in edges.map(|edge| edge.name.clone()).collect::<Vec<_>>() {
             self.carry(&name, std::slice::from_ref(&tenant.id));
         }
         Ok(())
+    }
+
+    /// Returns the home of a new tenant: the named one, the controller, or its first broker.
+    fn first_home(&self, tenant: &NewTenant) -> Result<Option<Home>, EditError> {
+        let controller = self.controller()?;
+        let is_chosen =
+            |node: &&NodeId| tenant.brokers.is_empty() || tenant.brokers.contains(node) || **node == controller;
+        let nearby =
+            self.before.nodes.iter().map(|node| &node.id).filter(|node| tenant.regions.contains(node.region()));
+        let nearest = nearby.filter(is_chosen).min_by_key(|node| **node != controller);
+        Ok(tenant.home.as_ref().or(nearest).map(|broker| self.before.home_at(broker)))
     }
 
     /// Adds an edge, or further tenants to the edge between two brokers.
@@ -258,7 +279,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Removes a tenant with its agents, rules and grants, and takes it off all edges.
+    /// Removes a tenant with its agents, rules and grants, and takes it off all edges and brokers.
     pub fn remove_tenant(&mut self, tenant: &TenantId) {
         let id = tenant.as_str();
         let references = [
@@ -279,8 +300,10 @@ impl Draft {
         let others: Vec<_> =
             self.before.tenants.iter().map(|other| other.id.clone()).filter(|other| other != tenant).collect();
         let is_used = |pattern: &str| others.iter().any(|other| matches(pattern, other));
-        for edge in tables(&mut self.document, "edge") {
-            if let Some(patterns) = edge.get_mut("tenants").and_then(Item::as_array_mut) {
+        for kind in ["edge", "node"] {
+            for patterns in
+                tables(&mut self.document, kind).filter_map(|table| table.get_mut("tenants")?.as_array_mut())
+            {
                 patterns.retain(|pattern| pattern.as_str().is_some_and(is_used));
                 patterns.fmt();
             }

@@ -3,6 +3,7 @@
 //! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
 //! certificate leaves that the bundle would refuse.
 
+mod creators;
 mod enrol;
 mod lookup;
 mod refusal;

@@ -1,7 +1,7 @@
 //! The controller of a fabric, and the brokers that follow it.
 //!
 //! The controller is the re-signer with the fabric's directory. It enrols brokers and agents with tokens, renews their
-//! certificates, and gives each broker its bundle. Messages never depend on it.
+//! certificates, and gives each broker its bundle. Messages depend on it only where it is a broker on their way.
 //!
 //! This crate is internal to Glocal. Each module uses only those before it:
 //!

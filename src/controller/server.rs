@@ -1,7 +1,7 @@
 //! HTTP on `enroll_port`, on a thread of its own. A flood here takes at most one core, and no turn of any session.
 //!
 //! A connection carries one request. Until its sender is known as a broker or an administrator, it holds a place in a pool of
-//! handshakes, and has the time of a handshake.
+//! handshakes, and has the time of a handshake. All work on the disk goes through the [`queues`].
 
 mod administrators;
 mod agents;
@@ -9,8 +9,8 @@ mod brokers;
 mod call;
 mod est;
 mod fetches;
+mod queues;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,7 +23,7 @@ use glocal_core::limits::{
     CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, ENROLL_HEAD_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX,
     TCP_HANDSHAKE_BYTES,
 };
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::NodeId;
 use glocal_enroll::api;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::APPLIED_PLAN;
@@ -38,16 +38,20 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use self::call::{Call, Peer, Response};
+use self::queues::{Queue, Queues};
 use crate::Directory;
 use crate::directory::reports;
 use crate::issuer::{Issuer, Refusal};
 
 /// Number of threads that wait for the disk. One can list tokens while another enrols.
 const DISK_THREADS: usize = 4;
+/// Number of these threads that may read all tokens at a time. The others stay free for enrolments and renewals.
+const LISTING_THREADS: usize = 2;
 /// Time limit for the request of a known peer. It includes the download of a large bundle.
 const KNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
 /// Time after which a bridge has surely brought its peer's head, in microseconds.
@@ -64,8 +68,8 @@ pub(crate) struct Controller {
     pub(crate) has_new_leaf: AtomicBool,
     fetches: fetches::Fetches,
     authorities: est::Authorities,
-    /// Tenants with an open request of an administrator.
-    busy: Mutex<BTreeSet<TenantId>>,
+    queues: Queues,
+    listings: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -90,7 +94,8 @@ impl Controller {
             has_new_leaf: AtomicBool::new(true),
             fetches: fetches::Fetches::default(),
             authorities: est::Authorities::default(),
-            busy: Mutex::default(),
+            queues: Queues::default(),
+            listings: Arc::new(Semaphore::new(LISTING_THREADS)),
         }
     }
 
@@ -132,7 +137,24 @@ impl Controller {
         Err(Refusal::NotReady("it has just started, and waits up to a minute for a neighbour's bundle".to_owned()))
     }
 
-    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped.
+    /// Runs the decision of a request when it is the first of its queue. The queue waits until it has ended, even without the caller.
+    async fn decide_in<T: Send + 'static>(
+        self: &Arc<Self>,
+        queue: Queue,
+        decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let is_listing = matches!(queue, Queue::Tokens(_));
+        let turn = self.queues.turn(queue).await?;
+        let thread = if is_listing { Arc::clone(&self.listings).acquire_owned().await.ok() } else { None };
+        let work = self.decide(move |issuer| {
+            let _held = (turn, thread);
+            decision(issuer)
+        });
+        work.await
+    }
+
+    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped. Requests use
+    /// [`Self::decide_in`] instead, because the backlog of the threads has no limit.
     pub(crate) async fn decide<T: Send + 'static>(
         self: &Arc<Self>,
         decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
@@ -234,6 +256,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
         (Method::DELETE, _, Some(id)) => administrators::delete_token(call, id.to_owned()).await,
+        (Method::GET, api::REACH, _) => administrators::reach(call).await,
         (Method::POST, api::TENANT, _) => administrators::tenant_request(call).await,
         _ => est::operation(call).await,
     };

@@ -3,6 +3,8 @@
 mod certificates;
 mod changes;
 mod lookups;
+mod rights;
+mod sites;
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{Label, NodeId, TenantId};
@@ -41,7 +43,15 @@ fn id(text: &str) -> TenantId {
 
 fn tenant(name: &str, regions: &[&str]) -> NewTenant {
     let regions = regions.iter().map(|region| label(region)).collect();
-    NewTenant { id: id(name), name: None, regions, administrators: Vec::new(), home: None, ca: None }
+    NewTenant {
+        id: id(name),
+        name: None,
+        regions,
+        brokers: Vec::new(),
+        administrators: Vec::new(),
+        home: None,
+        ca: None,
+    }
 }
 
 fn broker(name: &str, host: &str) -> NewBroker {
@@ -97,6 +107,12 @@ impl Fabric {
     fn token_by(&self, seconds: i64, name: &str, uses: u32, by: Option<Creator>) -> Result<Token, Refusal> {
         let purpose = Purpose { broker: name.matches('/').count() == 1, name: name.to_owned() };
         Ok(self.after(seconds, |issuer| issuer.create_token(purpose, uses, 3_600, by))?.token.parse().unwrap())
+    }
+
+    /// Returns an administrator with a certificate of its region's CA.
+    fn administrator(&self, name: &str) -> Creator {
+        let issuer = pki::key_id(self.directory.authority(node(name).region()).unwrap().der()).unwrap().0;
+        Creator { name: name.to_owned(), issuer, serial: vec![1], not_before: now().0 - 300, not_after: None }
     }
 
     fn token(&self, name: &str) -> Token {

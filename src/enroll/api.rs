@@ -18,6 +18,17 @@ pub const AGENTS: &str = "/glocal/v1/agents";
 pub const TOKENS: &str = "/glocal/v1/tokens";
 /// Route of signed requests about a tenant's section.
 pub const TENANT: &str = "/glocal/v1/tenant";
+/// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
+pub const REACH: &str = "/glocal/v1/reach";
+
+/// Answer of [`REACH`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// Regions of the tenant.
+    pub regions: Vec<String>,
+    /// Brokers of the tenant that have not confirmed the version.
+    pub pending: Vec<String>,
+}
 
 /// Answer of [`TOKEN`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -127,7 +127,12 @@ impl Contents {
         let mut overruled = Vec::new();
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
         for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
-            let Some(held) = changed.0.get(&planned.tenant) else { continue };
+            let Some(held) = changed.sections.get(&planned.tenant) else { continue };
+            if changed.removed.contains(&planned.tenant) {
+                // With a lower revision, the re-signer would put the removed tenant's part back.
+                planned.administrators.revision = held.administrators.revision.saturating_add(1);
+                continue;
+            }
             let kept = planned.with_part(held.part(), held.administrators.revision);
             let has_effect = planned.grants.iter().all(|grant| kept.grants.contains(grant))
                 && planned.rules.iter().all(|rule| kept.rules.contains(rule))
@@ -243,18 +248,29 @@ fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
     }
 }
 
-/// Newest known sections that administrators have changed, by tenant.
+/// Changes of administrators in the known bundles.
 #[derive(Default)]
-pub(crate) struct Changed(BTreeMap<TenantId, Arc<Section>>);
+pub(crate) struct Changed {
+    /// Newest section with such changes, by tenant.
+    sections: BTreeMap<TenantId, Arc<Section>>,
+    /// Those of these tenants that were removed since. A new tenant of the same name does not inherit the changes.
+    removed: BTreeSet<TenantId>,
+}
 
 impl Changed {
     pub(crate) fn add(&mut self, bundle: &Bundle) {
         for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
-            let known = self.0.entry(section.tenant.clone()).or_insert_with(|| Arc::clone(section));
+            let known = self.sections.entry(section.tenant.clone()).or_insert_with(|| Arc::clone(section));
             if known.administrators.revision < section.administrators.revision {
                 *known = Arc::clone(section);
             }
         }
+    }
+
+    /// Notes the tenants that the newest bundle lacks. It must have all of its sections.
+    pub(crate) fn note_removals(&mut self, newest: &Bundle) {
+        let is_removed = |tenant: &&TenantId| newest.section(tenant.as_str()).is_none();
+        self.removed = self.sections.keys().filter(is_removed).cloned().collect();
     }
 }
 
@@ -323,6 +339,8 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
         section.set_sealing(&Sealing { key_id: TenantKeyId::default(), members });
     }
     section.set_streams(tenant.streams.clone());
+    // The section changes with this list, and so ends at a broker that may no longer hold it.
+    section.set_excluded_brokers(&plan.excluded_brokers(tenant));
     bind_id_to_critical_types(&mut section);
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();
@@ -370,17 +388,17 @@ pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<R
     }
 }
 
-/// Returns the tenants with sections that a broker needs: tenants on its edges, tenants with agents from its region,
-/// superusers, and tenants without regions, which any broker may give to clients without a certificate.
+/// Returns the tenants with sections that a broker needs: tenants on its edges, tenants of its region that its key
+/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without a certificate.
 #[must_use]
 pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
     let carried: BTreeSet<&TenantId> = plan.edges_of(node).flat_map(|edge| &edge.tenants).collect();
+    let planned = plan.node(node);
     plan.tenants
         .iter()
         .filter(|tenant| {
-            plan.superusers.contains(&tenant.id)
-                || tenant.regions.is_empty()
-                || tenant.regions.contains(node.region())
+            plan.is_everywhere(tenant)
+                || planned.is_some_and(|node| node.is_site_of(tenant))
                 || carried.contains(&tenant.id)
         })
         .map(|tenant| tenant.id.clone())

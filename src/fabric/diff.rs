@@ -102,6 +102,8 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     };
     set(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
+    let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
+    set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));

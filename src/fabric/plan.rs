@@ -4,7 +4,7 @@
 //! are mistakes at every depth, and every used name must be declared. A [`Plan`] is always valid. This module does not
 //! access files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -25,6 +25,8 @@ mod public;
 mod reach;
 mod read;
 mod sealed;
+mod served;
+mod splits;
 mod topology;
 
 pub use ca::CaPlan;
@@ -144,6 +146,8 @@ pub struct NodePlan {
     pub public: PublicAddresses,
     /// True if the broker makes its own key, and gets its files from the controller.
     pub join: bool,
+    /// Tenants of its region that it serves; `None` for all. It also serves those on its edges.
+    pub tenants: Option<BTreeSet<TenantId>>,
     /// Keys of its configuration that name the database of its cell, and the master key of its streams.
     pub store: BTreeMap<&'static str, String>,
 }

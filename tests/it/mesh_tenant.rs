@@ -206,3 +206,36 @@ async fn without_administrators_or_a_reply_subject_nothing_is_answered() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_their_own_revocations_count_against_administrators() {
+    let fabric = administered("\"region-b/anna\"");
+    let table =
+        |selection: String| format!("\n[[revocation]]\ntenant = \"tenantA\"\nregion = \"region-a\"\n{selection}\n");
+    let name = |number: u32| format!("{number:060}");
+    let serials = (0..1_500).map(|number| table(format!("serial = \"01{number:038x}\"")));
+    let names = (0..1_000).map(|number| table(format!("agent = \"{}\"\nbefore = \"2020-01-01\"", name(number))));
+    let of_operator: String = serials.chain(names).collect();
+    fabric.edit_plan(|plan| format!("{plan}{of_operator}"));
+    let a = Local::start(&fabric, REGION_A).await;
+    let held = first_answer(&fabric, a.at()).await;
+    let count = |answer: &TenantAnswer| answer.revocations().count() as u64 + answer.left_out();
+    assert_eq!(count(&held), 2_500);
+
+    // The commands of all releases send the answer back, with their additions.
+    let revoke = async |held: &TenantAnswer, numbers: std::ops::Range<u32>| {
+        let revocation = |number| Revocation::IssuedBefore {
+            region: label("region-b"),
+            agent: Some(label(&name(number))),
+            before: now(),
+        };
+        let mut part = held.part.clone();
+        part.revocations.extend(numbers.map(revocation));
+        let request = signed(&fabric.agent("anna"), now(), Some(TenantChange { base: held.digest, part }));
+        send(&fabric, a.at(), "anna", &request).await.unwrap()
+    };
+    let held = revoke(&held, 0..500).await.unwrap();
+    assert_eq!(count(&held), 3_000);
+    let refused = revoke(&held, 500..1_000).await.unwrap_err();
+    assert!(refused.starts_with("administrators have 65536 bytes"), "{refused}");
+}

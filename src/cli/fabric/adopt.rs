@@ -45,6 +45,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    args.common.change.wait.refuse()?;
     let config = Config::load(&args.config, &[], [])?.config;
     let fabric = args.from.canonicalize().with_context(|| format!("--from: '{}'", args.from.display()))?;
     let text = input::read_plan_text(&args.plan)?;

@@ -35,10 +35,11 @@ pub(super) struct Common {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Add {
-    /// Adds a tenant, or further regions, administrators or CAs to one. The edges between its regions carry it.
+    /// Adds a tenant, or further regions, brokers, administrators or CAs to one. The edges between its brokers carry it.
     #[command(after_help = "\
 Examples:
   glocal fabric add tenant beta --regions hq,plant --administrators hq/boss
+  glocal fabric add tenant beta --regions plant --brokers plant/b1
   glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its agents
   glocal fabric add tenant 'Delta Ltd' --opaque          brokers see only a random id")]
     Tenant(TenantArgs),
@@ -77,6 +78,9 @@ pub(super) struct TenantArgs {
     /// Regions of its agents; the controller's region by default.
     #[arg(long, value_name = "REGION", value_delimiter = ',', value_parser = label_name, alias = "region")]
     regions: Vec<Label>,
+    /// The only brokers of these regions that get it, besides the controller; all by default.
+    #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
+    brokers: Vec<NodeId>,
     /// Agents that may make tokens, revoke, and change the tenant's rules.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     administrators: Vec<NodeId>,
@@ -162,6 +166,7 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
         let edges = edges_of(&changed.plan, tenant);
         let edges = if edges.is_empty() { "no edges".to_owned() } else { format!("edges {}", edges.join(", ")) };
         let mut done = vec![format!("tenant {}: in {}; {home}; {edges}", tenant.id, join(tenant.regions.iter()))];
+        done.push(format!("served by {}", join(brokers_of(&changed.plan, tenant).iter())));
         if own_ca.is_some() {
             let root = control.directory.path("root/root.pem");
             done.push(format!(
@@ -192,7 +197,15 @@ fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
         regions.extend(plan.controller().map(|controller| controller.id.region().clone()));
     }
     let name = args.opaque.then(|| args.name.clone());
-    Ok(NewTenant { id, name, regions, administrators: args.administrators.clone(), home: args.home.clone(), ca: None })
+    Ok(NewTenant {
+        id,
+        name,
+        regions,
+        brokers: args.brokers.clone(),
+        administrators: args.administrators.clone(),
+        home: args.home.clone(),
+        ca: None,
+    })
 }
 
 pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
@@ -312,6 +325,7 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
 }
 
 pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
+    common.change.wait.refuse()?;
     let plan = common.change.control()?.directory.applied()?;
     let mut out = Out::new();
     let mut rows = Vec::new();
@@ -344,9 +358,15 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
         "cell": tenant.streams.as_ref().and_then(|terms| super::show::cell(&terms.home)),
         "administrators": tenant.administrators.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+        "brokers": brokers_of(plan, tenant),
         "edges": edges_of(plan, tenant),
         "sealed_at": tenant.sealed_at.iter().map(NodeId::to_string).collect::<Vec<_>>(),
     })
+}
+
+fn brokers_of(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
+    let serving = plan.nodes.iter().filter(|node| node.enroll_port.is_some() || plan.serves(node, tenant));
+    serving.map(|node| node.id.to_string()).collect()
 }
 
 fn edges_of(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {

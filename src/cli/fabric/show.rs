@@ -110,6 +110,10 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     if section.is_sealed() {
         lines.push(format!("    sealed  {}", sealing(section)));
     }
+    let excluded = section.excluded_brokers();
+    if !excluded.is_empty() {
+        lines.push(format!("    not at  {}", join(excluded.iter())));
+    }
     for extension in section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
         lines.push(format!("    unknown extension {} of {} bytes", extension.kind, extension.bytes.len()));
     }
@@ -222,6 +226,7 @@ fn section_document(section: &Section) -> Value {
         "issuers": issuers,
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
+        "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
         "sealed": section.sealing().map(|sealing| json!({
             "key_id": hex(&sealing.key_id.0),
             "members": sealing.members.iter().map(|member| {

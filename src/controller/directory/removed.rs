@@ -16,10 +16,10 @@ use super::Directory;
 const FILE: &str = "bundle/removed";
 
 /// Time of the last removal, by name.
-pub(super) struct Removed(BTreeMap<String, UnixTime>);
+pub(crate) struct Removed(BTreeMap<String, UnixTime>);
 
 impl Removed {
-    pub(super) fn read(directory: &Directory) -> Result<Self, FileError> {
+    pub(crate) fn read(directory: &Directory) -> Result<Self, FileError> {
         let path = directory.path(FILE);
         let bytes = files::read(&path, PLAN_BYTES_MAX).map_err(FileError::at(&path))?.unwrap_or_default();
         let mut removed = BTreeMap::new();
@@ -31,6 +31,11 @@ impl Removed {
             removed.insert(name, UnixTime(time));
         }
         Ok(Self(removed))
+    }
+
+    /// Returns true if a tenant or a broker was removed after this time.
+    pub(crate) fn is_since(&self, name: &str, time: UnixTime) -> bool {
+        self.0.get(name).is_some_and(|removal| time < *removal)
     }
 
     pub(super) fn write(&self, directory: &Directory) -> Result<(), FileError> {

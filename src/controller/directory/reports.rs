@@ -13,7 +13,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::apply::shown_certificate;
 use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::issue::read_certificates;
-use glocal_fabric::plan::TenantPlan;
+use glocal_fabric::plan::{NodePlan, TenantPlan};
 use glocal_fabric::{FileError, Plan, pki};
 use glocal_pki::wrap::WrappingKey;
 use rustls_pki_types::CertificateDer;
@@ -38,6 +38,14 @@ fn path(directory: &Directory, node: &NodeId) -> PathBuf {
 #[must_use]
 pub fn read(directory: &Directory, node: &NodeId) -> Option<Report> {
     serde_json::from_slice(&std::fs::read(path(directory, node)).ok()?).ok()
+}
+
+/// Returns true if another broker than the controller may run with an older bundle than `version`. One with copied files that never
+/// reports may. One that has not joined has no bundle, and a revoked one will never get this one.
+#[must_use]
+pub fn may_lack(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan, version: u64) -> bool {
+    let is_revoked = || bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true).is_some();
+    read(directory, &node.id).map_or_else(|| !node.join && !is_revoked(), |report| report.version < version)
 }
 
 /// Stores a report if it is news.

@@ -2,6 +2,9 @@
 //!
 //! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is
 //! used exactly if its certificate exists. `issued/<key id>.pem` then marks the key for all other tokens.
+//!
+//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that its administrator
+//! has lost its rights, so that the token does not come back with them.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -10,6 +13,7 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::identity::{KeyId, leaf_name};
 use glocal_core::format;
 use glocal_core::limits::PEM_BYTES_MAX;
+use glocal_core::time::UnixTime;
 use glocal_enroll::api::Purpose;
 use glocal_fabric::FileError;
 use glocal_fabric::files;
@@ -18,11 +22,14 @@ use glocal_fabric::issue::read_certificates;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::removed::Removed;
 use super::{Directory, lock, write};
 
 const TOKENS: &str = "tokens";
 const TERMS: &str = "token.json";
 const USE: &str = "use";
+const USED: &str = "used";
+const ENDED: &str = "ended";
 
 /// The terms of a token. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +58,22 @@ pub struct Creator {
     pub serial: Vec<u8>,
     /// Start of validity.
     pub not_before: i64,
+    /// End of validity. It limits the validity of a new token, and is not stored.
+    #[serde(skip)]
+    pub not_after: Option<i64>,
+}
+
+impl Terms {
+    /// Returns the tenant of the agents, or the name of the broker.
+    pub(crate) fn owner(&self) -> &str {
+        let name = self.purpose.name.as_str();
+        if self.purpose.broker { name } else { name.split('/').next().unwrap_or(name) }
+    }
+
+    /// Returns true if the owner was removed after the token was made. A new one of the same name has nothing to do with it.
+    pub(crate) fn is_removed(&self, removed: &Removed) -> bool {
+        removed.is_since(self.owner(), UnixTime(self.created))
+    }
 }
 
 /// One use of a token.
@@ -154,6 +177,27 @@ impl Record {
     /// Returns the number of uses.
     pub(crate) fn count(&self) -> Result<usize, FileError> {
         Ok(self.use_paths()?.len())
+    }
+
+    /// Returns true if the token is known to be used up. The time does not depend on the number of its uses.
+    pub(crate) fn is_marked_used(&self) -> bool {
+        self.path.join(USED).exists()
+    }
+
+    /// Marks a token whose uses are all stored. The caller must have the [`turn`].
+    pub(crate) fn mark_used(&self) {
+        // Without the mark, the uses are counted again.
+        let _ = write(&self.path.join(USED), &[]);
+    }
+
+    /// Returns true if the token has ended for good with the rights of its administrator.
+    pub(crate) fn is_marked_ended(&self) -> bool {
+        self.path.join(ENDED).exists()
+    }
+
+    /// Ends the token for good. The caller must have the [`turn`].
+    pub(crate) fn mark_ended(&self) -> Result<(), FileError> {
+        write(&self.path.join(ENDED), &[])
     }
 
     /// Returns the uses, oldest first.

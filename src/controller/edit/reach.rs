@@ -14,8 +14,7 @@ pub(crate) fn cut_off(old: &Plan, new: &Plan) -> Vec<String> {
     let mut tenants_by_group: BTreeMap<String, Vec<&TenantId>> = BTreeMap::new();
     for tenant in &new.tenants {
         let Some(old_edges) = before.get(&tenant.id) else { continue };
-        let own: Vec<_> =
-            new.nodes.iter().map(|node| &node.id).filter(|id| tenant.regions.contains(id.region())).collect();
+        let own: Vec<_> = new.nodes.iter().filter(|node| node.is_site_of(tenant)).map(|node| &node.id).collect();
         let Some(centre) = tenant.home_brokers().first().or(own.first().copied()) else { continue };
         let reached = reachable(centre, old_edges);
         let still = reachable(centre, after.get(&tenant.id).map_or(&[], Vec::as_slice));

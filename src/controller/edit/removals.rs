@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_fabric::Plan;
 use glocal_fabric::diff::some;
+use glocal_fabric::plan::TenantPlan;
 
 /// Returns what the `old` plan has and the `new` one lacks, in words.
 #[must_use]
@@ -35,6 +36,14 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     }
     for node in &old.nodes {
         let Some(next) = new.node(&node.id) else { continue };
+        let is_dropped = |tenant: &&TenantPlan| {
+            let stays = tenants.get(&tenant.id).filter(|tenant| tenant.regions.contains(node.id.region()));
+            node.is_site_of(tenant) && stays.is_some_and(|tenant| !new.serves(next, tenant))
+        };
+        let dropped = some(old.tenants.iter().filter(is_dropped).map(|tenant| &tenant.id));
+        if !dropped.is_empty() {
+            lost.push(format!("{dropped} from broker {}", node.id));
+        }
         for host in node.hosts.iter().filter(|host| !next.hosts.contains(host)) {
             lost.push(format!("host {host} of broker {}, which its agents may dial", node.id));
         }

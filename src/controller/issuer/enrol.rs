@@ -8,6 +8,7 @@ use glocal_fabric::pki::{self, PkiError, PublicKey};
 
 use super::tokens::State;
 use super::{Issuer, Refusal, key_id};
+use crate::directory::removed::Removed;
 use crate::directory::tokens::{self, Record, Use};
 use crate::names::holder_of;
 
@@ -18,6 +19,25 @@ impl Issuer<'_> {
     /// [`Refusal::UnknownToken`].
     pub fn purpose(&self, secret: &Secret) -> Result<Purpose, Refusal> {
         Ok(self.record(secret)?.terms.purpose)
+    }
+
+    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts no uses of a large token. Returns the
+    /// token's tenant, or the name of its broker.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn screen(&self, secret: &Secret, key: &PublicKey) -> Result<String, Refusal> {
+        let record = self.record(secret)?;
+        let count = match record.terms.uses {
+            uses if record.is_marked_used() => uses as usize,
+            1 => record.count()?,
+            _ => 0,
+        };
+        // The use is read after the count, because another request with this key may be storing the last one.
+        if record.use_by(key.id())?.is_none() {
+            self.require_open(&record, count)?;
+        }
+        Ok(record.terms.owner().to_owned())
     }
 
     /// Uses a token for a key. The same token with the same key returns the same certificate.
@@ -31,8 +51,8 @@ impl Issuer<'_> {
         key: &PublicKey,
         from: &str,
     ) -> Result<(String, Chain), Refusal> {
-        // Without a token, nobody makes others wait for the lock.
-        self.record(secret)?;
+        // Without an open token, nobody makes others wait for the lock.
+        self.screen(secret, key)?;
         let _turn = tokens::turn(self.directory)?;
         let record = self.record(secret)?;
         let used = match record.use_by(key.id())? {
@@ -52,12 +72,12 @@ impl Issuer<'_> {
 
     fn first_use(&self, record: &Record, region: &Label, key: &PublicKey, from: &str) -> Result<Use, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
-        match self.state(record)? {
-            State::Open => {}
-            State::Used => return forbidden(used_up(record)?),
-            State::Expired => return forbidden(format!("the token expired at {}", UnixTime(record.terms.expires))),
-            State::Revoked => return forbidden("the token has ended with a revocation; ask for a new one".to_owned()),
+        let uses = record.terms.uses as usize;
+        let count = record.count()?;
+        if count >= uses {
+            record.mark_used();
         }
+        self.require_open(record, count)?;
         // A stolen key would otherwise come back with its owner's next token.
         if tokens::is_issued(self.directory, key.id()) {
             return forbidden("this key was certified under another token; make a new key".to_owned());
@@ -69,7 +89,20 @@ impl Issuer<'_> {
         let chain = self.issue(&holder, key)?;
         let used = Use { name: holder.to_string(), at: self.now.0, from: from.to_owned(), certificate: chain.to_pem() };
         record.add_use(key.id(), &used)?;
+        if uses > 1 && count + 1 >= uses {
+            record.mark_used();
+        }
         Ok(used)
+    }
+
+    fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {
+        let text = match self.state(record, count, &Removed::read(self.directory)?)? {
+            State::Open => return Ok(()),
+            State::Used => used_up(record)?,
+            State::Expired => format!("the token expired at {}", UnixTime(record.terms.expires)),
+            State::Revoked => "the token has ended with a revocation; ask for a new one".to_owned(),
+        };
+        Err(Refusal::Forbidden(text))
     }
 
     fn record(&self, secret: &Secret) -> Result<Record, Refusal> {
@@ -78,13 +111,14 @@ impl Issuer<'_> {
 }
 
 fn used_up(record: &Record) -> Result<String, Refusal> {
-    Ok(match record.any_use()? {
-        Some(used) if record.terms.uses == 1 => format!(
+    let only_use = if record.terms.uses == 1 { record.any_use()? } else { None };
+    Ok(match only_use {
+        Some(used) => format!(
             "the token was used with another key at {} from {}; if that was not you, have {} revoked",
             UnixTime(used.at),
             used.from,
             used.name
         ),
-        _ => format!("the token was already used {} times", record.terms.uses),
+        None => format!("the token was already used {} times", record.terms.uses),
     })
 }

@@ -2,7 +2,6 @@
 //!
 //! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who has revoked.
 
-use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::limits::{
     TENANT_TOKEN_USES_MAX, TENANT_TOKENS_MAX, TOKEN_RECORD_SECONDS, TOKEN_SECONDS_MAX, TOKEN_USES_MAX,
 };
@@ -10,11 +9,13 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::{CreatedToken, Purpose, TokenInfo};
 use glocal_enroll::{Secret, Token};
+use glocal_fabric::diff::some;
 use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, PkiError};
 
 use super::{Issuer, Refusal};
+use crate::directory::removed::Removed;
 use crate::directory::tokens::{self, Creator, Record, Terms};
 use crate::names::{Holder, holder_of};
 
@@ -24,7 +25,7 @@ pub(super) enum State {
     Open,
     Used,
     Expired,
-    /// Its name or its creator was revoked after its creation.
+    /// Its name was revoked or removed after its creation, or its creator has lost its rights.
     Revoked,
 }
 
@@ -49,7 +50,8 @@ impl Issuer<'_> {
         Ok(())
     }
 
-    /// Makes a token. If an administrator asks, the caller has checked that the name is of its tenant.
+    /// Makes a token. If an administrator asks, the caller has checked that the name is of its tenant. The token then ends with the
+    /// administrator's certificate at the latest.
     ///
     /// # Errors
     /// [`Refusal`], also if the bundle would refuse the token's certificates.
@@ -62,27 +64,31 @@ impl Issuer<'_> {
     ) -> Result<CreatedToken, Refusal> {
         Self::check_terms(&purpose, uses, ttl_s)?;
         let holder = holder_of(&purpose).map_err(Refusal::Invalid)?;
+        self.check_region(&holder, by.is_none())?;
         self.check(&holder)?;
-        if let (Some(_), Holder::Agent(tenant, place)) = (&by, &holder) {
+        let removed = Removed::read(self.directory)?;
+        let mut expires = self.now.0.saturating_add_unsigned(ttl_s);
+        if let (Some(by), Holder::Agent(tenant, place)) = (&by, &holder) {
             if self.is_administrator(tenant, place) {
                 return Err(Refusal::Forbidden("only the operator makes tokens for administrators".to_owned()));
             }
-            self.check_room(tenant, uses)?;
+            self.check_room(tenant, uses, &removed)?;
+            expires = expires.min(self.end_of_rights(tenant, by));
         }
         let secret = Secret(pki::random()?);
         let token = self.token(&holder, secret)?;
-        let terms =
-            Terms { purpose, uses, created: self.now.0, expires: self.now.0.saturating_add_unsigned(ttl_s), by };
+        let terms = Terms { purpose, uses, created: self.now.0, expires, by };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
-        Ok(CreatedToken { token: token.to_string(), info: self.info(&record)? })
+        Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)? })
     }
 
-    /// Returns the tokens of one tenant's agents, or all.
+    /// Returns the tokens of one tenant's agents, or all. A tenant does not see those of a removed one with its name.
     ///
     /// # Errors
     /// [`Refusal::File`].
     pub fn tokens(&self, tenant: Option<&TenantId>) -> Result<Vec<TokenInfo>, Refusal> {
-        self.records(tenant)?.iter().map(|record| self.info(record)).collect()
+        let removed = Removed::read(self.directory)?;
+        self.records(tenant, &removed)?.iter().map(|record| self.info(record, &removed)).collect()
     }
 
     /// Ends a token of one tenant's agents, or any. If it has enrolled somebody, its record stays as an expired one.
@@ -90,21 +96,23 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::NotFound`] also for a token of another tenant.
     pub fn delete_token(&self, tenant: Option<&TenantId>, id: &str) -> Result<TokenInfo, Refusal> {
-        let record = self.records(tenant)?.into_iter().find(|record| record.id() == id);
+        let removed = Removed::read(self.directory)?;
+        let record = self.records(tenant, &removed)?.into_iter().find(|record| record.id() == id);
         let mut record = record.ok_or_else(|| Refusal::NotFound("there is no token with this id".to_owned()))?;
-        let _turn = tokens::turn(self.directory)?;
+        let turn = tokens::turn(self.directory)?;
         // A thief of an administrator's key must not be able to hide the agents that it has enrolled.
         record.set_terms(Terms { expires: record.terms.expires.min(self.now.0), ..record.terms.clone() })?;
-        let info = self.info(&record)?;
-        if info.enrolled.is_empty() {
+        if record.count()? == 0 {
             record.delete()?;
         }
-        Ok(info)
+        // The enrolments of other tenants must not wait while thousands of uses are read.
+        drop(turn);
+        self.info(&record, &removed)
     }
 
     /// Deletes the records of tokens that expired long ago.
     pub(crate) fn sweep_tokens(&self) -> Result<(), Refusal> {
-        for record in self.records(None)? {
+        for record in tokens::list(self.directory)? {
             if self.now.0 - record.terms.expires > TOKEN_RECORD_SECONDS {
                 let _turn = tokens::turn(self.directory)?;
                 record.delete()?;
@@ -118,13 +126,14 @@ impl Issuer<'_> {
         self.bundle.section(tenant.as_str()).is_some_and(|section| section.administrators.agents.contains(place))
     }
 
-    pub(super) fn state(&self, record: &Record) -> Result<State, Refusal> {
+    /// Returns the state of a token that has `count` uses.
+    pub(super) fn state(&self, record: &Record, count: usize, removed: &Removed) -> Result<State, Refusal> {
         let terms = &record.terms;
-        Ok(if record.count()? >= terms.uses as usize {
+        Ok(if count >= terms.uses as usize {
             State::Used
         } else if self.now.0 >= terms.expires {
             State::Expired
-        } else if self.is_revoked(terms)? {
+        } else if record.is_marked_ended() || terms.is_removed(removed) || self.is_revoked(terms)? {
             State::Revoked
         } else {
             State::Open
@@ -144,23 +153,31 @@ impl Issuer<'_> {
         }
 
         let Some(by) = &terms.by else { return Ok(false) };
-        let Ok(creator) = NodeId::parse(&by.name) else { return Ok(true) };
-        let certificate = LeafName {
-            tenant: tenant.clone(),
-            region: Some(creator.region().clone()),
-            agent: Some(creator.agent().clone()),
-            node: None,
-            serial: by.serial.clone(),
-            not_before: UnixTime(by.not_before),
-            not_after: self.now,
-        };
         // The operator may have named other administrators since.
-        let has_right = self.is_administrator(tenant, &creator) && !self.is_administrator(tenant, place);
-        Ok(!has_right || self.bundle.revokes(&certificate, KeyId(by.issuer)))
+        Ok(!self.has_rights(tenant, by) || self.is_administrator(tenant, place))
     }
 
-    fn check_room(&self, tenant: &TenantId, uses: u32) -> Result<(), Refusal> {
-        let mut records = self.records(Some(tenant))?;
+    /// Refuses an agent outside of its tenant's regions. An administrator does not learn which other regions exist.
+    fn check_region(&self, holder: &Holder, is_operator: bool) -> Result<(), Refusal> {
+        let Holder::Agent(id, place) = holder else { return Ok(()) };
+        let region = place.region();
+        let Some(tenant) = self.plan.tenant(id.as_str()).filter(|tenant| !tenant.regions.contains(region)) else {
+            return Ok(());
+        };
+        let mistake = match some(tenant.regions.iter()) {
+            regions if regions.is_empty() => format!("'{id}' has no regions"),
+            regions => format!("'{id}' has no region '{region}', only {regions}"),
+        };
+        let advice = match (is_operator, self.plan.regions.contains(region)) {
+            (false, _) => "the operator adds regions".to_owned(),
+            (true, true) => format!("'glocal fabric add tenant {id} --regions {region}' adds it"),
+            (true, false) => format!("the fabric's regions are {}", some(self.plan.regions.iter())),
+        };
+        Err(Refusal::Forbidden(format!("{mistake}; {advice}")))
+    }
+
+    fn check_room(&self, tenant: &TenantId, uses: u32, removed: &Removed) -> Result<(), Refusal> {
+        let mut records = self.records(Some(tenant), removed)?;
         records.retain(|record| record.terms.by.is_some());
         let promised: u64 = records.iter().map(|record| u64::from(record.terms.uses)).sum();
         if records.len() < TENANT_TOKENS_MAX && promised + u64::from(uses) <= TENANT_TOKEN_USES_MAX {
@@ -180,17 +197,17 @@ impl Issuer<'_> {
         Ok(Token { controller, region: holder.place().region().clone(), pin, secret })
     }
 
-    fn records(&self, tenant: Option<&TenantId>) -> Result<Vec<Record>, Refusal> {
+    fn records(&self, tenant: Option<&TenantId>, removed: &Removed) -> Result<Vec<Record>, Refusal> {
         let mut records = tokens::list(self.directory)?;
         if let Some(tenant) = tenant {
-            let start = format!("{tenant}/");
-            records.retain(|record| !record.terms.purpose.broker && record.terms.purpose.name.starts_with(&start));
+            // Only names of brokers have a slash.
+            records.retain(|record| record.terms.owner() == tenant.as_str() && !record.terms.is_removed(removed));
         }
         Ok(records)
     }
 
-    fn info(&self, record: &Record) -> Result<TokenInfo, Refusal> {
-        let state = match self.state(record)? {
+    pub(super) fn info(&self, record: &Record, removed: &Removed) -> Result<TokenInfo, Refusal> {
+        let state = match self.state(record, record.count()?, removed)? {
             State::Open => "open",
             State::Used => "used",
             State::Expired => "expired",

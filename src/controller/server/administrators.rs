@@ -1,28 +1,51 @@
-//! Requests of a tenant's administrators. The tenant comes from the certificate, and has one request at a time.
+//! Requests of a tenant's administrators. The tenant comes from the certificate.
+//!
+//! Each administrator has one request at a time, and the administrators of a tenant take turns. Nothing that they share waits for a
+//! peer, so one that sends or reads slowly cannot keep another from revoking it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::identity::leaf_name;
-use glocal_core::limits::{ENROLL_REQUEST_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS};
+use glocal_core::limits::{
+    ENROLL_REQUEST_BYTES_MAX, TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS,
+};
 use glocal_core::name::{NodeId, TenantId};
-use glocal_enroll::api::{NewToken, Purpose};
+use glocal_enroll::api::{NewToken, Purpose, Reach};
+use glocal_fabric::plan::NodePlan;
 use glocal_node::reload::answer_administrator;
 use glocal_node::trust::unix_now;
 use glocal_wire::bundle::encode_answer;
 
-use super::call::{Call, Response, Turn, json, respond};
+use super::call::{Call, Response, json, respond};
+use super::queues::Queue;
+use crate::directory::reports;
 use crate::directory::tokens::Creator;
 use crate::issuer::Refusal;
 
-/// An administrator during its tenant's turn. Work that outlasts the connection keeps this value, and so the turn.
+/// The sender of a request.
 struct Administrator {
-    turn: Arc<Turn>,
+    tenant: TenantId,
+    place: NodeId,
     creator: Creator,
 }
 
 impl Administrator {
+    /// Returns the sender when it is its turn. The caller has read the body.
     async fn of(call: &Call) -> Result<Self, Refusal> {
+        let Self { tenant, place, .. } = Self::identify(call)?;
+        let queues = &call.controller.queues;
+        // Requests wait as unknown peers, so an administrator with many of them displaces only its own network.
+        let own_turn = queues.turn(Queue::Administrator(tenant.clone(), place)).await?;
+        call.peer.turn.get_or_init(|| own_turn);
+        call.peer.known.cancel();
+        // A request can cost a list of all tokens, so each takes some time.
+        let _turn = queues.turn(Queue::Pauses(tenant)).await?;
+        tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
+        // It may have lost its rights while it waited.
+        Self::identify(call)
+    }
+
+    fn identify(call: &Call) -> Result<Self, Refusal> {
         let trust = call.controller.context.trust();
         let principal = trust.identify_client(&call.peer.chain, unix_now()).map_err(Refusal::of_certificate)?;
         let tenant = principal.tenant().clone();
@@ -35,53 +58,37 @@ impl Administrator {
             let text = format!("this agent is no administrator of '{tenant}'; the operator names them in the plan");
             return Err(Refusal::Forbidden(text));
         };
-
-        // Requests wait as unknown peers, so a tenant with many of them displaces only its own network.
-        let pause = Duration::from_millis(TENANT_REQUEST_PAUSE_MS);
-        let turn = loop {
-            match Turn::take(&call.controller, &tenant) {
-                Some(turn) => break Arc::new(turn),
-                None => tokio::time::sleep(pause).await,
-            }
+        let creator = Creator {
+            name: place.to_string(),
+            issuer: issuer.0,
+            serial: leaf.serial,
+            not_before: leaf.not_before.0,
+            not_after: Some(leaf.not_after.0),
         };
-        let turn = Arc::clone(call.peer.turn.get_or_init(|| turn));
-        let creator =
-            Creator { name: place.to_string(), issuer: issuer.0, serial: leaf.serial, not_before: leaf.not_before.0 };
-        let administrator = Self { turn, creator };
-        call.peer.known.cancel();
-        // A request can cost a list of all tokens, so each takes some time.
-        tokio::time::sleep(pause).await;
-        Ok(administrator)
-    }
-
-    fn tenant(&self) -> &TenantId {
-        self.turn.tenant()
-    }
-
-    fn creator(&self) -> Creator {
-        self.creator.clone()
+        Ok(Self { tenant, place, creator })
     }
 }
 
 pub(super) async fn list_tokens(call: Call) -> Result<Response, Refusal> {
-    let administrator = Administrator::of(&call).await?;
-    let list = call.controller.decide(move |issuer| issuer.tokens(Some(administrator.tenant())));
+    let tenant = Administrator::of(&call).await?.tenant;
+    let list = call.controller.decide_in(Queue::Tokens(tenant.clone()), move |issuer| issuer.tokens(Some(&tenant)));
     Ok(json(&list.await?))
 }
 
 pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
-    let administrator = Administrator::of(&call).await?;
+    let Administrator { tenant, creator, .. } = Administrator::of(&call).await?;
     let NewToken { agent, uses, ttl_s } =
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
     // This comes before any other check, so that the answer says nothing about other tenants.
-    if !agent.starts_with(&format!("{}/", administrator.tenant())) {
-        return Err(Refusal::Forbidden(format!("you can make tokens only for agents of '{}'", administrator.tenant())));
+    if !agent.starts_with(&format!("{tenant}/")) {
+        return Err(Refusal::Forbidden(format!("you can make tokens only for agents of '{tenant}'")));
     }
     call.controller.require_settled()?;
     let purpose = Purpose { broker: false, name: agent };
+    let queue = Queue::Tokens(tenant);
     let create =
-        call.controller.decide(move |issuer| issuer.create_token(purpose, uses, ttl_s, Some(administrator.creator())));
+        call.controller.decide_in(queue, move |issuer| issuer.create_token(purpose, uses, ttl_s, Some(creator)));
     let created = create.await?;
     let info = &created.info;
     tracing::info!(token = info.id, by = info.by, "an administrator has made a token for {}", info.purpose.name);
@@ -89,16 +96,39 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
 }
 
 pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Refusal> {
-    let administrator = Administrator::of(&call).await?;
-    let delete = call.controller.decide(move |issuer| issuer.delete_token(Some(administrator.tenant()), &id));
-    Ok(json(&delete.await?))
+    let tenant = Administrator::of(&call).await?.tenant;
+    let queue = Queue::Tokens(tenant.clone());
+    Ok(json(&call.controller.decide_in(queue, move |issuer| issuer.delete_token(Some(&tenant), &id)).await?))
+}
+
+/// Answers with the tenant's regions, and with those of its brokers that may lack the request's `version` of the bundle.
+pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
+    let id = Administrator::of(&call).await?.tenant;
+    let version = call.parameter("version").and_then(|version| version.parse().ok());
+    let version = version.ok_or_else(|| Refusal::Invalid("the query needs version=<number>".to_owned()))?;
+    let reach = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
+        let tenant = issuer.plan.tenant(id.as_str());
+        let tenant = tenant.ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
+        let is_pending = |node: &&NodePlan| {
+            node.enroll_port.is_none()
+                && issuer.plan.serves(node, tenant)
+                && reports::may_lack(issuer.directory, issuer.plan, issuer.bundle, node, version)
+        };
+        Ok(Reach {
+            regions: tenant.regions.iter().map(ToString::to_string).collect(),
+            pending: issuer.plan.nodes.iter().filter(is_pending).map(|node| node.id.to_string()).collect(),
+        })
+    });
+    Ok(json(&reach.await?))
 }
 
 /// Serves `glocal tenant`, also for tenants whose edges do not reach the controller.
 pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> {
-    let administrator = Administrator::of(&call).await?;
+    // The controller keeps no large body of a stranger.
+    Administrator::identify(&call)?;
     let body = call.body(TENANT_REQUEST_BYTES_MAX).await?;
-    let answer = answer_administrator(&call.controller.context, administrator.tenant(), &body).await;
+    let tenant = Administrator::of(&call).await?.tenant;
+    let answer = answer_administrator(&call.controller.context, &tenant, &body, TENANT_PART_BYTES_MAX).await;
     let bytes = encode_answer(&answer).map_err(|error| Refusal::NotReady(error.to_string()))?;
     Ok(respond("application/octet-stream", bytes))
 }

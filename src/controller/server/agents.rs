@@ -6,6 +6,7 @@ use glocal_enroll::api::Certificates;
 use glocal_node::trust::unix_now;
 
 use super::call::{Call, Response, json};
+use super::queues::Queue;
 use crate::issuer::Refusal;
 
 /// Answers with the valid certificates of `<region>/<agent>`. The tenant comes from the caller's certificate.
@@ -15,6 +16,7 @@ pub(super) async fn certificates(call: Call, name: &str) -> Result<Response, Ref
     let agent = NodeId::parse(name).map_err(|_| Refusal::Invalid("the name is not <region>/<agent>".to_owned()))?;
     // A controller from a backup would list keys that have been revoked since.
     call.controller.require_settled()?;
-    let leaves = call.controller.decide(move |issuer| issuer.certificates_of(&tenant, &agent)).await?;
+    let queue = Queue::Lookups(tenant.clone());
+    let leaves = call.controller.decide_in(queue, move |issuer| issuer.certificates_of(&tenant, &agent)).await?;
     Ok(json(&Certificates { certificates: leaves.iter().map(Chain::leaf_to_pem).collect() }))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::access::bundle::{Connection, Holding};
+use glocal_core::access::bundle::Holding;
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{Brokers, NodeFiles};
@@ -18,12 +18,13 @@ use glocal_fabric::Plan;
 use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::inspect::hex;
 use glocal_fabric::plan::NodePlan;
-use glocal_node::trust::{Usage, unix_now};
+use glocal_node::trust::unix_now;
 use glocal_wire::bundle::Envelope;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};
 use super::fetches::Open;
+use super::queues::Queue;
 use crate::directory::reports::{self, Report};
 use crate::directory::{addresses_of, settings_of};
 use crate::issuer::Refusal;
@@ -36,7 +37,7 @@ const LOOK: Duration = Duration::from_secs(2);
 
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
-    let node = admitted_broker(&call)?;
+    let node = call.broker().map_err(Refusal::of_certificate)?;
     let open = Open::new(&call.controller, &node, call.peer.remote, &call.peer.replaced);
     call.peer.known.cancel();
     let changed = tokio::select! {
@@ -70,7 +71,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<NodeFiles, Refusal>
         let plan = controller.plan();
         let holding = controller.context.reloader.holding();
         // The change for which a broker waits may be its own revocation.
-        admitted_broker(call)?;
+        call.broker().map_err(Refusal::of_certificate)?;
         if has_same_edges(&plan, &holding, node) {
             let files = files_of(&plan, &holding, node)?;
             if call.parameter("tag") != Some(&files.tag) {
@@ -88,7 +89,7 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
     let report = report(call);
     let leaf = call.peer.chain.first().cloned();
     let controller = Arc::clone(&call.controller);
-    let stored = call.controller.decide(move |issuer| {
+    let stored = call.controller.decide_in(Queue::Broker(node.clone()), move |issuer| {
         if let Some(leaf) = leaf
             && reports::note_certificate(issuer.directory, &node, &leaf, issuer.now)?
         {
@@ -103,13 +104,6 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
 fn has_same_edges(plan: &Plan, holding: &Holding, node: &NodeId) -> bool {
     let planned: BTreeSet<_> = plan.edges_of(node).map(|edge| &edge.name).collect();
     planned == holding.bundle().edges_of(node).map(|edge| &edge.name).collect()
-}
-
-fn admitted_broker(call: &Call) -> Result<NodeId, Refusal> {
-    let trust = call.controller.context.trust();
-    let now = unix_now();
-    let verified = trust.verify(&call.peer.chain, Usage::Client, now).map_err(Refusal::of_certificate)?;
-    trust.bundle().admit_node(&verified.leaf, verified.issuer, Connection::New, now).map_err(Refusal::of_certificate)
 }
 
 fn report(call: &Call) -> Option<Report> {
@@ -142,18 +136,20 @@ fn files_of(plan: &Plan, holding: &Holding, id: &NodeId) -> Result<NodeFiles, Re
     Ok(files)
 }
 
-/// Answers with the brokers of the agent's region. If it has none, answers with those of its tenant's other regions. A sealed
-/// tenant has only its members.
+/// Answers with the brokers of the agent's region that serve its tenant. If there are none, answers with those of the tenant's
+/// other regions. A sealed tenant has only its members.
 pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
     let agent = agent.map_err(Refusal::of_certificate)?;
     let plan = call.controller.plan();
     let tenant = plan.tenant(agent.tenant().as_str());
     let regions = tenant.map_or(&[][..], |tenant| &tenant.regions);
-    let open = plan.nodes.iter().filter(|node| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id)));
+    let takes = |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id) && plan.serves(node, tenant));
+    let in_regions = |node: &&NodePlan| regions.contains(node.id.region()) || Some(node.id.region()) == agent.region();
+    let open = plan.nodes.iter().filter(in_regions).filter(takes);
     let mut nodes: Vec<&NodePlan> = open.clone().filter(|node| Some(node.id.region()) == agent.region()).collect();
     if nodes.is_empty() {
-        nodes = open.filter(|node| regions.contains(node.id.region())).collect();
+        nodes = open.collect();
     }
     let at = |port: fn(&NodePlan) -> Option<u16>| {
         nodes.iter().filter_map(|node| node.client_address(port(node))).map(|address| address.to_string()).collect()

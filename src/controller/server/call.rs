@@ -6,8 +6,11 @@ use std::sync::{Arc, OnceLock};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use glocal_core::name::TenantId;
+use glocal_core::access::bundle::Connection;
+use glocal_core::deny::Deny;
+use glocal_core::name::NodeId;
 use glocal_enroll::Secret;
+use glocal_node::trust::{Usage, unix_now};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
@@ -16,6 +19,7 @@ use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 use super::Controller;
+use super::queues::{Queue, Turn};
 use crate::issuer::Refusal;
 
 pub(super) type Response = hyper::Response<Full<Bytes>>;
@@ -29,32 +33,8 @@ pub(super) struct Peer {
     pub(super) known: CancellationToken,
     /// Cancelled to close the connection of a known peer.
     pub(super) replaced: CancellationToken,
-    /// The turn of an administrator's tenant. It lasts until the answer is read, so unread answers do not pile up.
-    pub(super) turn: OnceLock<Arc<Turn>>,
-}
-
-/// The right of a tenant to have a request open.
-pub(super) struct Turn {
-    controller: Arc<Controller>,
-    tenant: TenantId,
-}
-
-impl Turn {
-    /// Returns the turn, or `None` if another request of the tenant has it.
-    pub(super) fn take(controller: &Arc<Controller>, tenant: &TenantId) -> Option<Self> {
-        let is_free = controller.busy.lock().insert(tenant.clone());
-        is_free.then(|| Self { controller: Arc::clone(controller), tenant: tenant.clone() })
-    }
-
-    pub(super) const fn tenant(&self) -> &TenantId {
-        &self.tenant
-    }
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        self.controller.busy.lock().remove(&self.tenant);
-    }
+    /// The turn of an administrator. It lasts until the answer is read, so unread answers do not pile up.
+    pub(super) turn: OnceLock<Turn>,
 }
 
 /// A request.
@@ -69,6 +49,22 @@ impl Call {
     pub(super) fn secret(&self) -> Result<Secret, Refusal> {
         let value = self.request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         value.and_then(password).ok_or(Refusal::UnknownToken)
+    }
+
+    /// Returns the broker that has sent the request.
+    pub(super) fn broker(&self) -> Result<NodeId, Deny> {
+        let trust = self.controller.context.trust();
+        let now = unix_now();
+        let verified = trust.verify(&self.peer.chain, Usage::Client, now)?;
+        trust.bundle().admit_node(&verified.leaf, verified.issuer, Connection::New, now)
+    }
+
+    /// Returns the queue of a renewal. The holder of an expired or revoked certificate waits as a stranger.
+    pub(super) fn queue_of_renewal(&self) -> Queue {
+        match self.controller.context.trust().identify_client(&self.peer.chain, unix_now()) {
+            Ok(agent) => Queue::Renewals(agent.tenant().clone()),
+            Err(_) => self.broker().map_or(Queue::Strangers, Queue::Broker),
+        }
     }
 
     /// Returns the value of a parameter in the query.

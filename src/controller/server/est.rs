@@ -11,7 +11,8 @@ use hyper::header::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
 use super::call::{Call, Response, json, respond};
-use crate::issuer::Refusal;
+use super::queues::Queue;
+use crate::issuer::{Issuer, Refusal};
 
 /// Time for which the answer with all CAs is used again, in milliseconds.
 const AUTHORITIES_MS: u64 = 2_000;
@@ -30,7 +31,7 @@ struct KnownAuthorities {
 /// Says what a token is for.
 pub(super) async fn purpose(call: Call) -> Result<Response, Refusal> {
     let secret = call.secret()?;
-    Ok(json(&call.controller.decide(move |issuer| issuer.purpose(&secret)).await?))
+    Ok(json(&call.controller.decide_in(Queue::Strangers, move |issuer| issuer.purpose(&secret)).await?))
 }
 
 /// Answers a request below `/.well-known/est/`.
@@ -53,7 +54,7 @@ fn unknown_route() -> Refusal {
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let certificates = match (call.request.method().clone(), operation) {
         (Method::GET, est::CA_CERTIFICATES) => {
-            call.controller.decide(move |issuer| issuer.authorities(&region)).await?
+            call.controller.decide_in(Queue::Strangers, move |issuer| issuer.authorities(&region)).await?
         }
         (Method::POST, est::ENROL) => enrol(call, Some(region)).await?,
         (Method::POST, est::RENEW) => renew(call, Some(region)).await?,
@@ -86,7 +87,8 @@ async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
     if let Some(known) = known.as_ref().filter(|known| now < known.until && known.regions == regions) {
         return Ok(known.body.clone());
     }
-    let body = Bytes::from(est::encode_certificates(&controller.decide(|issuer| issuer.all_authorities()).await?));
+    let certificates = controller.decide_in(Queue::Strangers, |issuer| issuer.all_authorities()).await?;
+    let body = Bytes::from(est::encode_certificates(&certificates));
     *known = Some(KnownAuthorities { regions, until: now.plus_millis(AUTHORITIES_MS), body: body.clone() });
     Ok(body)
 }
@@ -99,9 +101,11 @@ async fn enrol(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     call.controller.require_settled()?;
     let remote = call.peer.remote;
     let from = remote.ip().to_string();
+    let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
+    let (owner, key) = call.controller.decide_in(Queue::Strangers, screen).await?;
     let (name, chain) = call
         .controller
-        .decide(move |issuer| {
+        .decide_in(Queue::Enrolments(owner), move |issuer| {
             let region = region.map_or_else(|| region_of(&issuer.purpose(&secret)?), Ok)?;
             issuer.enrol(&secret, &region, &key, &from)
         })
@@ -125,7 +129,8 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     let region = region.or_else(|| glocal_core::access::identity::leaf_name(&old).ok()?.region);
     let region = region.ok_or_else(|| Refusal::Forbidden("the certificate names no region".to_owned()))?;
     call.controller.require_settled()?;
-    let (holder, chain) = call.controller.decide(move |issuer| issuer.renew(&old, &region, &key)).await?;
+    let (holder, chain) =
+        call.controller.decide_in(call.queue_of_renewal(), move |issuer| issuer.renew(&old, &region, &key)).await?;
     let context = &call.controller.context;
     context.enrolment.renewed.add(1);
     if context.logs_unknown_peer() {

@@ -58,7 +58,8 @@ fn records_of_the_first_version_are_read() {
     let token = fabric.token("acme/hq/press");
     let terms = fabric.directory.path(format!("tokens/{}/token.json", token.secret.digest()));
     let first = r#"{"broker":false,"name":"acme/hq/saved","uses":1,"created":1,"expires":99999999999,
-        "by":{"name":"hq/admin","issuer":[0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0],"serial":[1],"not_before":1}}"#;
+        "by":{"name":"hq/admin","issuer":ISSUER,"serial":[1],"not_before":1}}"#;
+    let first = first.replace("ISSUER", &format!("{:?}", fabric.administrator("hq/admin").issuer));
     std::fs::write(&terms, first.replacen('{', r#"{"format":2,"#, 1)).unwrap();
     assert_refused(fabric.enrol(0, &token, &key()), "has format version 2");
     std::fs::write(&terms, first).unwrap();
@@ -123,9 +124,8 @@ fn a_revocation_ends_certificates_renewals_and_tokens_but_not_the_name() {
 
 #[test]
 fn tokens_of_an_administrator_end_with_its_rights() {
-    let by =
-        || Some(Creator { name: "hq/admin".to_owned(), issuer: [0; 32], serial: vec![1], not_before: now().0 - 300 });
     let fabric = Fabric::new();
+    let by = || Some(fabric.administrator("hq/admin"));
     assert_refused(fabric.token_by(0, "acme/hq/admin", 1, by()), "only the operator");
     let [used, promoted, open] =
         ["a", "b", "c"].map(|name| fabric.token_by(0, &format!("acme/hq/{name}"), 1, by()).unwrap());
@@ -146,8 +146,8 @@ fn tokens_of_an_administrator_end_with_its_rights() {
 
 #[test]
 fn administrators_have_a_quota_of_uses_and_old_records_go() {
-    let by = || Some(Creator { name: "hq/admin".to_owned(), issuer: [0; 32], serial: vec![1], not_before: 0 });
     let fabric = Fabric::new();
+    let by = || Some(fabric.administrator("hq/admin"));
     for _ in 0..2 {
         fabric.token_by(0, "acme/hq/*", 10_000, by()).unwrap();
     }

@@ -11,6 +11,7 @@ use crate::time::UnixTime;
 
 mod administration;
 mod admission;
+mod answer;
 mod checked;
 mod elsewhere;
 mod error;
@@ -34,7 +35,7 @@ pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
-pub use extensions::{CELL, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED};
+pub use extensions::{CELL, EXCLUDED_BROKERS, Extension, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use older::NotInForce;

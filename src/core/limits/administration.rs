@@ -3,7 +3,7 @@
 /// Maximum number of administrators of one tenant: people or programs that an operator has named.
 pub const ADMINISTRATORS_MAX: usize = 64;
 /// Largest encoded part of a section that administrators may change, in bytes: a thousand rules. The parts of thousands of tenants
-/// fit into one bundle file.
+/// fit into one bundle file. The operator's revocations do not count. It is also the largest answer to an administrator.
 pub const TENANT_PART_BYTES_MAX: usize = 64 * 1024;
 /// Largest request of an administrator, in bytes: the part and a chain of certificates.
 pub const TENANT_REQUEST_BYTES_MAX: usize = 2 * TENANT_PART_BYTES_MAX;

@@ -14,6 +14,9 @@ pub const TENANT_TOKEN_USES_MAX: u64 = 20_000;
 pub const RENEWAL_GRACE_SECONDS: i64 = 90 * 86_400;
 /// Maximum number of connections on `enroll_port` whose peers are not known yet.
 pub const ENROLL_CONNECTIONS_MAX: usize = 512;
+/// Maximum number of requests in one queue of the controller: for example the enrolments of one tenant, or its renewals. A tenant
+/// thus holds only a part of the connections, and the last request is answered within its time limit.
+pub const ENROLL_QUEUE_REQUESTS_MAX: usize = 64;
 /// Largest body of a request on `enroll_port`, in bytes. A certificate request with an RSA key of 8192 bits takes 3 KiB.
 pub const ENROLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Longest time for which the controller holds back its answer to a broker that has the newest bundle, in seconds. Proxies close

@@ -139,6 +139,8 @@ fn reached(shared: &Shared, tenant: &Tenant) -> BTreeSet<NodeId> {
 fn brokers_of<'h>(section: &Section, allowed: &BTreeSet<&Label>, head: &'h Head) -> BTreeSet<&'h NodeId> {
     let regions: BTreeSet<&Label> = section.issuers.iter().flat_map(|issuer| &issuer.regions).collect();
     let in_regions = head.nodes.iter().map(|entry| &entry.node).filter(|node| regions.contains(node.region()));
+    let excluded = section.excluded_brokers();
+    let in_regions = in_regions.filter(|node| !excluded.contains(*node));
     let at_edges = head.edges.iter().filter(|edge| allowed.contains(&edge.name)).flat_map(|edge| [&edge.a, &edge.b]);
     let sealing = section.sealing();
     // Members of a sealed tenant may be behind a relay, which is then on their island.

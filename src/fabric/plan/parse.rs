@@ -26,6 +26,7 @@ use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
 use super::read::{At, Problems, Reader};
 use super::sealed::{check_sealed, read_sealed_at};
+use super::served::read_served;
 use super::topology::{known_node, read_edges, read_nodes};
 use super::{AgentPlan, BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::bundle::sections_of;
@@ -109,6 +110,7 @@ fn read_root(root: &Reader<'_>) -> Option<Plan> {
         omitted: Omitted::default(),
         warnings: Vec::new(),
     };
+    read_served(root, &mut plan);
     let served = plan.resigner.as_ref().map(|resigner| sections_of(&plan, resigner));
     let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
     for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !is_served(&tenant.id)) {

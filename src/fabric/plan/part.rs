@@ -73,7 +73,10 @@ pub fn render_part(answer: &TenantAnswer) -> String {
         let values = [name, to, access, filter, end.as_deref().map(|end| end.trim_end_matches("T00:00:00Z"))];
         push(&mut text, "grant", ["name", "to", "access", "filter", "expires"], values);
     }
-    for revocation in &part.revocations {
+    if answer.left_out() > 0 {
+        let _ = writeln!(text, "\n# {} further revocations are not shown. They stay in force.", answer.left_out());
+    }
+    for revocation in answer.revocations() {
         match revocation {
             // Writing to a string never fails.
             Revocation::Serial { serial, .. } => {

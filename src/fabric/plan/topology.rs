@@ -123,6 +123,8 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         enroll_port: table.number("enroll_port", 1..=u16::MAX),
         public: PublicAddresses::default(),
         join,
+        // The entries are read when the tenants are known.
+        tenants: table.value("tenants").map(|_| BTreeSet::new()),
         store: read_store(table, join),
         ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
         id: id.as_ref()?.value.clone(),
@@ -285,7 +287,7 @@ fn default_address(node: &NodePlan) -> Option<String> {
 
 /// Returns the tenants that match the patterns, in the order of the plan. Patterns have the grammar of node
 /// configurations: an id, a prefix followed by `*`, or `*`. Only its id matches the namespace of shared names.
-fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
+pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
     let mut chosen = BTreeSet::new();
     for pattern in patterns {
         let text = pattern.value.as_str();

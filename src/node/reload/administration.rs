@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor};
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS};
+use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;
 use glocal_wire::bundle::{encode_answer, encode_section};
@@ -127,13 +127,20 @@ impl Reloader {
 }
 
 impl Held {
-    /// Returns the changed section of the administrator's tenant. Its part must fit into an answer, so that administrators can
-    /// always read it.
+    /// Returns the changed section of the administrator's tenant. Its rules and grants must fit into an answer, so that
+    /// administrators can always read them. Their own revocations count, too, because they stay in every later bundle.
     fn changed(&self, administrator: &Principal, change: &TenantChange) -> Result<Piece, String> {
         let section = self.holding.bundle().changed(administrator, change, unix_now());
         let section = section.map_err(|refusal| refusal.to_string())?;
-        let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.part() };
-        encode_answer(&Ok(answer)).map_err(|error| error.to_string())?;
+        let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
+        let rules_bytes = encode_answer(&Ok(answer)).map_err(|error| error.to_string())?.len() as u64;
+        let revocation_bytes = section.administrators.revocation_bytes();
+        if rules_bytes + revocation_bytes > TENANT_PART_BYTES_MAX as u64 {
+            return Err(format!(
+                "administrators have {TENANT_PART_BYTES_MAX} bytes, but rules and grants would take {rules_bytes}, and their \
+                 revocations {revocation_bytes}; remove rules, or ask the operator to revoke"
+            ));
+        }
         let bytes = encode_section(&section).map_err(|error| error.to_string())?;
         Ok(Piece { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
     }

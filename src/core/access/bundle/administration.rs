@@ -8,6 +8,8 @@
 //! force only once. A request therefore takes effect at most once, and never undoes the change of another administrator.
 //! By the same revision, `glocal fabric apply` recognises that it must keep the tenant's rules.
 
+use std::collections::HashSet;
+
 use super::{AgentRule, Bundle, BundleError, Grant, Revocation, Section, SectionDigest};
 use crate::access::identity::{Principal, Role};
 use crate::limits::TENANT_REQUEST_SECONDS_MAX;
@@ -23,8 +25,23 @@ pub const TENANT_REQUESTS: &str = "inbox.$fabric.tenant";
 pub struct Administrators {
     /// Agents of the tenant, `<region>/<agent>`.
     pub agents: Vec<NodeId>,
-    /// Number of their changes. No two versions of the section are therefore equal, so that no request can be repeated.
+    /// Number that grows with each of their changes. No two versions of the section are therefore equal, so that no request can be
+    /// repeated. The lower 32 bits count the changes, and the upper ones are the [`Self::revocation_bytes`].
     pub revision: u64,
+}
+
+impl Administrators {
+    /// Returns the size of the revocations that administrators have added. The list does not say who has added an entry. The sum is
+    /// part of the revision, because every release keeps the revision together with the tenant's part.
+    #[must_use]
+    pub const fn revocation_bytes(&self) -> u64 {
+        self.revision >> u32::BITS
+    }
+
+    /// Returns the revision after a change that adds revocations of this size.
+    const fn next_revision(&self, added_bytes: usize) -> u64 {
+        self.revision.saturating_add(1).saturating_add((added_bytes as u64).saturating_mul(1 << u32::BITS))
+    }
 }
 
 /// Part of a section that its tenant's administrators may change.
@@ -65,7 +82,7 @@ pub struct TenantAnswer {
     pub version: u64,
     /// Digest of the section.
     pub digest: SectionDigest,
-    /// The tenant's part.
+    /// The tenant's part. It may lack revocations, see [`TenantAnswer::left_out`].
     pub part: TenantPart,
 }
 
@@ -137,13 +154,16 @@ impl Section {
         rules.sort_unstable();
         rules.dedup();
         let mut revocations = self.revocations.clone();
-        for revocation in new {
-            if !revocations.contains(&revocation) {
-                revocations.push(revocation);
-            }
-        }
+        revocations.extend(self.lacking(&new).cloned());
         let administrators = Administrators { revision, ..self.administrators.clone() };
         Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() }
+    }
+
+    /// Returns the revocations of a list that the section does not have, each of them once.
+    pub fn lacking<'s>(&'s self, revocations: &'s [Revocation]) -> impl Iterator<Item = &'s Revocation> {
+        // A list from a CRL can have thousands of entries.
+        let mut known: HashSet<&Revocation> = self.revocations.iter().collect();
+        revocations.iter().filter(move |revocation| known.insert(revocation))
     }
 }
 
@@ -162,16 +182,18 @@ impl Bundle {
         // An old section may await its successor here.
         let entry =
             entry.filter(|entry| self.head().section(&entry.digest).is_some()).ok_or(TenantRefusal::Outdated)?;
-        let is_new = |revocation: &&Revocation| !entry.section.revocations.contains(revocation);
-        for revocation in change.part.revocations.iter().filter(is_new) {
+        let mut part = change.part.clone();
+        part.revocations.retain(|revocation| revocation.left_out().is_none());
+        let mut added_bytes = 0;
+        for revocation in entry.section.lacking(&part.revocations) {
+            added_bytes += revocation.encoded_bytes();
             if let Revocation::IssuedBefore { before, .. } = revocation
                 && before.0 > now.0.saturating_add(TENANT_REQUEST_SECONDS_MAX)
             {
                 return Err(TenantRefusal::Future(*before));
             }
         }
-        let section =
-            entry.section.with_part(change.part.clone(), entry.section.administrators.revision.saturating_add(1));
+        let section = entry.section.with_part(part, entry.section.administrators.next_revision(added_bytes));
         self.check_section(&section)?;
         section.check_reach(administrator)?;
         Ok(section)

@@ -5,11 +5,14 @@
 //! A broker that refuses a section would use the tenant's old one while it awaits a successor. So a section gets another id when its
 //! set of critical types changes, and the old section ends with the new head. Both ids have the same [`SectionId::lineage`].
 
+use std::collections::BTreeSet;
+
 use x509_parser::asn1_rs::{Any, FromDer};
 
 use super::{BundleError, Section, SectionId};
 use crate::access::identity::certificate_facts;
 use crate::limits::{EXTENSIONS_MAX, OWN_CAS_MAX};
+use crate::name::NodeId;
 
 /// Type of the critical extension with a tenant's own CAs. Its bytes are their certificates in DER, one after the other.
 pub const OWN_CAS: u16 = 1;
@@ -20,8 +23,12 @@ pub const SEALED: u16 = 2;
 /// Type of the critical extension with the brokers of a [cell](super::Home).
 pub const CELL: u16 = 3;
 
+/// Type of the extension with the brokers of a tenant's regions that do not serve it. Its bytes are their names in ascending order,
+/// with commas between them. It is not critical, because these brokers do not get the section.
+pub const EXCLUDED_BROKERS: u16 = 4;
+
 /// Types of extensions that this release knows, in ascending order.
-pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL];
+pub const KNOWN_EXTENSIONS: &[u16] = &[OWN_CAS, SEALED, CELL, EXCLUDED_BROKERS];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
 pub const LINEAGE_BYTES: usize = 8;
@@ -78,6 +85,25 @@ impl Section {
     #[must_use]
     pub fn own_cas(&self) -> Vec<&[u8]> {
         self.extension(OWN_CAS).and_then(split_der).unwrap_or_default()
+    }
+
+    /// Returns the brokers of the tenant's regions that do not serve it.
+    #[must_use]
+    pub fn excluded_brokers(&self) -> BTreeSet<NodeId> {
+        let names = self.extension(EXCLUDED_BROKERS).and_then(|bytes| std::str::from_utf8(bytes).ok());
+        names.into_iter().flat_map(|names| names.split(',')).filter_map(|name| NodeId::parse(name).ok()).collect()
+    }
+
+    /// Sets the [`Self::excluded_brokers`]. Without any, the section has no such extension.
+    pub fn set_excluded_brokers(&mut self, brokers: &BTreeSet<&NodeId>) {
+        self.extensions.retain(|extension| extension.kind != EXCLUDED_BROKERS);
+        if brokers.is_empty() {
+            return;
+        }
+        let names: Vec<_> = brokers.iter().map(ToString::to_string).collect();
+        let bytes = names.join(",").into_bytes();
+        self.extensions.push(Extension { kind: EXCLUDED_BROKERS, critical: false, bytes });
+        self.extensions.sort_by_key(|extension| extension.kind);
     }
 
     pub(super) fn check_extensions(&self) -> Result<(), BundleError> {

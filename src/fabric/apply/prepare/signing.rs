@@ -159,6 +159,10 @@ impl Work<'_> {
         for bundle in known.bundles() {
             changed.add(bundle);
         }
+        // A controller that is stopped has not seen a removal.
+        if let Some(held) = known.held().filter(|held| held.head().version > known.highest()) {
+            changed.note_removals(held);
+        }
         let mut contents = Contents::of(self.plan, pki::key_id(&root.der)?, keys, &salt, homes)?;
         for tenant in contents.keep_parts(&changed)? {
             self.notes.push(format!(

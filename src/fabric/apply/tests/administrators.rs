@@ -112,3 +112,24 @@ fn an_apply_says_what_becomes_of_revocations_by_administrators() {
     assert!(warnings.contains("no longer revoked: region-a/thief"), "{warnings}");
     assert!(warnings.contains("'tenantA' has no administrators any more"), "{warnings}");
 }
+
+#[test]
+fn a_tenant_that_comes_back_before_the_resigner_has_seen_its_removal_inherits_no_rules() {
+    let mut fabric = Fabric::new();
+    let (text, _) = PLAN.split_once("\n[[grant]]").unwrap();
+    let text = format!("resigner = \"region-a/broker-a\"\n{text}");
+    let id = "id = \"tenantA\"\n";
+    let administered = text.replace(id, &format!("{id}administrators = [\"region-a/alice\"]\n"));
+    fabric.plan = Plan::parse(&administered, "p").unwrap();
+    let apply = |plan: &Plan, above: Options| apply_at(plan, &fabric.out(), above, now(), &mut |_| {}).unwrap();
+    apply(&fabric.plan, 0.into());
+    let file = changed(&fabric, 7, 3, &rules(&["earlier"]));
+
+    let without = Plan::parse(&text.replace("tenantA", "tenantZ"), "p").unwrap();
+    for plan in [&without, &fabric.plan, &fabric.plan] {
+        apply(plan, Above::Bundle(file.clone()).into());
+    }
+    let bundle = fabric.bundle("bundle/bundle.glocal");
+    let section = bundle.section("tenantA").unwrap();
+    assert_eq!((section.part(), section.administrators.revision), (rules(&[]), 4));
+}

@@ -55,6 +55,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["join", "boolean", "`false`",
          "If true, the broker makes its own key with `glocal join`, and an apply writes no files for it. It reads its ports from \
           the plan once, when it joins."],
+        ["tenants", "list of tenants", "all tenants of its region",
+         "The tenants of its region that it serves; `*` works as in an edge. A broker also serves superusers, tenants without \
+          regions, and those on its edges. It gets no section of another tenant, and is not named to its agents. Not for the controller."],
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
          "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
           leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
@@ -78,7 +81,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Agents that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a re-signer."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the agent itself may subscribe to its reply subjects."],
         ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
-         "Broker that stores its streams. It must be in a region of the tenant, or have an edge that carries the tenant. \
+         "Broker that stores its streams. It must serve the tenant in its region, or have an edge that carries the tenant. \
           A default home stays when brokers are added. A list names a [cell](CELL.md): brokers that share a database. \
           All homes with the same broker must be equal."],
         ["sealed_at", "list of names of `[[node]]`", "not sealed",

@@ -144,8 +144,8 @@ impl Desk {
         if !request.reply.starts_with(format!("{REPLY_TOKEN}.").as_bytes()) {
             return;
         }
-        let answer = answer_administrator(&self.context, &self.tenant, &request.payload).await;
         let bytes_max = self.context.shared.max_payload_bytes as usize;
+        let answer = answer_administrator(&self.context, &self.tenant, &request.payload, bytes_max).await;
         let payload = match encode_answer(&answer) {
             Ok(payload) if payload.len() <= bytes_max => payload,
             _ => encode_answer(&Err("the answer is too large".to_owned())).unwrap_or_default(),

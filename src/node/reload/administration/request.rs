@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
+use glocal_core::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::quota::rate::TokenBucket;
-use glocal_wire::bundle::SignedRequest;
+use glocal_wire::bundle::{SignedRequest, encode_answer};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
@@ -15,7 +15,8 @@ use crate::context::Context;
 use crate::context::reloader::resigner::Waiting;
 use crate::trust::unix_now;
 
-/// Answers a signed request about a tenant's section. Returns when its change is in force.
+/// Answers a signed request about a tenant's section. Returns when its change is in force. The answer leaves out the
+/// revocations with which it would take more than `bytes_max`.
 ///
 /// # Errors
 /// The reason for a refusal, for the administrator. It is already logged.
@@ -23,10 +24,11 @@ pub async fn answer_administrator(
     context: &Context,
     tenant: &TenantId,
     payload: &[u8],
+    bytes_max: usize,
 ) -> Result<TenantAnswer, String> {
     let authentic = authenticate(context, payload);
     let answer = match &authentic {
-        Ok((sender, request)) => answer(context, tenant, sender, request).await,
+        Ok((sender, request)) => answer(context, tenant, sender, request, bytes_max).await,
         Err(refusal) => Err(refusal.clone()),
     };
     if let Err(refusal) = &answer
@@ -57,6 +59,7 @@ async fn answer(
     tenant: &TenantId,
     sender: &Principal,
     request: &TenantRequest,
+    bytes_max: usize,
 ) -> Result<TenantAnswer, String> {
     let left = "the tenant has left the fabric";
     let trust = context.trust();
@@ -68,7 +71,11 @@ async fn answer(
     let bundle = Arc::clone(context.trust().bundle());
     let found = bundle.section(tenant.as_str()).zip(bundle.section_digest(tenant.as_str()));
     let (section, digest) = found.ok_or(left)?;
-    Ok(TenantAnswer { version: bundle.head().version, digest, part: section.part() })
+    let mut answer = TenantAnswer { version: bundle.head().version, digest, part: section.rules_part() };
+    let rules_bytes = encode_answer(&Ok(answer.clone())).map_err(|error| error.to_string())?.len();
+    let room = bytes_max.min(TENANT_PART_BYTES_MAX).saturating_sub(rules_bytes);
+    answer.part.revocations = section.revocations_within(room);
+    Ok(answer)
 }
 
 /// Charges the tenant for a change, and waits until it is signed.

@@ -76,11 +76,11 @@ fn a_change_replaces_the_tenants_part_and_nothing_else() {
         rules: vec![rule(true, true, "a"), rule(true, true, "b")],
         owner_only_replies: true,
         revocations: vec![old, revoked("carl", 1_000)],
-        administrators: Administrators { agents: vec![node("r/alice")], revision: 5 },
+        administrators: Administrators { agents: vec![node("r/alice")], revision: 5 + (18 << 32) },
         ..bundle.section("acme").unwrap().clone()
     };
     assert_eq!(new, expected);
-    assert_eq!(expected.with_part(expected.part(), 5), expected);
+    assert_eq!(expected.with_part(expected.part(), expected.administrators.revision), expected);
 }
 
 #[test]
@@ -114,4 +114,23 @@ fn administrators_cannot_lock_themselves_out() {
     assert_eq!(part(&[rule(false, false, "_INBOX.r.alice.>")], false), locked("_INBOX.>"));
     assert_eq!(part(&[rule(false, false, "_INBOX.r.alice.>")], true), Ok(()));
     assert_eq!(part(&[rule(true, true, "orders.>"), rule(true, false, "a")], false), Ok(()));
+}
+
+#[test]
+fn a_shortened_answer_counts_the_rest_and_comes_back_without_loss() {
+    let serial =
+        |number: u16| Revocation::Serial { issuer: KeyId([2; 32]), serial: (number + 256).to_be_bytes().into() };
+    let all: Vec<_> = std::iter::once(revoked("bob", 5)).chain((0..1_000).map(serial)).collect();
+    let bundle = bundle(|acme| acme.revocations.clone_from(&all));
+    let section = bundle.section("acme").unwrap();
+    assert_eq!(section.revocations_within(40_000), all);
+
+    let part = TenantPart { revocations: section.revocations_within(1_000), ..section.rules_part() };
+    let mut answer = TenantAnswer { version: 1, digest: DIGEST, part };
+    assert_eq!((answer.revocations().count(), answer.left_out()), (26, 975));
+    assert!(answer.part.revocations.contains(&revoked("bob", 5)), "names come first");
+    answer.part.revocations.extend([revoked("carl", 7), revoked("carl", 7)]);
+    let new = changed(&bundle, DIGEST, answer.part).unwrap();
+    assert_eq!(new.revocations, [all, vec![revoked("carl", 7)]].concat());
+    assert_eq!(new.administrators.revocation_bytes(), 18, "only their own revocation counts");
 }

@@ -1,0 +1,184 @@
+//! The way of a change to the brokers, and the report about it.
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Context as _;
+use glocal_controller::directory::{Changed, reports};
+use glocal_core::access::bundle::Bundle;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::api::TokenInfo;
+use glocal_fabric::Plan;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::sections_of;
+use glocal_fabric::diff::{join, some};
+use glocal_fabric::plan::NodePlan;
+use serde_json::{Value, json};
+
+use super::{Control, LOOK, PATIENCE, WaitArgs};
+use crate::cli::output;
+
+/// The brokers that have a bundle.
+#[derive(Default)]
+pub(crate) struct Spread {
+    version: u64,
+    confirmed: Vec<NodeId>,
+    /// Brokers that fetch their bundle, and have not fetched this one.
+    pending: Vec<NodeId>,
+    /// Brokers that have never fetched: they have not joined yet, or get their files by copy.
+    absent: Vec<NodeId>,
+    /// Those of the pending and absent brokers that may run with an older bundle.
+    lacking: Vec<NodeId>,
+    is_controller_running: bool,
+    /// Tokens that have ended with the rights of their administrators.
+    ended: Vec<TokenInfo>,
+    wait: WaitArgs,
+}
+
+impl Control {
+    /// Makes the controller take a change, and waits for the brokers that follow it.
+    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Spread> {
+        let signed_at = now();
+        self.tell_remarks(changed);
+        let version = changed.applied.bundle_version;
+        let is_running = self.site.is_running();
+        if is_running {
+            self.await_controller(version)?;
+        }
+        // From here on, the controller takes no further token of an administrator that has lost its rights.
+        let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
+        let ended = ended.with_context(|| format!("bundle {version} is signed, but the tokens were not checked"))?;
+
+        let bundle = self.directory.bundle()?;
+        let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
+        let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
+        while is_running && !spread.awaited().is_empty() && Instant::now() < deadline {
+            std::thread::sleep(LOOK);
+            spread = self.survey(&changed.plan, &bundle, version, true);
+        }
+        // A revocation covers the whole of this second, and would also hit the token that is made next.
+        while changed.revokes && now() == signed_at {
+            std::thread::sleep(LOOK);
+        }
+        Ok(Spread { ended, ..spread })
+    }
+
+    fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {
+        let mut spread = Spread { version, is_controller_running, wait: self.wait, ..Spread::default() };
+        for node in &plan.nodes {
+            // A report may arrive between the two reads. Its broker is then confirmed, and no longer lacking.
+            let may_lack =
+                node.enroll_port.is_some() || reports::may_lack(&self.directory, plan, bundle, node, version);
+            let list = match reports::read(&self.directory, &node.id) {
+                _ if node.enroll_port.is_some() && is_controller_running => &mut spread.confirmed,
+                _ if node.enroll_port.is_some() => &mut spread.pending,
+                Some(report) if report.version >= version => &mut spread.confirmed,
+                Some(_) => &mut spread.pending,
+                None => &mut spread.absent,
+            };
+            list.push(node.id.clone());
+            if may_lack && spread.confirmed.last() != Some(&node.id) {
+                spread.lacking.push(node.id.clone());
+            }
+        }
+        spread
+    }
+}
+
+impl Spread {
+    /// Prints the result of a change, see [`Control::conclude`]. With `--wait`, it then fails unless all brokers have the change.
+    pub(crate) fn print(
+        &self,
+        changed: &Changed,
+        done: &[String],
+        details: Value,
+        json: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let mut document = self.document();
+        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
+            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
+            document.extend(details);
+        }
+        let code = output::print(json, &document, |out| {
+            out.lines(done)?;
+            out.lines(self.lines())
+        })?;
+        self.require().map(|()| code)
+    }
+
+    /// Fails if `--wait` is given, and a broker lacks the change.
+    pub(crate) fn require(&self) -> anyhow::Result<()> {
+        let hint =
+            "start or reconnect these brokers, or copy their bundles to them; 'glocal fabric apply --wait' waits again";
+        self.wait.require(self.version, &names(&self.lacking), hint)
+    }
+
+    /// Returns true if a broker may run with an older bundle. One that has not joined has no bundle, and a revoked one no edge.
+    pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
+        self.pending.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
+    }
+
+    /// Returns the brokers that may run with an older bundle: those of one tenant, or all.
+    pub(crate) fn lacking(&self, plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
+        let serves = |node: &&NodeId| tenant.is_none_or(|tenant| sections_of(plan, node).contains(tenant));
+        self.lacking.iter().filter(serves).map(NodeId::to_string).collect()
+    }
+
+    /// Leaves out the ended tokens of one agent, for a command that reports them itself.
+    pub(crate) fn without_tokens_of(mut self, tenant: &TenantId, agent: &NodeId) -> Self {
+        let start = format!("{tenant}/");
+        self.ended.retain(|token| token.by != Some(agent.to_string()) || !token.purpose.name.starts_with(&start));
+        self
+    }
+
+    /// Returns the lines that say which tokens have ended, and which brokers have the bundle.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let version = self.version;
+        let mut lines: Vec<_> = self.ended.iter().map(ended_line).collect();
+        if !self.is_controller_running {
+            lines.push(format!("bundle {version} is signed; it takes effect when the controller starts"));
+            return lines;
+        }
+        lines.push(format!("bundle {version} is in force at {}", some(self.confirmed.iter())));
+        if !self.pending.is_empty() {
+            lines.push(format!(
+                "no answer from {}: they fetch it when they reach the controller, and may follow the old rules until then",
+                join(self.pending.iter())
+            ));
+        }
+        if !self.absent.is_empty() {
+            lines.push(format!(
+                "not reached, because not joined, revoked, or with copied files: {}",
+                some(self.absent.iter())
+            ));
+        }
+        lines
+    }
+
+    fn awaited(&self) -> &[NodeId] {
+        if self.wait.wait.is_some() { &self.lacking } else { &self.pending }
+    }
+
+    fn document(&self) -> Value {
+        json!({
+            "version": self.version,
+            "confirmed": names(&self.confirmed),
+            "pending": names(&self.pending),
+            "absent": names(&self.absent),
+            "ended_tokens": self.ended,
+        })
+    }
+}
+
+fn names(nodes: &[NodeId]) -> Vec<String> {
+    nodes.iter().map(NodeId::to_string).collect()
+}
+
+fn ended_line(token: &TokenInfo) -> String {
+    let by = token.by.as_deref().unwrap_or_default();
+    let ended = format!("token {} for {} has ended with the rights of {by}", token.id, token.purpose.name);
+    if token.enrolled.is_empty() {
+        return ended;
+    }
+    format!("{ended}; it has enrolled these agents, which only 'glocal revoke' ends: {}", token.enrolled.join(", "))
+}

@@ -1,0 +1,63 @@
+//! The controller's knowledge of a tenant's brokers, for the commands of its administrators.
+
+use std::time::{Duration, Instant};
+
+use glocal_client::ConnectOptions;
+use glocal_enroll::api::{self, Reach};
+use glocal_enroll::{Controller, EnrollError};
+
+use super::control::{PATIENCE, WaitArgs};
+use super::failure::with_hint;
+
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The way to a controller that reports which brokers have a change.
+pub(super) struct Reporter {
+    controller: Controller,
+    wait: WaitArgs,
+    /// Regions of the tenant.
+    pub(super) regions: Vec<String>,
+}
+
+impl Reporter {
+    /// Returns `None` if the fabric has no such controller, or if it does not answer. With `--wait`, that is an error.
+    pub(super) async fn open(options: &ConnectOptions, wait: WaitArgs) -> anyhow::Result<Option<Self>> {
+        let opened = async {
+            let controller = Controller::of(options)?;
+            let Reach { regions, .. } = ask(&controller, 0).await?;
+            Ok::<_, EnrollError>(Self { controller, wait, regions })
+        };
+        match opened.await {
+            Ok(reporter) => Ok(Some(reporter)),
+            Err(_) if wait.wait.is_none() => Ok(None),
+            Err(error) => {
+                let error = anyhow::anyhow!("--wait needs a controller that reports on its brokers: {error}");
+                Err(with_hint(error, "nothing was changed; leave the flag out, or ask the operator"))
+            }
+        }
+    }
+
+    /// Waits for the tenant's brokers, and returns those that have not confirmed a version. Returns `None` if the controller does
+    /// not say, as after an administrator has revoked itself.
+    pub(super) async fn pending(&self, version: u64) -> Option<Vec<String>> {
+        let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
+        loop {
+            let is_last = Instant::now() >= deadline;
+            match ask(&self.controller, version).await {
+                Ok(reach) if reach.pending.is_empty() || is_last => return Some(reach.pending),
+                Err(error) if !error.is_transient() || is_last => return None,
+                _ => tokio::time::sleep(LOOK).await,
+            }
+        }
+    }
+}
+
+async fn ask(controller: &Controller, version: u64) -> Result<Reach, EnrollError> {
+    controller.get(&format!("{}?version={version}", api::REACH)).await
+}
+
+/// Fails if `--wait` is given, and brokers are `pending` or the controller has not said which.
+pub(super) fn require(wait: WaitArgs, version: u64, pending: Option<&[String]>) -> anyhow::Result<()> {
+    let unknown = ["the controller".to_owned()];
+    wait.require(version, pending.unwrap_or(&unknown), "the change stays in force; ask the operator about the brokers")
+}

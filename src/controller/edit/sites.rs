@@ -1,0 +1,70 @@
+//! The key `tenants` of brokers, which keeps a broker to the tenants that the operator has named for it.
+
+use std::collections::BTreeSet;
+
+use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_fabric::plan::NodePlan;
+
+use super::{Draft, EditError, NewTenant, extend};
+
+const KEY: &str = "tenants";
+
+impl Draft {
+    /// Adds tenants to a broker's list. A broker without a list serves all tenants of its region anyway.
+    pub(super) fn serve(&mut self, node: &NodeId, tenants: &[TenantId]) {
+        let Some(listed) = self.before.node(node).and_then(|node| node.tenants.clone()) else { return };
+        if let Some(table) = self.find("node", "name", &node.to_string()) {
+            extend(table, KEY, tenants.iter().filter(|id| !listed.contains(*id)).map(TenantId::as_str));
+        }
+    }
+
+    /// Keeps a tenant that gets a region away from the region's brokers, except the `chosen` ones and the controller. Each broker
+    /// without a list gets one, with the tenants that it has.
+    pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
+        let is_open =
+            |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && node.enroll_port.is_none();
+        let open = self.before.nodes.iter().filter(is_open).filter(|node| !chosen.contains(&node.id));
+        let names: Vec<_> = open.map(|node| node.id.to_string()).collect();
+        let present = self.before.tenants.iter().filter(|tenant| tenant.regions.contains(region));
+        let present: Vec<_> = present.map(|tenant| tenant.id.clone()).collect();
+        for name in names {
+            if let Some(table) = self.find("node", "name", &name) {
+                extend(table, KEY, present.iter().map(TenantId::as_str));
+            }
+        }
+    }
+
+    /// Gives a tenant to the brokers that it names, or otherwise to all brokers of its new regions, and to its `home`. Returns all
+    /// brokers that serve it afterwards.
+    pub(super) fn choose_brokers(
+        &mut self,
+        tenant: &NewTenant,
+        home: &[NodeId],
+    ) -> Result<BTreeSet<NodeId>, EditError> {
+        let known = self.before.tenant(tenant.id.as_str()).cloned();
+        let had = |region: &Label| known.as_ref().is_some_and(|known| known.regions.contains(region));
+        let has = |region: &Label| had(region) || tenant.regions.contains(region);
+        for broker in &tenant.brokers {
+            self.known_broker(broker)?;
+            if !has(broker.region()) {
+                let text = format!("{broker} is in no region of '{}'; add {} to --regions", tenant.id, broker.region());
+                return Err(EditError(text));
+            }
+        }
+        let is_chosen = |node: &&NodePlan| {
+            let is_default = tenant.brokers.is_empty() && !had(node.id.region());
+            let is_named = tenant.brokers.contains(&node.id) || home.contains(&node.id);
+            has(node.id.region()) && (is_default || is_named || node.enroll_port.is_some())
+        };
+        let mut chosen: BTreeSet<_> = self.before.nodes.iter().filter(is_chosen).map(|node| node.id.clone()).collect();
+        for broker in &chosen {
+            self.serve(broker, std::slice::from_ref(&tenant.id));
+        }
+        let served = |node: &&NodePlan| known.as_ref().is_some_and(|known| self.before.serves(node, known));
+        chosen.extend(self.before.nodes.iter().filter(served).map(|node| node.id.clone()));
+        for region in tenant.regions.iter().filter(|region| !had(region)) {
+            self.keep_away(region, &chosen);
+        }
+        Ok(chosen)
+    }
+}

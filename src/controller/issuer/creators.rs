@@ -1,0 +1,69 @@
+//! The rights of the administrator that has made a token. The token lasts no longer than they do.
+
+use glocal_core::access::identity::{KeyId, LeafName};
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
+use glocal_enroll::api::TokenInfo;
+use glocal_fabric::own_ca;
+
+use super::{Issuer, Refusal};
+use crate::directory::removed::Removed;
+use crate::directory::tokens::{self, Creator};
+use crate::names::{Holder, holder_of};
+
+impl Issuer<'_> {
+    /// Ends the tokens whose administrators have lost their rights, for good. Returns those that were open or have enrolled somebody,
+    /// unless an earlier call has returned them.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn end_orphaned_tokens(&self) -> Result<Vec<TokenInfo>, Refusal> {
+        let removed = Removed::read(self.directory)?;
+        let mut ended = Vec::new();
+        for record in tokens::list(self.directory)? {
+            let (Some(by), Ok(Holder::Agent(tenant, _))) = (&record.terms.by, holder_of(&record.terms.purpose)) else {
+                continue;
+            };
+            // A missing section may still arrive. If the tenant was removed, all of its agents have ended, too.
+            let is_known = self.bundle.section(tenant.as_str()).is_some() && !record.terms.is_removed(&removed);
+            if !is_known || record.is_marked_ended() || self.has_rights(&tenant, by) {
+                continue;
+            }
+            let turn = tokens::turn(self.directory)?;
+            if tokens::find(self.directory, &record.digest)?.is_none() {
+                continue;
+            }
+            record.mark_ended()?;
+            drop(turn);
+            let info = self.info(&record, &removed)?;
+            if self.now.0 < record.terms.expires || !info.enrolled.is_empty() {
+                ended.push(info);
+            }
+        }
+        Ok(ended)
+    }
+
+    /// Returns true if the bundle lists the creator as an administrator, trusts its CA in its region, and does not revoke it.
+    pub(super) fn has_rights(&self, tenant: &TenantId, by: &Creator) -> bool {
+        let Ok(creator) = NodeId::parse(&by.name) else { return false };
+        let issuers = self.bundle.section(tenant.as_str()).map_or(&[][..], |section| &section.issuers);
+        let is_trusted = issuers.iter().any(|ca| ca.key == KeyId(by.issuer) && ca.regions.contains(creator.region()));
+        let certificate = LeafName {
+            tenant: tenant.clone(),
+            region: Some(creator.region().clone()),
+            agent: Some(creator.agent().clone()),
+            node: None,
+            serial: by.serial.clone(),
+            not_before: UnixTime(by.not_before),
+            not_after: self.now,
+        };
+        is_trusted && self.is_administrator(tenant, &creator) && !self.bundle.revokes(&certificate, KeyId(by.issuer))
+    }
+
+    /// Returns the time at which the creator's certificate, or the tenant's own CA that has issued it, expires.
+    pub(super) fn end_of_rights(&self, tenant: &TenantId, by: &Creator) -> i64 {
+        let cas = self.bundle.section(tenant.as_str()).map(own_ca::certificates).unwrap_or_default();
+        let of_ca = cas.iter().filter(|ca| ca.key_id == KeyId(by.issuer)).map(|ca| ca.not_after.0).max();
+        of_ca.into_iter().chain(by.not_after).min().unwrap_or(i64::MAX)
+    }
+}

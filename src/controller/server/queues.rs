@@ -1,0 +1,131 @@
+//! Queues of requests. Each runs one request at a time, in the order of arrival, so a flood in one queue takes at most one thread
+//! from the others.
+//!
+//! A request waits in its connection's task, and leaves the queue when the connection ends. A sender that has left therefore
+//! leaves no backlog. A sender is in a tenant's queue only after it has proved that it belongs there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use glocal_core::limits::{ENROLL_CONNECTIONS_MAX, ENROLL_QUEUE_REQUESTS_MAX};
+use glocal_core::name::{NodeId, TenantId};
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::issuer::Refusal;
+
+/// Name of a queue. A tenant has several, so that a leaked token stops neither its renewals nor its administrators.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Queue {
+    /// Senders that have proved nothing yet. Each decision here must cost about as little as the handshake before it.
+    Strangers,
+    /// Uses of the tokens of one tenant, or of one broker.
+    Enrolments(String),
+    /// Renewals of a tenant's agents.
+    Renewals(TenantId),
+    /// Lookups of a tenant's agents.
+    Lookups(TenantId),
+    /// Reports and renewals of a broker.
+    Broker(NodeId),
+    /// Open requests of one administrator, each until its answer is read.
+    Administrator(TenantId, NodeId),
+    /// The pauses that limit the rate of a tenant's administrators.
+    Pauses(TenantId),
+    /// Work on a tenant's records of tokens.
+    Tokens(TenantId),
+}
+
+impl Queue {
+    const fn requests_max(&self) -> usize {
+        match self {
+            // The pool of connections shares the places by network. A lower limit would let one stranger shut out all joiners.
+            Self::Strangers => ENROLL_CONNECTIONS_MAX,
+            _ => ENROLL_QUEUE_REQUESTS_MAX,
+        }
+    }
+}
+
+/// The queues that have requests.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Queues(Arc<Mutex<BTreeMap<Queue, Line>>>);
+
+#[derive(Debug, Default)]
+struct Line {
+    requests: usize,
+    /// This lock is granted in the order of the calls.
+    first: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The first place in a queue. The next request gets it when this value is dropped.
+#[derive(Debug)]
+pub(super) struct Turn {
+    _first: OwnedMutexGuard<()>,
+    _place: Place,
+}
+
+#[derive(Debug)]
+struct Place {
+    queues: Queues,
+    queue: Queue,
+}
+
+impl Queues {
+    /// Waits for the first place in a queue. A full queue refuses at once.
+    pub(super) async fn turn(&self, queue: Queue) -> Result<Turn, Refusal> {
+        let first = self.enter(&queue)?;
+        let place = Place { queues: self.clone(), queue };
+        Ok(Turn { _first: first.lock_owned().await, _place: place })
+    }
+
+    fn enter(&self, queue: &Queue) -> Result<Arc<tokio::sync::Mutex<()>>, Refusal> {
+        let mut lines = self.0.lock();
+        let line = lines.entry(queue.clone()).or_default();
+        if line.requests >= queue.requests_max() {
+            return Err(Refusal::NotReady(format!("{} such requests are waiting; try again", line.requests)));
+        }
+        line.requests += 1;
+        Ok(Arc::clone(&line.first))
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut lines = self.queues.0.lock();
+        let Some(line) = lines.get_mut(&self.queue) else { return };
+        line.requests -= 1;
+        if line.requests == 0 {
+            lines.remove(&self.queue);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Poll<F::Output> {
+        future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn a_full_queue_delays_no_other_and_senders_that_leave_take_their_requests() {
+        let queues = Queues::default();
+        let request = |tenant: &str| Box::pin(queues.turn(Queue::Enrolments(tenant.to_owned())));
+        let Poll::Ready(Ok(running)) = poll(&mut request("flood")) else { panic!("the queue is empty") };
+        let mut waiting: Vec<_> = (1..ENROLL_QUEUE_REQUESTS_MAX).map(|_| request("flood")).collect();
+        assert!(waiting.iter_mut().all(|one| poll(one).is_pending()));
+        assert!(matches!(poll(&mut request("flood")), Poll::Ready(Err(Refusal::NotReady(_)))));
+        assert!(matches!(poll(&mut request("honest")), Poll::Ready(Ok(_))));
+
+        let mut last = waiting.pop().unwrap();
+        waiting.truncate(1);
+        drop(running);
+        assert!(poll(&mut last).is_pending(), "an earlier request is first");
+        waiting.clear();
+        assert!(matches!(poll(&mut last), Poll::Ready(Ok(_))));
+        assert!(queues.0.lock().is_empty());
+    }
+}

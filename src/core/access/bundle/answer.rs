@@ -1,0 +1,83 @@
+//! Revocations in an answer to an administrator.
+//!
+//! The operator can revoke far more certificates than fit into an answer. A change only adds revocations, so an answer may leave some
+//! out. It then ends with a *marker*: a revocation by serial number whose issuer is no key, and whose number counts the missing
+//! entries. The commands of all releases can decode such an answer. They send the marker back, and the re-signer ignores it.
+
+use super::{Revocation, Section, TenantAnswer, TenantPart};
+use crate::access::identity::KeyId;
+
+/// Issuer of the marker.
+const MARKER: KeyId = KeyId(*b"revocations left out of answers.");
+/// Room for the marker, and for the longer count of the list, in bytes.
+const SPARE_BYTES: usize = 64;
+
+impl Revocation {
+    /// Returns an upper bound of its size in a section, in bytes.
+    #[must_use]
+    pub fn encoded_bytes(&self) -> usize {
+        match self {
+            // The kind and the length.
+            Self::Serial { issuer, serial } => 2 + issuer.0.len() + serial.len(),
+            // The kind, two lengths, the flag of the agent, and the time.
+            Self::IssuedBefore { region, agent, .. } => {
+                13 + region.as_str().len() + agent.as_ref().map_or(0, |agent| agent.as_str().len())
+            }
+        }
+    }
+
+    /// Returns the number in a marker, or `None` for a real revocation.
+    pub(super) fn left_out(&self) -> Option<u64> {
+        match self {
+            Self::Serial { issuer: MARKER, serial } => Some(u64::from_be_bytes(*serial.first_chunk()?)),
+            _ => None,
+        }
+    }
+}
+
+impl Section {
+    /// Returns the part that administrators may change, without its revocations.
+    pub fn rules_part(&self) -> TenantPart {
+        TenantPart {
+            grants: self.grants.clone(),
+            rules: self.rules.clone(),
+            owner_only_replies: self.owner_only_replies,
+            revocations: Vec::new(),
+        }
+    }
+
+    /// Returns the revocations for an answer that has `room` bytes for them. If not all fit, those of names come before those of
+    /// serial numbers, and newer ones before older ones.
+    #[must_use]
+    pub fn revocations_within(&self, room: usize) -> Vec<Revocation> {
+        let is_serial = |revocation: &&Revocation| matches!(revocation, Revocation::Serial { .. });
+        let newest_first = self.revocations.iter().rev();
+        let ranked = newest_first.clone().filter(|one| !is_serial(one)).chain(newest_first.filter(is_serial));
+        let mut bytes = SPARE_BYTES;
+        let mut shown = Vec::new();
+        for revocation in ranked {
+            bytes += revocation.encoded_bytes();
+            if bytes > room {
+                let left_out = (self.revocations.len() - shown.len()) as u64;
+                shown.reverse();
+                shown.push(Revocation::Serial { issuer: MARKER, serial: left_out.to_be_bytes().to_vec() });
+                return shown;
+            }
+            shown.push(revocation.clone());
+        }
+        self.revocations.clone()
+    }
+}
+
+impl TenantAnswer {
+    /// Returns the revocations that the answer lists.
+    pub fn revocations(&self) -> impl Iterator<Item = &Revocation> {
+        self.part.revocations.iter().filter(|revocation| revocation.left_out().is_none())
+    }
+
+    /// Returns the number of further revocations, which are in force but did not fit into the answer.
+    #[must_use]
+    pub fn left_out(&self) -> u64 {
+        self.part.revocations.iter().find_map(Revocation::left_out).unwrap_or(0)
+    }
+}

@@ -1,0 +1,65 @@
+//! The key `tenants` of a broker, and the brokers that serve a tenant.
+
+use std::collections::BTreeSet;
+
+use glocal_core::name::NodeId;
+
+use super::read::Reader;
+use super::topology::matching;
+use super::{NodePlan, Plan, TenantPlan};
+
+const KEY: &str = "tenants";
+
+impl NodePlan {
+    /// Returns true if the broker is in a region of the tenant, and its key `tenants` does not leave the tenant out.
+    pub fn is_site_of(&self, tenant: &TenantPlan) -> bool {
+        tenant.regions.contains(self.id.region()) && self.tenants.as_ref().is_none_or(|ids| ids.contains(&tenant.id))
+    }
+}
+
+impl Plan {
+    /// Returns true if a broker needs a tenant's section, see [`tenants_of`](crate::bundle::tenants_of).
+    pub fn serves(&self, node: &NodePlan, tenant: &TenantPlan) -> bool {
+        node.is_site_of(tenant)
+            || self.is_everywhere(tenant)
+            || self.edges_of(&node.id).any(|edge| edge.tenants.contains(&tenant.id))
+    }
+
+    /// Returns true for superusers, and for tenants without regions, which any broker may give to clients without a certificate.
+    pub(crate) fn is_everywhere(&self, tenant: &TenantPlan) -> bool {
+        tenant.regions.is_empty() || self.superusers.contains(&tenant.id)
+    }
+
+    /// Returns the brokers of a tenant's regions that do not serve it.
+    pub(crate) fn excluded_brokers(&self, tenant: &TenantPlan) -> BTreeSet<&NodeId> {
+        let in_regions = self.nodes.iter().filter(|node| tenant.regions.contains(node.id.region()));
+        in_regions.filter(|node| !self.serves(node, tenant)).map(|node| &node.id).collect()
+    }
+}
+
+/// Reads the key of each broker that has it.
+pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
+    let mut lists = Vec::new();
+    for table in root.tables("node") {
+        let Some(patterns) = table.strings(KEY) else { continue };
+        let listed = matching(&patterns, &plan.tenants);
+        let name = table.value("name").and_then(|name| NodeId::parse(name.value.text()?).ok());
+        let Some(node) = plan.nodes.iter_mut().find(|node| Some(&node.id) == name.as_ref()) else { continue };
+        if node.enroll_port.is_some() {
+            table.at_key(KEY).report("the controller has the sections of all tenants; remove the key");
+        }
+        node.tenants = Some(listed.into_iter().collect());
+        lists.push((node.id.clone(), patterns));
+    }
+    for (id, patterns) in lists {
+        let Some(node) = plan.node(&id) else { continue };
+        for pattern in patterns {
+            let named = plan.tenants.iter().find(|tenant| tenant.id.as_str() == pattern.value);
+            if named.is_some_and(|tenant| !plan.serves(node, tenant)) {
+                let text =
+                    format!("'{}' lacks the region '{}', so the entry has no effect", pattern.value, id.region());
+                pattern.with(()).warn(text);
+            }
+        }
+    }
+}
