@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX};
 use crate::mesh::routes::BrokerIndex;
-use crate::quota::memory::{Account, Reserved};
+use crate::quota::memory::{Account, Reserved, Trim as _};
 use crate::time::Time;
 
 /// Session that waits for answers of a home.
@@ -50,6 +50,7 @@ struct Held {
 impl Held {
     fn sweep(&mut self, now: Time) {
         self.routes.retain(|_, (_, expires)| *expires > now);
+        self.routes.trim();
         self.bytes = self.routes.keys().map(|subject| held_bytes(subject)).sum();
         let _ = self.reserve(0);
     }
@@ -130,6 +131,7 @@ impl ReplyRoutes {
         let (route, expires) = held.routes.get_mut(subject)?;
         if *expires <= now {
             held.routes.remove(subject);
+            held.routes.trim();
             held.bytes -= held_bytes(subject);
             self.len.store(held.routes.len(), Ordering::Release);
             return None;
@@ -187,5 +189,13 @@ mod tests {
         assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, Time(n))));
         let found = [0, last / 4, last / 4 + 1, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
         assert_eq!(found, [false, false, true, true]);
+    }
+
+    #[test]
+    fn expired_routes_leave_no_memory_behind() {
+        let routes = ReplyRoutes::default();
+        assert!((0..5_000).all(|number| routes.remember(&number.to_string(), ROUTE, Time(0))));
+        routes.sweep(Time::from_millis(REPLY_ROUTE_MS));
+        assert_eq!(routes.held.lock().routes.allocation_size(), 0);
     }
 }

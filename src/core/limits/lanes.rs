@@ -22,8 +22,10 @@ pub const LANE_IDLE_MS: u64 = 60_000;
 pub const BRIDGE_REFUSALS_MAX: u64 = 100;
 /// Maximum number of remote senders whose last delivered sequence number a node remembers over all edges.
 pub const DELIVERED_SENDERS_MAX: usize = 262_144;
-/// Maximum number of broker or sender handles announced in one lane.
+/// Maximum number of sender handles announced in one lane.
 pub const LANE_HANDLES_MAX: usize = 65_536;
+/// Maximum number of broker handles in one lane, for each broker of the fabric. A peer needs one.
+pub const HANDLES_PER_BROKER_MAX: usize = 2;
 /// Memory of one announced broker, in bytes: its entry in the table of its lane.
 pub const BROKER_HANDLE_BYTES: usize = 48;
 /// Memory of one announced sender, in bytes: its names, once as announced and once as delivered.

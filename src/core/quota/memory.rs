@@ -39,10 +39,12 @@ use crate::limits::{
 mod aside;
 mod reading;
 mod reserved;
+mod trim;
 
 pub use aside::Aside;
 pub use reading::{Reading, Room};
 pub use reserved::Reserved;
+pub use trim::Trim;
 
 /// Memory limits of a node and of any one tenant, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -160,6 +160,8 @@ impl Gossip {
         if self.peer.as_ref().is_none_or(|known| known.digest != notice.digest) {
             // Another head lists other sections, so earlier offers no longer count.
             self.offered.clear();
+            // A peer that changes its head faster than it reads would otherwise collect them.
+            self.out.retain(|control| !matches!(control, Control::SectionOffer(_)));
         }
         self.peer = Some(notice);
         self.ask(holding, now);
@@ -306,7 +308,7 @@ impl Gossip {
         if is_due && !is_rejected {
             self.requested_head = Some(notice.digest);
             self.since = now;
-            self.out.push_back(BundleGet { digests: vec![notice.digest] }.into());
+            self.request(vec![notice.digest]);
             return;
         }
         let digests: Vec<_> = std::iter::from_fn(|| self.wanted.pop_first()).take(BUNDLE_DIGESTS_MAX).collect();
@@ -315,6 +317,12 @@ impl Gossip {
         }
         self.requested.extend(digests.iter().copied());
         self.since = now;
+        self.request(digests);
+    }
+
+    /// Queues a request. An earlier one that is still queued has ended: it was answered unread, or its time is over.
+    fn request(&mut self, digests: Vec<[u8; 32]>) {
+        self.out.retain(|control| !matches!(control, Control::BundleGet(_)));
         self.out.push_back(BundleGet { digests }.into());
     }
 }

@@ -157,7 +157,8 @@ struct Lane {
     allowed_at: Option<u64>,
     class: Class,
     buffer: LaneBuffer,
-    brokers: HashMap<u32, RemoteBroker>,
+    /// A hash map would keep its capacity after `ForgetHandles`, when its entries no longer count.
+    brokers: BTreeMap<u32, RemoteBroker>,
     /// The peer decides how many senders it announces. The growth of a large hash map would stop all bridges of this thread.
     senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
@@ -329,7 +330,7 @@ impl LaneReader {
                 allowed_at: None,
                 class,
                 buffer: LaneBuffer::new(limits),
-                brokers: HashMap::new(),
+                brokers: BTreeMap::new(),
                 senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
                 ways: Ways::new(account),

@@ -16,7 +16,7 @@ use glocal_core::limits::{
     CACHE_BYTES_FREE, CACHE_BYTES_MAX, CACHE_DROPPED_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX,
     CACHE_FORGOTTEN_MAX, WORK_FORGOTTEN,
 };
-use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::memory::{Account, Reserved, Trim as _};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use hashbrown::{DefaultHashBuilder, HashTable};
@@ -238,6 +238,7 @@ impl<V: Value> Cache<V> {
             }
             work.add(WORK_FORGOTTEN);
             self.forgotten.pop();
+            self.forgotten.trim();
         }
         if std::mem::take(&mut self.forgotten_bytes) > 0 {
             self.give_back();
@@ -258,10 +259,21 @@ impl<V: Value> Cache<V> {
         }
         let forgotten = self.entries.swap_remove(place);
         self.bytes -= forgotten.bytes;
+        self.trim();
         // A small entry is dropped at once. Dropping a large one may take longer than a turn.
         if forgotten.bytes > CACHE_DROPPED_BYTES_MAX {
             self.forgotten_bytes += forgotten.bytes;
             self.forgotten.push(forgotten);
+        }
+    }
+
+    /// Frees the capacity of evicted entries, which are no longer charged.
+    fn trim(&mut self) {
+        let capacity = self.entries.capacity();
+        self.entries.trim();
+        if self.entries.capacity() < capacity {
+            let entries = &self.entries;
+            self.index.shrink_to(entries.capacity(), |at| entries.get(*at).map_or(0, |entry| entry.hash));
         }
     }
 
@@ -402,5 +414,25 @@ mod tests {
         assert_eq!(turns(&mut cache), 3, "the first one was replaced");
         cache.clear();
         assert_eq!((turns(&mut cache), cache.forgotten.len()), (3, 0));
+    }
+
+    #[test]
+    fn removed_entries_leave_no_memory_behind() {
+        let mut cache = Cache::new(None);
+        for number in 0..1_000 {
+            put(&mut cache, number, 10);
+        }
+        for _ in 0..990 {
+            cache.forget(0);
+        }
+        assert!(cache.entries.capacity() <= 128 && cache.index.capacity() <= 256);
+        assert_eq!((0..1_000).filter_map(|number| get(&mut cache, number)).count(), 10);
+
+        for number in 0..1_000 {
+            put(&mut cache, number, 10);
+        }
+        cache.clear();
+        while cache.drop_forgotten(&mut Work::default()) {}
+        assert!(cache.forgotten.capacity() <= 128, "{}", cache.forgotten.capacity());
     }
 }

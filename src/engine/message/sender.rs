@@ -9,6 +9,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::DELIVERED_SENDERS_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Label, TenantId};
+use glocal_core::quota::memory::Trim as _;
 use glocal_wire::control::AnnounceSender;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -16,12 +17,16 @@ use parking_lot::Mutex;
 /// Last sequence number of one sender that was delivered here, by class. All edges share it, so a change of route never
 /// delivers a message after a later one.
 #[derive(Debug, Default)]
-pub(crate) struct Delivered([AtomicU64; 4]);
+pub(crate) struct Delivered {
+    last: [AtomicU64; 4],
+    /// Token of [`DeliveredSenders`], if that has an entry for this sender.
+    _listed: Option<Arc<()>>,
+}
 
 impl Delivered {
     /// Records a message. Returns false if the same message or a later one was delivered before.
     pub(crate) fn note(&self, class: Class, seq: u64) -> bool {
-        self.0.get(class.index()).is_some_and(|last| last.fetch_max(seq, Ordering::Relaxed) < seq)
+        self.last.get(class.index()).is_some_and(|last| last.fetch_max(seq, Ordering::Relaxed) < seq)
     }
 }
 
@@ -37,34 +42,39 @@ struct SenderKey {
 
 /// Delivered sequence numbers of all remote senders. An entry lives as long as a lane knows the sender.
 #[derive(Debug, Default)]
-pub(crate) struct DeliveredSenders(Mutex<HashMap<SenderKey, Weak<Delivered>>>);
+pub(crate) struct DeliveredSenders {
+    known: Mutex<HashMap<SenderKey, Weak<Delivered>>>,
+    /// Each entry that a lane still knows has a clone, so their number is known without a walk.
+    listed: Arc<()>,
+}
 
 impl DeliveredSenders {
     /// Returns the delivered sequence numbers of one sender. If there are too many senders, the result is not shared
     /// with other edges.
     pub(crate) fn of(&self, tenant: TenantKey, origin: BrokerIndex, incarnation: u64, session: u64) -> Arc<Delivered> {
-        let mut known = self.0.lock();
+        let mut known = self.known.lock();
         let key = SenderKey { tenant, origin, incarnation, session };
         if let Some(delivered) = known.get(&key).and_then(Weak::upgrade) {
             return delivered;
         }
-        let delivered = Arc::new(Delivered::default());
-        if known.len() >= DELIVERED_SENDERS_MAX {
+        // A peer can keep the map full. Each of its messages must not cost a walk that frees next to nothing.
+        let in_use = Arc::strong_count(&self.listed);
+        if known.len() >= DELIVERED_SENDERS_MAX && in_use < DELIVERED_SENDERS_MAX / 16 * 15 {
             known.retain(|_, delivered| delivered.strong_count() > 0);
         }
-        if known.len() < DELIVERED_SENDERS_MAX {
-            known.insert(key, Arc::downgrade(&delivered));
+        if known.len() >= DELIVERED_SENDERS_MAX {
+            return Arc::default();
         }
+        let delivered = Arc::new(Delivered { last: Default::default(), _listed: Some(Arc::clone(&self.listed)) });
+        known.insert(key, Arc::downgrade(&delivered));
         delivered
     }
 
     /// Forgets senders that no lane knows any more.
     pub(crate) fn sweep(&self) {
-        let mut known = self.0.lock();
+        let mut known = self.known.lock();
         known.retain(|_, delivered| delivered.strong_count() > 0);
-        if known.is_empty() {
-            known.shrink_to_fit();
-        }
+        known.trim();
     }
 }
 
@@ -151,19 +161,21 @@ mod tests {
         assert!(of(8, 1).note(Class::Live, 1), "another incarnation");
         drop((one, other));
         senders.sweep();
-        assert!(senders.0.lock().is_empty());
+        assert!(senders.known.lock().is_empty());
         assert!(of(7, 1).note(Class::Live, 1));
     }
 
     #[test]
     fn too_many_senders_are_each_on_their_own() {
         let senders = DeliveredSenders::default();
-        let held: Vec<_> = (0..DELIVERED_SENDERS_MAX as u64)
+        let mut held: Vec<_> = (0..DELIVERED_SENDERS_MAX as u64)
             .map(|session| senders.of(TenantKey(0), BrokerIndex(0), 1, session))
             .collect();
         let more = || senders.of(TenantKey(0), BrokerIndex(1), 1, 1);
         assert!(!Arc::ptr_eq(&more(), &more()));
-        assert_eq!(senders.0.lock().len(), held.len());
+        assert_eq!(senders.known.lock().len(), held.len());
+        held.pop();
+        assert!(!Arc::ptr_eq(&more(), &more()), "one free entry is not worth a walk");
         drop(held);
         let one = more();
         let other = more();

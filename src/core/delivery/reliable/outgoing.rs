@@ -16,6 +16,7 @@ use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
+use crate::quota::memory::Trim as _;
 use crate::time::Time;
 
 mod held;
@@ -414,12 +415,15 @@ impl<M: Clone, R> Outgoing<M, R> {
         due
     }
 
-    /// Forgets targets that were idle for long.
+    /// Forgets targets that were idle for long, and frees the capacity that a burst has left.
     pub fn sweep(&mut self, now: Time) {
         let idle = |target: &Target| {
             target.copies.is_empty() && now >= target.last_acknowledgement.plus_millis(RELIABLE_IDLE_MS)
         };
         self.targets.retain(|_, target| !idle(target));
+        self.targets.values_mut().for_each(|target| target.copies.trim());
+        self.unacknowledged.trim();
+        self.receipts.trim();
     }
 }
 

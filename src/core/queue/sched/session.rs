@@ -17,7 +17,7 @@ use crate::limits::{
 };
 use crate::name::Class;
 use crate::queue::inbox::Lanes;
-use crate::quota::memory::{Account, Charge};
+use crate::quota::memory::{Account, Charge, Trim as _};
 use crate::time::Time;
 
 /// Error for a session with too many queued control frames: its client does not read, and it must be closed.
@@ -425,6 +425,7 @@ impl SessionLanes {
         if frame.is_empty() {
             self.control_held -= QUEUED_FRAME_OVERHEAD_BYTES;
             self.control.pop_front();
+            self.control.trim();
         }
         taken
     }

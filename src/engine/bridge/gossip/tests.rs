@@ -209,3 +209,17 @@ fn missing_parts_are_requested_again() {
     a.gossip.look(&a.holding, |_| true, Time::from_millis(BUNDLE_TRANSFER_MS_MAX));
     assert!(asks(&mut a));
 }
+
+#[test]
+fn a_peer_that_changes_its_head_and_reads_nothing_fills_no_queue() {
+    let pieces = [piece("acme", &["one"], 1, 10)];
+    let mut end = End::new(1, &pieces, &pieces);
+    let epoch = end.holding.signed().head.epoch;
+    for mark in 2..100 {
+        end.take(BundleNotice { epoch, version: 2, digest: [mark; 32] }.into(), &[], &[]);
+        end.take(BundlePart { digest: [mark; 32], total: 0, offset: 0, bytes: Vec::new() }.into(), &[], &[]);
+        end.take(BundleNotice { epoch, version: 1, digest: [1; 32] }.into(), &[], &[]);
+    }
+    let queued: Vec<_> = std::iter::from_fn(|| end.next()).map(|control| control.name()).collect();
+    assert_eq!(queued, ["BundleNotice", "BundleGet", "SectionOffer"]);
+}

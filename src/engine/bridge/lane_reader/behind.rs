@@ -10,6 +10,7 @@ use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
 use glocal_core::name::Class;
+use glocal_core::quota::memory::Trim as _;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::frame::is_data;
@@ -97,6 +98,7 @@ impl Behind {
     /// Removes the oldest frame.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         let frame = self.frames.pop_front()?;
+        self.frames.trim();
         self.bytes -= cost(&frame);
         Some(frame)
     }
@@ -129,4 +131,19 @@ impl Lane {
 
 fn cost(frame: &Bytes) -> usize {
     frame.len() + QUEUED_FRAME_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_that_had_their_turn_leave_no_memory_behind() {
+        let mut behind = Behind::default();
+        for _ in 0..10_000 {
+            behind.push(Bytes::new());
+        }
+        while behind.next().is_some() {}
+        assert!(behind.frames.capacity() <= 128, "{}", behind.frames.capacity());
+    }
 }

@@ -3,7 +3,8 @@
 use bytes::{Buf, Bytes};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{
-    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
+    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, HANDLES_PER_BROKER_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES,
+    WORK_CONTROL_BYTE, WORK_OPERATION,
 };
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -112,7 +113,9 @@ impl Lane {
                 let node = NodeId::parse(&body.node).ok();
                 let index = node.and_then(|node| incoming.shared.brokers().index(&node));
                 let Some(index) = index else { return incoming.refuse() };
-                Self::room(self.brokers.len())?;
+                if !self.brokers.contains_key(&body.handle) {
+                    Self::room(self.brokers.len(), HANDLES_PER_BROKER_MAX * incoming.shared.brokers().len())?;
+                }
                 let broker = RemoteBroker { index, incarnation: body.incarnation };
                 if self.brokers.insert(body.handle, broker).is_some() {
                     // Cached routes may depend on the earlier meaning of the handle.
@@ -122,7 +125,7 @@ impl Lane {
             // Subscribers would refuse frames with names outside the grammar.
             Control::AnnounceSender(info) if !is_named_well(&info) => return incoming.refuse(),
             Control::AnnounceSender(info) => {
-                Self::room(self.senders.len())?;
+                Self::room(self.senders.len(), LANE_HANDLES_MAX)?;
                 if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
                     self.ways.clear();
                 }
@@ -171,8 +174,8 @@ impl Lane {
         self.buffer.buffered_bytes() + self.behind.bytes() + owed + handles
     }
 
-    const fn room(held: usize) -> Result<(), BridgeFault> {
-        if held >= LANE_HANDLES_MAX { Err(BridgeFault::TooMany("handles")) } else { Ok(()) }
+    const fn room(held: usize, max: usize) -> Result<(), BridgeFault> {
+        if held >= max { Err(BridgeFault::TooMany("handles")) } else { Ok(()) }
     }
 }
 

@@ -370,3 +370,13 @@ proptest! {
         prop_assert_eq!(pool.used(), 0);
     }
 }
+
+#[test]
+fn answers_that_were_read_leave_no_memory_behind() {
+    let mut lanes = SessionLanes::new(ClassConfig::new(1024));
+    for _ in 0..10_000 {
+        lanes.push_control(Bytes::from_static(b"PONG")).unwrap();
+    }
+    lanes.fill(usize::MAX, Time(0), &mut Vec::new(), &mut Drops::new());
+    assert!(lanes.control.capacity() <= 128, "{}", lanes.control.capacity());
+}

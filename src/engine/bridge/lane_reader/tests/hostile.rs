@@ -347,6 +347,18 @@ fn lanes_and_handles_are_bounded() {
 }
 
 #[test]
+fn the_size_of_the_fabric_limits_the_handles_of_brokers() {
+    let (mut node, _, mut reader) = region_a();
+    let mut send = |frame: &BytesMut| arrive(&mut node, &mut reader, &slice(1, None, frame)).map(|_| ());
+    let most = u32::try_from(2 * NODES.len()).unwrap();
+    // The second round replaces each handle.
+    for handle in (0..most).chain(0..most) {
+        send(&broker(handle, NODES[0])).unwrap();
+    }
+    assert_eq!(send(&broker(most, NODES[0])), Err(BridgeFault::TooMany("handles")));
+}
+
+#[test]
 fn routed_frames_reach_their_target_or_are_counted() {
     let (node, _client, mut reader) = region_a();
     let inner = pull();

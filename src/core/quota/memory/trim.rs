@@ -1,0 +1,72 @@
+//! Returns the unused capacity of collections.
+//!
+//! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one after the other
+//! would hold memory that nobody counts.
+
+use std::collections::VecDeque;
+use std::hash::Hash;
+
+use hashbrown::HashMap;
+
+use crate::limits::LANE_KEEP_FRAMES;
+
+/// Collection whose size a peer or a client decides.
+pub trait Trim {
+    /// Frees capacity if less than a quarter of it is used. Calling this after each removal takes constant time on average.
+    fn trim(&mut self);
+}
+
+/// Returns the capacity to shrink to, or `None` if that is not worth a copy.
+const fn smaller(len: usize, capacity: usize) -> Option<usize> {
+    if capacity > 2 * LANE_KEEP_FRAMES && len < capacity / 4 { Some(2 * len) } else { None }
+}
+
+impl<T> Trim for Vec<T> {
+    #[inline]
+    fn trim(&mut self) {
+        if let Some(capacity) = smaller(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
+        }
+    }
+}
+
+impl<T> Trim for VecDeque<T> {
+    #[inline]
+    fn trim(&mut self) {
+        if let Some(capacity) = smaller(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
+        }
+    }
+}
+
+impl<K: Eq + Hash, V> Trim for HashMap<K, V> {
+    fn trim(&mut self) {
+        // Removals can lower `capacity` without freeing anything, so the allocation tells the true size.
+        let capacity = self.allocation_size() / size_of::<(K, V)>().max(1) / 2;
+        if let Some(capacity) = smaller(self.len(), capacity) {
+            self.shrink_to(capacity);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capacity_follows_the_length_down_in_few_steps() {
+        let mut queue: VecDeque<u32> = (0..100_000).collect();
+        let mut map: HashMap<u32, u32> = queue.iter().map(|key| (*key, 0)).collect();
+        let mut steps = 0;
+        while let Some(key) = queue.pop_front() {
+            let before = (queue.capacity(), map.allocation_size());
+            map.remove(&key);
+            map.trim();
+            queue.trim();
+            steps += usize::from((queue.capacity(), map.allocation_size()) != before);
+            let kept = queue.len() + LANE_KEEP_FRAMES;
+            assert!(queue.capacity() <= 4 * kept && map.allocation_size() <= 80 * kept, "{} are left", queue.len());
+        }
+        assert!(steps <= 24, "{steps}");
+    }
+}
