@@ -293,7 +293,8 @@ impl Sealer {
 
     /// This is the last check, so that a refused copy does not use up the id of the true message.
     fn once(&self, opened: Opened, now: UnixTime) -> Result<Opened, OpenError> {
-        lock(&self.replays).admit(opened.sender.key, opened.id, opened.time, now)?;
+        let sender = replay::Sender { tenant: opened.sender.tenant.clone(), key: opened.sender.key };
+        lock(&self.replays).admit(sender, opened.id, opened.time, now)?;
         Ok(opened)
     }
 

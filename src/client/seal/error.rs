@@ -4,7 +4,7 @@ use std::fmt;
 
 use glocal_core::deny::Escaped;
 use glocal_core::format::UPGRADE_HINT;
-use glocal_core::limits::{SEALED_AGE_SECONDS_MAX, SEALED_IDS_MAX, SEALED_RECIPIENTS_MAX};
+use glocal_core::limits::{SEALED_AGE_SECONDS_MAX, SEALED_RECIPIENTS_MAX};
 
 use crate::error::ConnectError;
 
@@ -102,8 +102,8 @@ pub enum OpenError {
     /// The message was opened before.
     #[error("it was already opened")]
     Repeated,
-    /// There is no room for another id.
-    #[error("{SEALED_IDS_MAX} messages were opened within minutes, so a repeat could not be recognised")]
+    /// There is no room for another id of this sender or its tenant.
+    #[error("its sender or tenant has sent too many messages within minutes, so a repeat could not be recognised")]
     TooMany,
     /// A reply came as a message.
     #[error("it is a reply to a request")]

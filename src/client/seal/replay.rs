@@ -1,18 +1,36 @@
 //! Protection against repeated messages. An id is kept for as long as the time of its message is accepted.
+//!
+//! Each id is charged to its sender and to the sender's tenant. The more these hold, the more room they must leave free. So one
+//! sender gets at most eight ninths of the room, a tenant with any number of keys sixteen seventeenths, and the rest is for others.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::{SEALED_AGE_SECONDS_MAX, SEALED_IDS_MAX};
+use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 
 use super::envelope::Id;
 use super::error::OpenError;
 
+/// Number of ids that a sender and its tenant together may hold for each free place.
+const HELD_PER_FREE: usize = 16;
+
+/// Owner of ids.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sender {
+    pub(super) tenant: TenantId,
+    pub(super) key: KeyId,
+}
+
 /// The messages of the last minutes.
 pub(super) struct Replays {
     /// Signed time, and a digest of sender and id. Without the sender, one recipient could use up the id at another.
-    seen: BTreeSet<(UnixTime, u128)>,
+    seen: BTreeMap<(UnixTime, [u8; 16]), Arc<Sender>>,
+    /// Numbers of ids in `seen`.
+    by_sender: BTreeMap<Arc<Sender>, usize>,
+    by_tenant: BTreeMap<TenantId, usize>,
     /// Time of the newest forgotten message. Nothing up to it is accepted again, even if the clock is set back.
     forgotten: UnixTime,
     capacity: usize,
@@ -20,34 +38,61 @@ pub(super) struct Replays {
 
 impl Default for Replays {
     fn default() -> Self {
-        Self { seen: BTreeSet::new(), forgotten: UnixTime(i64::MIN), capacity: SEALED_IDS_MAX }
+        Self {
+            seen: BTreeMap::new(),
+            by_sender: BTreeMap::new(),
+            by_tenant: BTreeMap::new(),
+            forgotten: UnixTime(i64::MIN),
+            // A lone sender then gets exactly the maximum.
+            capacity: SEALED_IDS_MAX + 2 * SEALED_IDS_MAX / HELD_PER_FREE,
+        }
     }
 }
 
 impl Replays {
     /// Accepts a message once, if its `time` is near `now`.
-    pub(super) fn admit(&mut self, sender: KeyId, id: Id, time: UnixTime, now: UnixTime) -> Result<(), OpenError> {
+    pub(super) fn admit(&mut self, sender: Sender, id: Id, time: UnixTime, now: UnixTime) -> Result<(), OpenError> {
         let oldest = UnixTime(now.0.saturating_sub(SEALED_AGE_SECONDS_MAX));
         let newest = UnixTime(now.0.saturating_add(SEALED_AGE_SECONDS_MAX));
-        while let Some(&(first, _)) = self.seen.first()
-            && first < oldest
-        {
-            self.forgotten = first;
-            self.seen.pop_first();
-        }
+        self.forget_before(oldest);
         if !(oldest..=newest).contains(&time) || time <= self.forgotten {
             return Err(OpenError::Time { sealed: time.to_string(), now: now.to_string() });
         }
-        let digest = glocal_pki::sha256(&[sender.0.as_slice(), &id].concat());
-        let entry = (time, u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default()));
-        if self.seen.contains(&entry) {
+        let digest = glocal_pki::sha256(&[sender.key.0.as_slice(), &id].concat());
+        let entry = (time, digest.first_chunk().copied().unwrap_or_default());
+        if self.seen.contains_key(&entry) {
             return Err(OpenError::Repeated);
         }
-        if self.seen.len() >= self.capacity {
+        if !self.has_room_for(&sender) {
             return Err(OpenError::TooMany);
         }
-        self.seen.insert(entry);
+
+        *self.by_tenant.entry(sender.tenant.clone()).or_default() += 1;
+        let held = self.by_sender.entry(Arc::new(sender));
+        self.seen.insert(entry, Arc::clone(held.key()));
+        *held.or_default() += 1;
         Ok(())
+    }
+
+    fn forget_before(&mut self, oldest: UnixTime) {
+        while let Some(first) = self.seen.first_entry().filter(|first| first.key().0 < oldest) {
+            let ((time, _), sender) = first.remove_entry();
+            self.forgotten = time;
+            count_down(&mut self.by_tenant, &sender.tenant);
+            count_down(&mut self.by_sender, &sender);
+        }
+    }
+
+    fn has_room_for(&self, sender: &Sender) -> bool {
+        let held = self.by_sender.get(sender).unwrap_or(&0) + self.by_tenant.get(&sender.tenant).unwrap_or(&0);
+        held < HELD_PER_FREE * self.capacity.saturating_sub(self.seen.len())
+    }
+}
+
+fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => drop(counts.remove(key)),
     }
 }
 
@@ -56,7 +101,27 @@ mod tests {
     use super::*;
 
     fn admit(replays: &mut Replays, sender: u8, id: u8, time: i64, now: i64) -> Result<(), OpenError> {
-        replays.admit(KeyId([sender; 32]), [id; 16], UnixTime(time), UnixTime(now))
+        replays.admit(agent("acme", sender), [id; 16], UnixTime(time), UnixTime(now))
+    }
+
+    fn agent(tenant: &str, key: u8) -> Sender {
+        Sender { tenant: TenantId::parse(tenant).unwrap(), key: KeyId([key; 32]) }
+    }
+
+    /// Returns the number of messages that a sender gets accepted.
+    fn flood(replays: &mut Replays, tenant: &str, key: u8) -> usize {
+        let now = UnixTime(1_000);
+        (0..u128::MAX).take_while(|id| replays.admit(agent(tenant, key), id.to_le_bytes(), now, now).is_ok()).count()
+    }
+
+    #[test]
+    fn a_flood_leaves_room_for_other_senders_and_many_keys_for_other_tenants() {
+        let mut replays = Replays { capacity: 1_800, ..Replays::default() };
+        assert_eq!([flood(&mut replays, "acme", 0), flood(&mut replays, "acme", 1)], [1_600, 89]);
+        assert_eq!((2..200).map(|key| flood(&mut replays, "acme", key)).last(), Some(0));
+        assert!(flood(&mut replays, "beta", 200) > 90);
+        assert_eq!(admit(&mut replays, 0, 1, 2_000, 2_000), Ok(()));
+        assert_eq!((replays.by_sender.len(), replays.by_tenant.values().sum::<usize>()), (1, 1));
     }
 
     #[test]

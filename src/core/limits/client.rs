@@ -32,7 +32,8 @@ pub const SEALED_RECIPIENTS_MAX: usize = 64;
 /// Largest difference between the signed time of a sealed message and its recipient's clock, in seconds. Certificates allow
 /// clocks to differ as much.
 pub const SEALED_AGE_SECONDS_MAX: i64 = 300;
-/// Maximum number of ids of sealed messages that a recipient remembers: those of five minutes at 6,990 messages/s, in about 130 MB.
+/// Maximum number of ids of sealed messages that a recipient remembers for one sender: those of five minutes at 6,990 messages/s, in
+/// about 130 MB. All senders together have an eighth more.
 pub const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
 /// Largest input of `glocal seal`, in bytes. The command holds three copies in memory.
 pub const SEALED_PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
