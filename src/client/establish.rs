@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
@@ -12,10 +13,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::ConnectError;
-use crate::lookup::{Lookups, Resolved, by_system};
+use crate::lookup::by_system;
 use crate::options::{Address, ConnectOptions};
+use crate::race::{race, race_targets};
 use crate::state::Session;
-use crate::tls::{self, TlsConfig};
+use crate::tls;
 use crate::transport::{self, Link};
 
 /// A connection after the broker's `Welcome`.
@@ -26,48 +28,53 @@ pub(crate) struct Established {
     pub(crate) received: BytesMut,
 }
 
-/// Tries every address once, beginning with a random one. An address whose name resolves slowly comes later.
+/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only briefly.
 pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, ConnectError> {
     if options.client_name.len() > CLIENT_NAME_BYTES_MAX {
         return Err(ConnectError::ClientName(CLIENT_NAME_BYTES_MAX));
     }
-    let mut errors = Vec::new();
     let count = options.addresses.len();
+    if count == 0 {
+        return Err(ConnectError::NoAddress);
+    }
+    // A broken file is one error, whatever the addresses and their lookups do.
+    tls::config(options)?;
     // A random start spreads the clients over the brokers.
-    let start = usize::try_from(random() >> 32).unwrap_or(0).checked_rem(count).unwrap_or(0);
-    let rotated = options.addresses.iter().cycle().skip(start).take(count);
-    let mut lookups = Lookups::new(rotated, options.timeouts.connect, by_system);
-    for _ in 0..count {
-        // Reads the files again for every address: they may have changed since the last attempt.
-        let tls = tls::config(options)?;
-        let attempted = match lookups.next().await {
-            Some(Ok(resolved)) => attempt(options, resolved, &tls).await,
-            Some(Err(error)) => Err(error),
-            None => break,
-        };
-        match attempted {
-            Ok(established) => return Ok(established),
-            Err(error) => errors.push(error),
-        }
+    let start = usize::try_from(random() >> 32).unwrap_or(0) % count;
+    let mut attempts = Vec::new();
+    for address in options.addresses.iter().cycle().skip(start).take(count) {
+        attempts.push(attempt(options, address));
     }
-    match errors.len() {
-        0 => Err(ConnectError::NoAddress),
-        1 => Err(errors.remove(0)),
-        _ => Err(ConnectError::Exhausted(errors)),
-    }
+    let raced = race(attempts).await;
+    raced.map_err(|mut errors| if errors.len() == 1 { errors.remove(0) } else { ConnectError::Exhausted(errors) })
 }
 
-async fn attempt(
-    options: &ConnectOptions,
-    resolved: Resolved<'_>,
-    tls: &TlsConfig,
-) -> Result<Established, ConnectError> {
-    let Resolved { address, targets, took } = resolved;
+/// Tries the IP addresses of one broker. They and the lookup share one time limit.
+async fn attempt(options: &ConnectOptions, address: &Address) -> Result<Established, ConnectError> {
     let timeout = options.timeouts.connect;
-    // The time limit of an address includes its lookup.
-    let deadline = Instant::now() + timeout.saturating_sub(took);
+    let deadline = Instant::now() + timeout;
+    let targets = timeout_at(deadline, by_system(address.host(), address.port()))
+        .await
+        .map_err(|_| ConnectError::Timeout { address: address.clone(), step: "name lookup", timeout })?
+        .map_err(|source| ConnectError::Resolve { address: address.clone(), source })?;
+    let dial = |target| attempt_at(options, address, target, deadline);
+    let raced = race_targets(targets, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await;
+    raced.unwrap_or_else(|| {
+        Err(ConnectError::Unreachable { address: address.clone(), source: io::ErrorKind::AddrNotAvailable.into() })
+    })
+}
+
+async fn attempt_at(
+    options: &ConnectOptions,
+    address: &Address,
+    target: SocketAddr,
+    deadline: Instant,
+) -> Result<Established, ConnectError> {
+    // The verifier notes what it has seen, so attempts cannot share one.
+    let tls = &tls::config(options)?;
+    let timeout = options.timeouts.connect;
     let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
-    let mut link = timeout_at(deadline, transport::dial(address, targets, tls, timeout))
+    let mut link = timeout_at(deadline, transport::dial(address, target, tls))
         .await
         .map_err(|_| late("connection and TLS handshake"))??;
     let failed = |failure, link: &Link| transport::refusal(address, tls, &failure, link.quic.as_ref());

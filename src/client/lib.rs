@@ -81,6 +81,8 @@ pub use options::{
     Address, AddressError, Buffering, ConnectOptions, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Identity, Overflow,
     PemSource, Reconnect, Scheme, Timeouts,
 };
+#[doc(hidden)]
+pub use race::dial_host;
 pub use request::Replies;
 pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};

@@ -234,7 +234,8 @@ pub struct Buffering {
 /// Options of [`crate::Client::connect`].
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Addresses of the brokers. The client begins with a random one.
+    /// Addresses of the brokers. The client begins with a random one, and also tries the next one if there is no welcome
+    /// within 250 ms.
     pub addresses: Vec<Address>,
     /// Root certificate of the fabric. If the text contains several, all are trusted.
     pub root: PemSource,

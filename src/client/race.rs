@@ -1,37 +1,80 @@
-//! Parallel connection attempts to the addresses of one name (RFC 8305).
+//! Connection attempts that overlap, so that an address without an answer costs little time (RFC 8305, section 5).
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use glocal_core::limits::DIAL_HEAD_START_MS;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Returns the first success, or the last error. An attempt begins when an earlier one has failed, or after a delay for
-/// each earlier address. Returns `None` if there is no address.
-pub(crate) async fn race<T, E, F>(targets: &[SocketAddr], dial: impl Fn(SocketAddr) -> F) -> Option<Result<T, E>>
+use crate::lookup::by_system;
+
+/// Returns the first success, or the errors of all attempts in their order. The next attempt begins when one has failed, or
+/// when the last one has had its head start.
+pub(crate) async fn race<T, E, F>(attempts: impl IntoIterator<Item = F>) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
 {
-    if targets.is_empty() {
-        return None;
-    }
-    // The first attempt takes this permit. The others wait for one in their order, but only for their head start.
-    let turns = Semaphore::new(1);
-    let dial = &dial;
-    let attempts = targets.iter().zip(0..).map(|(target, earlier)| {
-        let turns = &turns;
-        Box::pin(async move {
-            let head_start = Duration::from_millis(DIAL_HEAD_START_MS * earlier);
-            if let Ok(Ok(turn)) = timeout(head_start, turns.acquire()).await {
-                turn.forget();
+    let mut waiting = attempts.into_iter().enumerate();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
+    loop {
+        let ended = match waiting.next() {
+            Some((number, attempt)) => {
+                running.push(async move { attempt.await.map_err(|error| (number, error)) });
+                let Ok(ended) = timeout(Duration::from_millis(DIAL_HEAD_START_MS), running.next()).await else {
+                    continue;
+                };
+                ended
             }
-            // A failure lets the next attempt begin.
-            dial(*target).await.inspect_err(|_| turns.add_permits(1))
-        })
-    });
-    Some(select_ok(attempts).await.map(|(value, _)| value))
+            None => running.next().await,
+        };
+        match ended {
+            Some(Ok(value)) => return Ok(value),
+            Some(Err(error)) => errors.push(error),
+            None => break,
+        }
+    }
+    errors.sort_by_key(|(number, _)| *number);
+    Err(errors.into_iter().map(|(_, error)| error).collect())
+}
+
+/// Dials the IP addresses of one host in a race. They lead to the same server, so only an error that `is_unreachable` lets
+/// the others go on. Returns `None` if there is no address.
+pub(crate) async fn race_targets<T, E, F>(
+    targets: Vec<SocketAddr>,
+    dial: impl Fn(SocketAddr) -> F,
+    is_unreachable: fn(&E) -> bool,
+) -> Option<Result<T, E>>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut attempts = Vec::new();
+    for target in targets {
+        let dialled = dial(target);
+        attempts.push(async move {
+            match dialled.await {
+                Err(error) if is_unreachable(&error) => Err(error),
+                answer => Ok(answer),
+            }
+        });
+    }
+    race(attempts).await.map_or_else(|mut errors| errors.pop().map(Err), Some)
+}
+
+/// Looks a host up, and dials its IP addresses in a race. This is for the other crates of Glocal.
+///
+/// # Errors
+/// The failure of the lookup, the first refusal by TLS, or the failure of the last address.
+#[doc(hidden)]
+pub async fn dial_host<T, F>(host: &str, port: u16, dial: impl Fn(SocketAddr) -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let targets = by_system(host, port).await?;
+    let dialled = race_targets(targets, dial, |error| error.kind() != io::ErrorKind::InvalidData).await;
+    dialled.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
 }
 
 #[cfg(test)]
@@ -48,22 +91,37 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_swallows_packets_costs_a_head_start() {
-        let targets = targets(3);
         let began = Instant::now();
-        let answers =
-            async |target: SocketAddr| if target == targets[2] { Ok::<_, ()>(target) } else { pending().await };
-        assert_eq!(race(&targets, answers).await, Some(Ok(targets[2])));
+        let answers = async |number| if number == 2 { Ok::<_, ()>(number) } else { pending().await };
+        assert_eq!(race((0..4).map(answers)).await, Ok(2));
         assert_eq!(began.elapsed(), Duration::from_millis(2 * DIAL_HEAD_START_MS));
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_slow_address_still_wins_and_errors_keep_their_order() {
+        let after = async |(seconds, result): (u64, Result<u8, u8>)| {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            result
+        };
+        assert_eq!(race([(5, Ok(1)), (0, Err(2)), (9, Ok(3))].map(after)).await, Ok(1));
+        assert_eq!(race([(5, Err(1)), (0, Err(2))].map(after)).await, Err(vec![1, 2]));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_refusal_gives_the_next_address_its_turn_at_once() {
-        let targets = targets(3);
+        let last = targets(3)[2];
         let began = Instant::now();
-        let answers = async |target: SocketAddr| if target == targets[2] { Ok(target) } else { Err(target) };
-        assert_eq!(race(&targets, answers).await, Some(Ok(targets[2])));
-        assert_eq!(race(&targets[..2], answers).await, Some(Err(targets[1])));
-        assert_eq!(race(&[], answers).await, None);
+        let answers = |target: SocketAddr| async move { if target == last { Ok(target) } else { Err(target) } };
+        assert_eq!(race_targets(targets(3), answers, |_| true).await, Some(Ok(last)));
+        assert_eq!(race_targets(targets(2), answers, |_| true).await, Some(Err(targets(2)[1])));
+        assert_eq!(race_targets(targets(0), answers, |_| true).await, None);
         assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_of_a_host_does_not_hide_the_answer_of_another() {
+        let silent = targets(1)[0];
+        let answers = |target| async move { if target == silent { pending().await } else { Err::<(), _>("revoked") } };
+        assert_eq!(race_targets(targets(2), answers, |_| false).await, Some(Err("revoked")));
     }
 }

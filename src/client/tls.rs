@@ -88,8 +88,9 @@ impl ConnectOptions {
         let tls = config(self).ok()?;
         let patience = self.timeouts.connect;
         let dial = async {
-            let targets = crate::lookup::by_system(address).await.ok()?.targets;
-            crate::transport::dial(address, targets, &tls, patience).await.ok()
+            let targets = crate::lookup::by_system(address.host(), address.port()).await.ok()?;
+            let dial = |target| crate::transport::dial(address, target, &tls);
+            crate::race::race_targets(targets, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
         };
         // The dial is expected to fail. Its result is what the verifier has noted.
         let _ = tokio::time::timeout(patience, dial).await;

@@ -19,7 +19,6 @@ use tokio_rustls::TlsConnector;
 
 use crate::error::ConnectError;
 use crate::options::{Address, Scheme};
-use crate::race::race;
 use crate::tls::{ALPN, TlsConfig};
 
 const QUIC_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -60,56 +59,27 @@ impl QuicLink {
     }
 }
 
-/// Connects to one address within `patience`. `targets` are the IP addresses of its name, which share this time.
-pub(crate) async fn dial(
-    address: &Address,
-    targets: Vec<SocketAddr>,
-    tls: &TlsConfig,
-    patience: Duration,
-) -> Result<Link, ConnectError> {
+/// Connects to `target`, which is one of the IP addresses of `address`.
+pub(crate) async fn dial(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Result<Link, ConnectError> {
     let name = ServerName::try_from(address.host().to_owned()).map_err(|_| ConnectError::Resolve {
         address: address.clone(),
         source: io::Error::from(io::ErrorKind::InvalidInput),
     })?;
     match address.scheme() {
-        Scheme::Tls => dial_tls(address, targets, name, tls, patience).await,
-        Scheme::Quic => dial_quic(address, &targets, tls).await,
+        Scheme::Tls => dial_tls(address, target, name, tls).await,
+        Scheme::Quic => dial_quic(address, target, tls).await,
     }
 }
 
 async fn dial_tls(
     address: &Address,
-    mut targets: Vec<SocketAddr>,
+    target: SocketAddr,
     name: ServerName<'static>,
     tls: &TlsConfig,
-    patience: Duration,
 ) -> Result<Link, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.clone(), source };
-    loop {
-        let connect = async |target| TcpStream::connect(target).await.map(|tcp| (tcp, target));
-        let connected = race(&targets, connect).await.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()));
-        let (tcp, target) = connected.map_err(unreachable)?;
-        // The server may accept TCP connections and then be silent. If there are other addresses, its handshake gets
-        // only a share of the time.
-        let share = patience / u32::try_from(targets.len()).unwrap_or(u32::MAX);
-        targets.retain(|other| *other != target);
-        let shaken = shake_hands(address, tcp, name.clone(), tls);
-        if targets.is_empty() {
-            return shaken.await;
-        }
-        if let Ok(shaken) = tokio::time::timeout(share, shaken).await {
-            return shaken;
-        }
-    }
-}
-
-async fn shake_hands(
-    address: &Address,
-    tcp: TcpStream,
-    name: ServerName<'static>,
-    tls: &TlsConfig,
-) -> Result<Link, ConnectError> {
-    tcp.set_nodelay(true).map_err(|source| ConnectError::Unreachable { address: address.clone(), source })?;
+    let tcp = TcpStream::connect(target).await.map_err(unreachable)?;
+    tcp.set_nodelay(true).map_err(unreachable)?;
     let stream = TlsConnector::from(Arc::clone(&tls.rustls))
         .connect(name, BufReader::with_capacity(READ_AHEAD_BYTES, tcp))
         .await
@@ -123,24 +93,11 @@ async fn shake_hands(
     Ok(Link { reader: Box::new(reader), writer: Box::new(writer), quic: None })
 }
 
-async fn dial_quic(address: &Address, targets: &[SocketAddr], tls: &TlsConfig) -> Result<Link, ConnectError> {
+async fn dial_quic(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Result<Link, ConnectError> {
     let failed = |reason: String| ConnectError::Handshake { address: address.clone(), reason };
     let crypto = QuicClientConfig::try_from(Arc::clone(&tls.rustls)).map_err(|error| failed(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(quic_transport()));
-    let dialled = race(targets, |target| dial_quic_one(address, target, config.clone(), tls)).await;
-    dialled.unwrap_or_else(|| {
-        let source = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        Err(ConnectError::Unreachable { address: address.clone(), source })
-    })
-}
-
-async fn dial_quic_one(
-    address: &Address,
-    target: SocketAddr,
-    config: quinn::ClientConfig,
-    tls: &TlsConfig,
-) -> Result<Link, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.clone(), source };
     let local = match target.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),

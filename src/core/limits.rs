@@ -483,7 +483,7 @@ pub const LIST_PARTS: usize = 4;
 /// Memory that the batch of one session or data stream holds before it is flushed to its targets, in bytes with the bookkeeping
 /// of frames. One read brings less, unless it is a burst to many subscriptions.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Delay before the next address of a name is tried in parallel, in milliseconds (RFC 8305, section 5).
+/// Delay before the next address of a list or of a name is tried in parallel, in milliseconds (RFC 8305, section 5).
 pub const DIAL_HEAD_START_MS: u64 = 250;
 /// Time-out of each step of a dial, in milliseconds: the connection, the peer's hello, and its allowed set. A link that has died
 /// in between must not delay the next attempt.

@@ -159,12 +159,13 @@ impl Controller {
 
     async fn connect(&self) -> Result<TlsStream<TcpStream>, EnrollError> {
         let address = &self.address;
-        let connect = async {
+        let dial = |target| async move {
             let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
-            let tcp = TcpStream::connect((address.host(), address.port())).await?;
+            let tcp = TcpStream::connect(target).await?;
             tcp.set_nodelay(true)?;
             TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp).await
         };
+        let connect = glocal_client::dial_host(address.host(), address.port(), dial);
         let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), connect).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|cause| {
             match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {

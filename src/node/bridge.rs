@@ -13,6 +13,7 @@ mod duplicate;
 mod ended;
 mod follow;
 mod path;
+mod race;
 mod reader;
 pub mod runtime;
 mod version;

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use glocal_client::{Address, Client, Scheme};
 
 use crate::support::fabric::Fabric;
-use crate::support::node::{GLOBAL, Local, REGION_A};
+use crate::support::node::{GLOBAL, Local, Process, REGION_A};
 use crate::support::{eventually, soon};
 
 const EDGE: &str = "global-region-a";
@@ -47,4 +47,19 @@ async fn an_edge_that_needs_the_other_family_says_which_setting_allows_it() {
     let told = async || Some(broker.edge(EDGE).state().detail).filter(|detail| !detail.is_empty());
     let detail = eventually("the reason", told).await;
     assert!(detail.contains("::1 is an IPv6 address") && detail.contains("listen_address"), "{detail}");
+}
+
+/// One after the other, these addresses would take longer than the test waits.
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_addresses_of_an_edge_do_not_cost_their_time_limit() {
+    let fabric = Fabric::new();
+    let hub = Local::start(&fabric, GLOBAL).await;
+    let dead: Vec<_> = (0..24).map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+    let listed: String = dead.iter().map(|socket| format!("\"{}\", ", socket.local_addr().unwrap())).collect();
+    fabric.point(REGION_A, hub.at().bridge);
+    let file = fabric.config(REGION_A);
+    let text = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, text.replace("addresses = [", &format!("addresses = [{listed}"))).unwrap();
+    let _broker = Process::start(&fabric, REGION_A);
+    hub.up(EDGE).await;
 }

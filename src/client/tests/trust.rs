@@ -159,3 +159,18 @@ async fn servers_without_tls_are_named() {
     assert!(text.contains("does not speak TLS"), "{text}");
     drop(plain.await);
 }
+
+#[tokio::test]
+async fn dead_addresses_in_a_list_do_not_cost_their_time_limit() {
+    let pki = Pki::new();
+    let broker = Broker::quic(&pki, &pki.broker(&[NODE], &["127.0.0.1"])).await;
+    let silent_udp = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let silent_tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut options = options(&pki, &broker);
+    options.timeouts.connect = 100 * DEADLINE;
+    options.addresses.push(format!("quic://{}", silent_udp.local_addr().unwrap()).parse().unwrap());
+    options.addresses.push(silent_tcp.local_addr().unwrap().to_string().parse().unwrap());
+    // Each client begins with a random address.
+    let clients = futures_util::future::try_join_all((0..12).map(|_| Client::connect(options.clone())));
+    tokio::time::timeout(DEADLINE, clients).await.expect("no client waits for a dead address").unwrap();
+}

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{select_all, select_ok};
-use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
+use glocal_core::limits::DIAL_MS_MAX;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::name::HostPort;
 use glocal_engine::bridge::redial::Redial;
 
 use super::ended::{Ended, failure_of, refusal};
 use super::{Candidate, Dialled, duplicate, note, run};
+use super::race::race;
 use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::net::sockets::misfit;
@@ -99,71 +99,40 @@ struct Attempt {
     remote: Option<SocketAddr>,
 }
 
-/// Tries the addresses one after the other, and all IP addresses of one name concurrently. Runs the first bridge that
-/// comes up until it ends. An address whose name resolves slowly comes later.
+/// Dials the addresses in a race, and runs the first connection as a bridge until it ends.
 async fn dial_any(context: &Context, status: &EdgeStatus, addresses: &[HostPort]) -> Attempt {
-    let mut last = Attempt { ended: Ended::new(Failure::Unreachable, "no address is configured"), remote: None };
-    let mut lookups: Vec<_> = addresses.iter().map(|address| Box::pin(resolve(address))).collect();
-    while let Some(resolved) = next_resolved(&mut lookups).await {
-        let resolved = match resolved {
-            Ok(resolved) => resolved,
-            Err(ended) => {
-                last = Attempt { ended, remote: None };
-                continue;
-            }
-        };
-        match dial_side_by_side(context, status, resolved).await {
-            Ok((candidate, remote)) => {
-                let ended = run(context, candidate, None).await;
-                return Attempt { ended, remote: Some(remote) };
-            }
-            Err(failed) => last = failed,
-        }
+    let attempts = addresses.iter().map(|address| dial_host(context, status, address)).collect();
+    match race(attempts).await {
+        Ok((candidate, remote)) => Attempt { ended: run(context, candidate, None).await, remote: Some(remote) },
+        Err(failed) => most_telling(failed, "no address is configured"),
     }
-    last
 }
 
-async fn resolve(address: &HostPort) -> Result<Vec<SocketAddr>, Ended> {
-    let resolved = tokio::net::lookup_host((address.host(), address.port())).await;
-    resolved.map(Iterator::collect).map_err(|error| Ended::new(Failure::Unreachable, format!("{address}: {error}")))
-}
-
-/// Removes the first lookup and returns its result. If that takes longer than a head start, the other lookups begin, and the
-/// one that ends first is taken.
-async fn next_resolved<F: Future + Unpin>(lookups: &mut Vec<F>) -> Option<F::Output> {
-    let head_start = Duration::from_millis(DIAL_HEAD_START_MS);
-    let (result, index) = match tokio::time::timeout(head_start, lookups.first_mut()?).await {
-        Ok(result) => (result, 0),
-        Err(_) => {
-            let (result, index, _) = select_all(lookups.iter_mut()).await;
-            (result, index)
-        }
-    };
-    lookups.remove(index);
-    Some(result)
-}
-
-/// Tries all IP addresses of one name. Each has a head start before the next one, so an address that drops packets costs
-/// little time.
-async fn dial_side_by_side(
+/// Dials the IP addresses of one name in a race.
+async fn dial_host(
     context: &Context,
     status: &EdgeStatus,
-    resolved: Vec<SocketAddr>,
+    address: &HostPort,
 ) -> Result<(Candidate, SocketAddr), Attempt> {
-    if resolved.is_empty() {
-        return Err(Attempt { ended: Ended::new(Failure::Unreachable, "the host name has no address"), remote: None });
-    }
-    let attempts = resolved.into_iter().zip(0..).map(|(remote, earlier)| {
-        Box::pin(async move {
-            tokio::time::sleep(Duration::from_millis(DIAL_HEAD_START_MS * earlier)).await;
-            status.dials.add(1);
-            match dial(context, status, remote).await {
-                Ok(candidate) => Ok((candidate, remote)),
-                Err(ended) => Err(Attempt { ended, remote: Some(remote) }),
-            }
-        })
+    let resolved = tokio::net::lookup_host((address.host(), address.port())).await.map_err(|error| Attempt {
+        ended: Ended::new(Failure::Unreachable, format!("{address}: {error}")),
+        remote: None,
+    })?;
+    let attempts = resolved.map(|remote| async move {
+        status.dials.add(1);
+        match dial(context, status, remote).await {
+            Ok(candidate) => Ok((candidate, remote)),
+            Err(ended) => Err(Attempt { ended, remote: Some(remote) }),
+        }
     });
-    select_ok(attempts).await.map(|(dialled, _)| dialled)
+    let attempts = attempts.collect();
+    race(attempts).await.map_err(|failed| most_telling(failed, "the host name has no address"))
+}
+
+/// Returns the last failure with an answer of the peer, or else the last one. `otherwise` is the reason if there is none.
+fn most_telling(failed: Vec<Attempt>, otherwise: &str) -> Attempt {
+    let telling = failed.into_iter().max_by_key(|attempt| attempt.ended.failure != Failure::Unreachable);
+    telling.unwrap_or_else(|| Attempt { ended: Ended::new(Failure::Unreachable, otherwise), remote: None })
 }
 
 async fn dial(context: &Context, status: &EdgeStatus, remote: SocketAddr) -> Result<Candidate, Ended> {
@@ -207,17 +176,11 @@ pub(super) async fn connect(
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_name_without_an_answer_is_passed_over_and_tried_later() {
-        let (answers, mut lookups): (Vec<_>, Vec<_>) = (0..3).map(|_| tokio::sync::oneshot::channel()).unzip();
-        let [first, silent, last] = answers.try_into().unwrap();
-        last.send("last").unwrap();
-        first.send("first").unwrap();
-        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("first")));
-        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("last")));
-        silent.send("late").unwrap();
-        assert_eq!(next_resolved(&mut lookups).await, Some(Ok("late")));
-        assert_eq!(next_resolved(&mut lookups).await, None);
+    #[test]
+    fn a_silent_address_does_not_hide_the_refusal_at_another() {
+        let failed = [Failure::Unreachable, Failure::Refused, Failure::Unreachable];
+        let failed = failed.map(|failure| Attempt { ended: Ended::new(failure, ""), remote: None });
+        assert_eq!(most_telling(failed.into(), "").ended.failure, Failure::Refused);
     }
 
     #[test]

@@ -465,8 +465,8 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "addresses",
         Kind::Addresses,
         Presence::Default(""),
-        "Addresses of the peer's `bridge_port`. The node tries them in turn. Leave the list empty if only the peer \
-         dials.",
+        "Addresses of the peer's `bridge_port`. The node tries them in turn, each with a head start of 250 ms. Leave \
+         the list empty if only the peer dials.",
     ),
     Key::new(
         "tenants",

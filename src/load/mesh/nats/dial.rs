@@ -117,7 +117,8 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
     let host = address.host();
     let dialled = async {
         let tls = Arc::new(options.tls()?);
-        let tcp = TcpStream::connect((host, address.port())).await.context("cannot reach it")?;
+        let tcp =
+            glocal_client::dial_host(host, address.port(), TcpStream::connect).await.context("cannot reach it")?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned()).context("not a host")?;
         let tcp = PastInfo { tcp, info: BytesMut::new(), rest: BytesMut::new(), is_past: false };
