@@ -40,10 +40,11 @@ done
 [ ${#FLOODS[@]} -gt 0 ] || FLOODS=(
     idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs rounded bursts singles largest handshakes
     pages workers streams configs backlogs+handshakes rounded+handshakes workers+handshakes pages+publishers+handshakes
-    http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
-    quic_readers quic_closers quic_handshakes+rounded
+    http_heads http_pipelines http_uploads http_bodies http_acks http_lists http_settings http_subscribers http_workers http_downloads
+    quic_readers quic_holes quic_crumbs quic_closers quic_handshakes+rounded
     beginnings+large+websockets+answers+refusals+readers+tiny+publishers+singles+workers+streams+handshakes
     beginnings@16 large@16 readers@16 publishers@16 backlogs@16 rounded@16 largest@16 pages@16 workers@16 http_bodies@6 http_workers@6
+    quic_holes@6
 )
 need_binary
 PYTHON=python3

@@ -1,6 +1,7 @@
 //! Sockets, and the parts of QUIC and TLS that sessions and bridges share.
 
 pub(crate) mod congestion;
+mod datagrams;
 pub mod handshakes;
 pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;

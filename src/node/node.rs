@@ -24,6 +24,7 @@ use crate::context::turns::Turns;
 use crate::context::{Changes, Context, NodeCounters};
 use crate::home;
 use crate::net::handshakes::Handshakes;
+use crate::net::quic_driver::Runtime;
 use crate::net::sockets;
 use crate::ops::{admin, http, inquiry};
 use crate::os::descriptors::OwnDescriptors;
@@ -277,17 +278,17 @@ fn quic_endpoints(
     certificates: &Arc<ServerCertificates>,
     bridge_threads: &tokio::runtime::Handle,
 ) -> Result<(quinn::Endpoint, quinn::Endpoint), StartError> {
-    let open = |address, server: quinn::ServerConfig, endpoint, name| {
+    let open = |address, server: quinn::ServerConfig, endpoint, name, runtime| {
         let endpoint = tls::with_lasting_resets(endpoint, trust.now().identity(), name);
-        sockets::endpoint(address, Some(server), endpoint)
+        sockets::endpoint(address, Some(server), endpoint, runtime)
     };
     let native = tls::native_quic_server_config(trust)?;
-    let native = open(config.native_quic, native, quinn::EndpointConfig::default(), "clients")
+    let native = open(config.native_quic, native, quinn::EndpointConfig::default(), "clients", Runtime::Clients)
         .map_err(listen("quic_port", config.native_quic))?;
     let bridges = tls::bridge_server_config(trust, Arc::clone(certificates))?;
     // The endpoint belongs to the runtime in which it is created.
     let _guard = bridge_threads.enter();
-    let bridges = open(config.bridge, bridges, tls::bridge_endpoint_config(), "bridges")
+    let bridges = open(config.bridge, bridges, tls::bridge_endpoint_config(), "bridges", Runtime::Bridges)
         .map_err(listen("bridge_port", config.bridge))?;
     Ok((native, bridges))
 }

@@ -9,6 +9,7 @@ import argparse
 import os
 import pathlib
 import resource
+import signal
 import socket
 import ssl
 import time
@@ -80,8 +81,11 @@ class Flood:
         """Raises OSError unless the broker still reads the ping of this tenant's session, and delivers its message."""
         if self.witness:
             self.witness.send(publish(b"witness.%d" % os.getpid(), b"still here"))
+            # The broker's pings would let the session wait for ever for a message that is lost.
+            signal.alarm(PATIENCE_S)
             while self.witness.next()[1] != b"still here":
                 pass
+            signal.alarm(0)
             self.witness.round_trip()
 
     def subscribe(self, subject: Callable[[int], bytes]) -> dict[socket.socket, bytes]:

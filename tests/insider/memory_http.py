@@ -51,6 +51,24 @@ def send_again(flood: Flood, data: bytes) -> None:
     flood.pour(dict.fromkeys(opened[:8], data), repeats=True)
 
 
+def http_heads(flood: Flood) -> None:
+    """Nearly all of a long head."""
+    head = b"POST /v1/publish/m HTTP/1.1\r\nHost: x\r\n" + b"X: %b\r\n" % (b"x" * 325) * 95
+    flood.pour(dict.fromkeys(connections(flood), head))
+
+
+def http_pipelines(flood: Flood) -> None:
+    """Requests one behind the other, whose long answers nobody reads."""
+    flood.pour(dict.fromkeys(connections(flood), message("GET", "openapi.json") * 500), repeats=True)
+
+
+def http_uploads(flood: Flood) -> None:
+    """Uploads of objects that stop within a chunk."""
+    put(flood, "objects/uploads")
+    opened = enumerate(connections(flood))
+    flood.pour({one: message("PUT", f"objects/uploads/{number}", bytes(250_000), missing=1 << 20) for number, one in opened})
+
+
 def http_bodies(flood: Flood) -> None:
     """Nearly all of a body, in sizes that need a reservation and sizes that need none."""
     bodies = [message("POST", "publish/m", bytes(size), missing=1) for size in (5_000, 60_000, 999_999)]
@@ -104,4 +122,9 @@ def http_downloads(flood: Flood) -> None:
     flood.pour(dict.fromkeys(connections(flood), message("GET", "objects/files/large")))
 
 
-main((http_bodies, http_acks, http_lists, http_settings, http_subscribers, http_workers, http_downloads))
+main(
+    (
+        *(http_heads, http_pipelines, http_uploads, http_bodies, http_acks, http_lists, http_settings),
+        *(http_subscribers, http_workers, http_downloads),
+    )
+)

@@ -14,6 +14,8 @@ use futures_util::FutureExt as _;
 use quinn::TokioRuntime;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::datagrams::Separated;
+
 tokio::task_local! {
     /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end cancels it.
     static END: CancellationToken;
@@ -50,8 +52,13 @@ impl Driver {
 }
 
 /// Runtime for endpoints, on which a [`Driver`] can end its task.
-#[derive(Debug)]
-pub(super) struct Runtime;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Runtime {
+    /// For the port of clients, whose memory must be counted exactly.
+    Clients,
+    /// For bridges, which read batches of datagrams without another copy.
+    Bridges,
+}
 
 impl quinn::Runtime for Runtime {
     fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
@@ -70,7 +77,8 @@ impl quinn::Runtime for Runtime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        let socket = TokioRuntime.wrap_udp_socket(socket)?;
+        Ok(if *self == Self::Clients { Arc::new(Separated::new(socket)) } else { socket })
     }
 
     fn now(&self) -> Instant {
@@ -93,7 +101,8 @@ mod tests {
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
         let config = quinn::ServerConfig::with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
         let loopback = ([127, 0, 0, 1], 0).into();
-        let server = sockets::endpoint(loopback, Some(config), quinn::EndpointConfig::default()).unwrap();
+        let server =
+            sockets::endpoint(loopback, Some(config), quinn::EndpointConfig::default(), Runtime::Clients).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(identity.cert.der().clone()).unwrap();
         let mut client = quinn::Endpoint::client(loopback).unwrap();

@@ -10,7 +10,7 @@ use glocal_core::limits::UDP_BUFFER_BYTES;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
-use super::quic_driver;
+use super::quic_driver::Runtime;
 
 /// Maximum number of connections that wait to be accepted. This is the default of Linux. Above it, a client retries after
 /// a second.
@@ -40,13 +40,14 @@ pub(crate) fn endpoint(
     address: SocketAddr,
     server: Option<quinn::ServerConfig>,
     config: quinn::EndpointConfig,
+    runtime: Runtime,
 ) -> io::Result<quinn::Endpoint> {
     let socket = udp(address)?;
     let buffers = socket2::SockRef::from(&socket);
     // The system may grant less. quinn then loses more packets in a burst.
     let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
-    quinn::Endpoint::new(config, server, socket, Arc::new(quic_driver::Runtime))
+    quinn::Endpoint::new(config, server, socket, Arc::new(runtime))
 }
 
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {

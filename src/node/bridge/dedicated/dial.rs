@@ -18,6 +18,7 @@ use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, note, serve};
 use crate::context::attach::AttachRefusal;
 use crate::context::edge_status::Failure;
+use crate::net::quic_driver::Runtime;
 use crate::net::sockets::endpoint;
 use crate::os::random::rand_u64;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
@@ -117,8 +118,8 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<quinn::Connection
     let client = tenant_client_config(&context.trust, link.edge().peer().clone(), id.clone(), identity);
     let client = client.map_err(|error| refused(&error))?;
     let own = context.bridges.local_addr().map_err(|error| refused(&error))?;
-    let from =
-        endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config()).map_err(|error| refused(&error))?;
+    let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
+        .map_err(|error| refused(&error))?;
     let name = codes::server_name(point, link, id.as_str())
         .ok_or_else(|| Ended::new(Failure::Handshake, "the bridge exports no key"))?;
     connect(&from, client, point.connection.remote_address(), &name).await
