@@ -11,7 +11,8 @@ usage: run/long.sh [PART…]
 Runs the named parts, or all of them, and ends with a line for each. The exit code is the number of parts that failed.
 
   release    all bounds on latency, speed and memory hold, and the mesh scripts pass in full with the release build
-             (run/tests/*.sh, the demo, run/bench/{hop,smoke}.sh, and the workspace's tests with bounds; needs root and a quiet machine)
+             (run/tests/*.sh, the demo, run/bench/{hop,smoke,release}.sh, and the workspace's tests with bounds;
+             needs root and a quiet machine)
   clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium, and programs
              of FastStream, taskiq, Moleculer and NestJS (run/tests/nats_*.sh)
   upgrade    builds each released commit, upgrades its brokers under traffic, and compares flags, keys, fields, metrics and
@@ -127,6 +128,7 @@ part_release() {
     # Later parts make release builds.
     unset "${LEAN_BUILD[@]%%=*}"
     run/bench/smoke.sh || failed=1
+    MESH_BIN=$MESH_BIN run/bench/release.sh || failed=1
     MESH_BIN=$MESH_BIN run/bench/watch.sh || failed=1
     return "$failed"
 }
