@@ -151,6 +151,9 @@ part_est() {
     must 'cacerts has the root and the region CA' eventually 20 fetch_cas
 
     request good
+    check 'a request needs a Host' same "$(fetch cas "$EST/cacerts" --header 'Host:')" 400
+    check 'an unknown transfer coding is refused' same "$(post good simpleenroll --header 'Transfer-Encoding: gzip, chunked')" 501
+    check 'so is a content coding' same "$(post good simpleenroll --header 'Content-Encoding: gzip')" 415
     check 'curl enrols a key of openssl' succeeds enrol good "$token"
     check 'the broker admits this certificate' with_files good connects_as acme/hq/curl nobody
     check 'the certificate has the URL of the controller' has "https://$ADDRESS" certificate "$(file_of good.pem)" -ext authorityInfoAccess

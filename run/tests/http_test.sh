@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # HTTP/JSON in two regions, with the home on a third broker: a work queue with curl alone, an object through curl, the checks of
-# tests/clients/http/checks.py, and schemathesis against the OpenAPI document. Installs what it needs.
+# tests/clients/http/checks.py and standard.py, and schemathesis against the OpenAPI document. Installs what it needs.
 # Ends with totals; the exit code is the number of failures.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 # Size of the object, and schemathesis's phases and examples for each route.
+LEFT_OUT=()
 case $* in
-    --short) OBJECT_MIB=64 PHASES=examples,fuzzing EXAMPLES=2 ;;
+    --short) OBJECT_MIB=64 PHASES=examples,fuzzing EXAMPLES=2 LEFT_OUT=(--exclude-method HEAD) ;;
     '') OBJECT_MIB=256 PHASES=examples,fuzzing EXAMPLES=20 ;;
     --long) OBJECT_MIB=1024 PHASES=examples,coverage,fuzzing,stateful EXAMPLES=300 ;;
     *) say "usage: $0 [--short|--long]" >&2 && exit 2 ;;
@@ -122,13 +123,18 @@ for node in $HOME_NODE $A $B; do
     say "      the peak memory of $node has grown by $grown MiB"
     if checks_bounds; then check 'this is at most 64 MiB' test "$grown" -le 64; fi
 done
+resumes() {
+    contents | head -c $((OBJECT_MIB * 1048576 - 1000000)) >"$MESH_DIR/large" || true
+    anna objects/files/large --fail --continue-at - --output "$MESH_DIR/large" && cmp "$MESH_DIR/large" <(contents) && rm "$MESH_DIR/large"
+}
+check 'curl resumes a download' resumes
 check 'she deletes it' has_status 200 anna objects/files/large -X DELETE
 
 # ── Programs ──────────────────────────────────────────────────────────────────
 
-# python_check DESCRIPTION FUNCTION
+# python_check DESCRIPTION FUNCTION [PROGRAM]
 python_check() {
-    check "$1" env MESH_BIN="$MESH_BIN" timeout "$CLIENT_SECONDS_MAX" "$PYTHON/python" "$REPO/tests/clients/http/checks.py" "$MESH_DIR" "$2"
+    check "$1" env MESH_BIN="$MESH_BIN" timeout "$CLIENT_SECONDS_MAX" "$PYTHON/python" -B "$REPO/tests/clients/http/${3:-checks}.py" "$MESH_DIR" "$2"
 }
 
 python_check "on every route, another tenant's names get the same bytes as missing ones" foreign_names
@@ -146,6 +152,16 @@ python_check 'the losses of a slow subscriber are counted, and it is told' slow_
 python_check 'JSON with too many values is refused' large_json
 python_check 'only listed web pages get answers' origins
 python_check 'a connection counts as a session' session_limit
+python_check 'a fragment never replaces a whole' fragments standard
+python_check 'no route ignores a header of a message' ignored_headers standard
+python_check 'a body with a wrong digest changes nothing' digests standard
+python_check 'conditions work on every route' conditions standard
+python_check 'the condition of an upload still holds at its end' overtaken_upload standard
+python_check 'compressed bytes keep their mark, or are refused' codings standard
+python_check 'HEAD answers as GET does' heads standard
+python_check 'keys and objects have ranges, and a damaged object has none' ranges standard
+python_check 'a null never widens a request' nulls standard
+python_check 'a request has one Host' hosts standard
 if [ "$*" = --long ]; then
     python_check 'clients that stall lose their connections' stalls
     check 'the log has the reason' wait_for 10 grep -rq 'session ended: the client does not read its answers' "$MESH_DIR/run" --include '*.log'
@@ -177,7 +193,7 @@ schemathesis() (
     grep -E '^ +[0-9]+ generated' schemathesis.log >>schemathesis.totals
 )
 
-check 'schemathesis finds no answer outside the OpenAPI document' schemathesis --exclude-method DELETE
+check 'schemathesis finds no answer outside the OpenAPI document' schemathesis --exclude-method DELETE "${LEFT_OUT[@]}"
 check 'nor for the deletions, which would have taken the examples away' schemathesis --include-method DELETE
 cat "$MESH_DIR/schemathesis.totals" || true
 

@@ -90,6 +90,16 @@ check 'not for a change' answers 405 /page/state --oauth2-bearer "$SECRET" -X PO
 check 'an unknown column is refused' answers 400 '/page/state?table=tenants&sort=colour' --oauth2-bearer "$SECRET"
 check 'a flood of requests is slowed' answers 429 '/page/state?table=none&n=[1-150]' --oauth2-bearer "$SECRET" --parallel --parallel-max 8
 for path in /metrics /healthz /readyz; do check "$path needs no key, with any Host" answers 200 $path -H 'Host: prometheus.test'; done
+for path in /metrics /healthz /readyz; do
+    check "$path is not for a page under a foreign Host" answers 403 $path -H 'Host: rebound.test' -H 'Origin: http://rebound.test'
+done
+for mark in 'Sec-Fetch-Site: same-origin' 'Referer: http://rebound.test/' 'Accept-Language: en'; do
+    check "nor is /metrics with $mark" answers 403 /metrics -H 'Host: rebound.test' -H "$mark"
+done
+check 'a probe in Node.js is no browser' answers 200 /readyz -H 'Host: probe.test' -H 'Sec-Fetch-Mode: cors' -H 'Accept-Language: *'
+check 'a browser gets the metrics under the own Host' answers 200 /metrics -H 'Sec-Fetch-Site: none' -H 'Accept-Language: en'
+check 'a request needs a Host' answers 400 /metrics -H 'Host:'
+check 'an unknown transfer coding is refused' answers 501 /page/secret -d x -H 'Transfer-Encoding: gzip, chunked'
 no_secret_is_logged() { ! grep -F -e "$KEY" -e "$SECRET" "$(log_file $HOME_NODE)"; }
 check 'neither key nor secret is in the log' no_secret_is_logged
 
@@ -112,6 +122,9 @@ publish $ALICE $HOME_NODE T.tenantB.live.orders $PAYLOAD --ack 2>/dev/null || tr
 publish tenantA/foreign $HOME_NODE orders.new $PAYLOAD 2>/dev/null || true
 in_browser page.js $HOME_NODE --markup "$MARKUP" --payload $PAYLOAD --agent "$MESH_DIR/agents/$ALICE" \
     --nats "$(node_key $HOME_NODE nats_port)"
+
+names_cut_off() { "$MESH_BIN" status --state-dir "$MESH_DIR/nodes/$HOME_NODE/state" | grep 'global-region-b.*tenantA,tenantB (cut off)'; }
+check 'status names the tenants of the edge that is down' names_cut_off
 
 say '-- a broker of a cell'
 DATABASE=$MESH_DIR/db
@@ -141,5 +154,7 @@ check "an edge's load is a metric" metric_at_least $HOME_NODE $((20 * ${#PAYLOAD
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
 check 'they use only metrics and labels that brokers have' "$REPO/tests/page/monitoring.py" "$REPO/run/package/monitoring" "$MESH_DIR"/*.metrics
 check 'promtool accepts the rules' promtool test rules "$REPO/tests/page/alerts-test.yml"
+"$REPO/tests/page/dashboard.py" "$REPO/run/package/monitoring/dashboard.json" >"$MESH_DIR/dashboard-test.json"
+check 'the dashboard has rates with one scrape a minute, and no values without any' promtool test rules "$MESH_DIR/dashboard-test.json"
 
 summary || exit "$FAILED"

@@ -275,8 +275,10 @@ fn awaited_row(section: &Value) -> Vec<String> {
 }
 
 fn edge_row(edge: &Value) -> Vec<String> {
-    let tenants: Vec<&str> = list(edge, "tenants").iter().filter_map(Value::as_str).collect();
+    let (key, remark) = if list(edge, "cut_off").is_empty() { ("tenants", "") } else { ("cut_off", " (cut off)") };
+    let tenants: Vec<&str> = list(edge, key).iter().filter_map(Value::as_str).collect();
     let shown = if tenants.len() > 8 { format!("{} tenants", tenants.len()) } else { tenants.join(",") };
+    let shown = shown + remark;
     let detail = text(edge, "detail");
     let state = if detail.is_empty() { text(edge, "state") } else { format!("{}: {detail}", text(edge, "state")) };
     let names = cells(edge, &["name", "peer"]);

@@ -20,7 +20,7 @@ pub use error::BucketError;
 use error::NO_STREAM;
 pub use key_value::{Change, Condition, Entry, KeyValue, Watch, Watched};
 pub use names::Names;
-pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Upload};
+pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Part, Upload};
 use patience::Patience;
 pub use reader::WatchFrom;
 

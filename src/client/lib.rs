@@ -68,7 +68,7 @@ mod transport;
 
 pub use buckets::{
     BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, Names, ObjectInfo,
-    ObjectLink, ObjectMeta, ObjectStore, Upload, Watch, WatchFrom, Watched,
+    ObjectLink, ObjectMeta, ObjectStore, Part, Upload, Watch, WatchFrom, Watched,
 };
 pub use client::Client;
 pub use error::{

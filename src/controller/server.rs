@@ -30,7 +30,7 @@ use glocal_fabric::apply::APPLIED_PLAN;
 use glocal_node::context::Context;
 use glocal_node::context::accept::accepted;
 use glocal_node::net::handshakes::{Handshakes, Place};
-use glocal_node::net::sockets;
+use glocal_node::net::{check_plain_head, sockets};
 use glocal_node::trust::{tls, unix_now};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -243,6 +243,10 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
 }
 
 async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<Incoming>) -> Response {
+    if let Err(error) = check_plain_head(&request) {
+        controller.context.enrolment.refused.add(1);
+        return call::malformed(error);
+    }
     let path = request.uri().path().to_owned();
     let method = request.method().clone();
     let call = Call { controller: Arc::clone(&controller), peer: Arc::clone(&peer), request };

@@ -5,7 +5,7 @@ use futures_util::{Stream, TryStreamExt as _};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
+use hyper::header::{ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
@@ -65,6 +65,9 @@ pub(crate) fn failed(memory: &Memory, error: Failure) -> Answer {
     let retry_after_ms = error.retry_after_ms;
     let mut answer = json(memory, &Refusal { error });
     *answer.status_mut() = status;
+    if status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
+        answer = with(answer, ACCEPT_ENCODING, "identity");
+    }
     match retry_after_ms {
         Some(millis) => with(answer, RETRY_AFTER, &millis.div_ceil(1000).to_string()),
         None => answer,

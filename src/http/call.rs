@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::{self, Outcome};
+use crate::conditions::{Conditions, State};
 use crate::failure::Failure;
 use crate::inflow::{Gate, GateInUse};
 use crate::memory::Memory;
@@ -61,6 +62,10 @@ pub(crate) struct Call {
     pub(crate) link: Arc<Link>,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
+    /// The handlers of keys, of objects and of `PUT` check these. For all others, `dispatch` does.
+    pub(crate) conditions: Conditions,
+    /// True for `HEAD`, whose answer loses its body.
+    pub(crate) is_head: bool,
     /// The whole body, unless `contents` has it.
     pub(crate) body: Bytes,
     pub(crate) contents: Option<Input>,
@@ -99,6 +104,29 @@ impl Call {
         let text = if self.body.trim_ascii().is_empty() { b"{}" } else { &*self.body };
         serde_json::from_slice(text)
             .map_err(|error| Failure::invalid(format!("the JSON in the body is wrong: {error}")))
+    }
+
+    /// Works as [`Self::read`] for an object. serde would also take a list for one, with its values in the order of the fields.
+    pub(crate) fn read_object<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        if self.body.trim_ascii().first().is_some_and(|first| *first != b'{') {
+            return Err(Failure::invalid("the body must be a JSON object, or empty"));
+        }
+        self.read()
+    }
+
+    /// Checks the conditions of a `PUT` that creates a resource. `lookup` is awaited only if there are any.
+    pub(crate) async fn check_creation<T, E: Into<Failure>>(
+        &self,
+        lookup: impl Future<Output = Result<T, E>>,
+    ) -> Result<(), Failure> {
+        if self.conditions.is_empty() {
+            return Ok(());
+        }
+        match lookup.await.map_err(Into::into) {
+            Ok(_) => self.conditions.require(State::Untagged),
+            Err(Failure { code: 404, .. }) => self.conditions.require(State::Absent),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Answers with JSON.

@@ -1,4 +1,4 @@
-//! The steps that all requests share: origin, route, query, body.
+//! The steps that all requests share: head, origin, route, query, body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,26 +10,30 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, StatusCode};
 
-use crate::answer::{self, Answer};
+use crate::answer::{self, Answer, Outcome};
 use crate::call::{Call, Link};
+use crate::conditions::{Conditions, State};
+use crate::digest::Digests;
 use crate::failure::Failure;
 use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, reserve};
 use crate::pace::Input;
-use crate::route::{TIMEOUT, Takes};
+use crate::route::{Route, TIMEOUT, Takes};
 use crate::routes::{find, methods};
 use crate::target::Target;
-use crate::{json, origin};
+use crate::{head, json, meaning, origin};
 
 /// Answers one request.
 pub(crate) async fn respond(link: Arc<Link>, request: Request<Incoming>) -> Answer {
-    let (mut answer, origin) = match origin::check(request.headers(), &link.host.is_listed) {
-        Ok(Some(origin)) if request.method() == Method::OPTIONS => {
+    let checked = origin::check(request.headers(), &link.host.is_listed);
+    let (mut answer, origin) = match (checked, head::check(&request)) {
+        (checked, Err(error)) => (last(&link, error.into()), checked.ok().flatten()),
+        (Ok(Some(origin)), _) if request.method() == Method::OPTIONS => {
             let mut answer = answer::empty(StatusCode::NO_CONTENT);
             origin::preflight(request.headers(), answer.headers_mut());
             (answer, Some(origin))
         }
-        Ok(origin) => (carry_out(&link, request).await, origin),
-        Err(failure) => (last(&link, failure), None),
+        (Ok(origin), _) => (carry_out(&link, request).await, origin),
+        (Err(failure), _) => (last(&link, failure), None),
     };
     let headers = answer.headers_mut();
     // All tenants use the same URLs, and a browser must not run what one of them has stored.
@@ -54,6 +58,10 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
         return if is_read { answer } else { answer::with(answer, CONNECTION, "close") };
     };
 
+    let mut input = match meaning::check(route, &head.headers).and_then(|()| Digests::of(&head.headers)) {
+        Ok(digests) => input.verified(digests),
+        Err(failure) => return last(link, failure),
+    };
     let is_streamed = route.takes == Takes::Contents;
     let (body, contents) = if is_streamed {
         (Bytes::new(), Some(input))
@@ -70,15 +78,34 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
         }
         reserve_for_json(&body, route.takes, &mut reserved)?;
         let timeout = Duration::from_millis(target.number(&TIMEOUT));
-        let call = Call { link: Arc::clone(link), target, headers: head.headers, body, contents, timeout, reserved };
+        let conditions = Conditions::of(&head.headers)?;
+        let is_head = head.method == Method::HEAD;
+        let link = Arc::clone(link);
         link.host.admission.begin();
-        (route.handler)(call).await
+        let call = Call { link, target, headers: head.headers, conditions, is_head, body, contents, timeout, reserved };
+        handle(route, call).await
     };
     match outcome.await {
         Ok(answer) => answer,
         Err(failure) if is_streamed => last(link, failure),
         Err(failure) => answer::failed(&link.memory, failure),
     }
+}
+
+/// Calls the handler. Checks the conditions for those handlers that answer 404 unless their untagged resource exists.
+async fn handle(route: &Route, call: Call) -> Outcome {
+    if call.conditions.is_empty() || route.is_tagged() || route.method == "PUT" {
+        return (route.handler)(call).await;
+    }
+    if route.method != "GET" {
+        call.conditions.require(State::Untagged)?;
+        return (route.handler)(call).await;
+    }
+    let is_modified = call.conditions.is_modified(State::Untagged);
+    // If the body is not needed, the handler only finds out whether the resource exists.
+    let is_head = call.is_head || is_modified != Ok(true);
+    let answer = (route.handler)(Call { is_head, ..call }).await?;
+    Ok(if is_modified? { answer } else { answer::empty(StatusCode::NOT_MODIFIED) })
 }
 
 /// Reads a whole body. One whose announced size is above the limit is refused before its first byte.

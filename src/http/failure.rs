@@ -7,6 +7,8 @@ use glocal_core::deny::Deny;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::head::HeadError;
+
 /// Pause that a client is asked to make after status 503, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 
@@ -109,6 +111,12 @@ impl Failure {
     }
 }
 
+impl From<HeadError> for Failure {
+    fn from(error: HeadError) -> Self {
+        Self::new(error.status().as_u16(), error.to_string())
+    }
+}
+
 impl From<Denied> for Failure {
     fn from(denied: Denied) -> Self {
         Self::denied(&denied.code, &denied.text, denied.retry_after)
@@ -192,7 +200,7 @@ impl From<BucketError> for Failure {
                 Self { err_code: NO_MESSAGE, ..Self::new(404, text) }
             }
             BucketError::Changed(_) | BucketError::Replaced(_) => Self::new(409, text),
-            BucketError::Conflict(_) => Self::new(412, text),
+            BucketError::Conflict(_) | BucketError::Unexpected(_) => Self::new(412, text),
             _ => Self::new(500, text),
         }
     }

@@ -6,5 +6,6 @@ pub(crate) mod messages;
 pub(crate) mod objects;
 pub(crate) mod plain;
 pub(crate) mod publish;
+mod stored;
 pub(crate) mod streams;
 pub(crate) mod work;

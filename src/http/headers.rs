@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use glocal_client::{Condition, HeaderError, Headers};
+use glocal_client::{HeaderError, Headers};
 use glocal_core::limits::HTTP_HEADERS_MAX;
 use hyper::HeaderMap;
-use hyper::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use hyper::header::HeaderValue;
 
 use crate::failure::Failure;
+use crate::head;
 
 /// Header whose value is one header of a message, as `Name: value`.
 pub(crate) const CARRIER: &str = "glocal-header";
+/// Header of a message, a value or an object that names the content coding of its bytes. The broker never decodes them.
+pub(crate) const ENCODING: &str = "Content-Encoding";
 
-/// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, and the contents of [`CARRIER`].
+/// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, [`ENCODING`], and the contents of [`CARRIER`].
 pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
-    let mut headers = Headers::new();
+    let mut headers = of_encoding(request)?;
     for (name, value) in request {
         let name = name.as_str();
         let is_ours = name == "glocal-acks" || name == CARRIER;
@@ -71,28 +74,43 @@ pub(crate) fn to_json(headers: &Headers) -> BTreeMap<String, String> {
     pairs
 }
 
-/// Returns the values of [`CARRIER`] for the headers of a reply. Its sender thus cannot set a header of HTTP.
+/// Returns the values of [`CARRIER`] for the headers of a reply. Its sender thus cannot choose headers of HTTP.
 pub(crate) fn carried(headers: &Headers) -> impl Iterator<Item = HeaderValue> {
     let value =
         |(name, value)| HeaderValue::from_bytes(format!("{name}: {value}").replace(char::is_control, " ").as_bytes());
     headers.iter().filter_map(move |header| value(header).ok())
 }
 
-/// Returns the condition of a change of a key.
-pub(crate) fn condition(request: &HeaderMap) -> Result<Condition, Failure> {
-    let values = |name| request.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
-    let condition = match (&*values(IF_MATCH), &*values(IF_NONE_MATCH)) {
-        ([], []) => Some(Condition::Always),
-        ([], [b"*"]) => Some(Condition::Absent),
-        ([tag], []) => revision(tag).map(Condition::Revision),
-        _ => None,
-    };
-    condition.ok_or_else(|| Failure::invalid("a condition is either 'If-Match' with one ETag, or 'If-None-Match: *'"))
+/// Returns the value of [`ENCODING`] for the body of a request, if it has a content coding.
+pub(crate) fn encoding_of_request(request: &HeaderMap) -> Result<Option<String>, Failure> {
+    let codings: Vec<_> = head::content_codings(request).map(String::from_utf8_lossy).collect();
+    if codings.is_empty() {
+        return Ok(None);
+    }
+    let malformed = || Failure::invalid("'Content-Encoding' is a short list of names, such as 'gzip'");
+    Some(codings.join(", ")).filter(|text| is_encoding(text)).map(Some).ok_or_else(malformed)
 }
 
-/// Reads an entity tag. Shells easily lose its quotes.
-pub(crate) fn revision(tag: &[u8]) -> Option<u64> {
-    str::from_utf8(tag).ok()?.trim_matches('"').parse().ok()
+/// Returns the content coding among stored headers. Any client can have written them, so a malformed one is skipped.
+pub(crate) fn encoding<'h>(mut stored: impl Iterator<Item = (&'h str, &'h str)>) -> Option<String> {
+    let (_, text) = stored.find(|(name, _)| name.eq_ignore_ascii_case(ENCODING))?;
+    is_encoding(text).then(|| text.to_owned())
+}
+
+/// Returns the headers of a message that only has the content coding of a request.
+pub(crate) fn of_encoding(request: &HeaderMap) -> Result<Headers, Failure> {
+    let mut headers = Headers::new();
+    if let Some(encoding) = encoding_of_request(request)? {
+        headers.add(ENCODING, &encoding).map_err(refusal)?;
+    }
+    Ok(headers)
+}
+
+fn is_encoding(text: &str) -> bool {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte))
+    };
+    text.len() <= usize::from(u8::MAX) && text.split(',').map(str::trim).all(is_name)
 }
 
 #[cfg(test)]
@@ -136,13 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_works_or_is_refused() {
-        let of = |pairs| condition(&request(pairs)).ok();
-        assert_eq!(of(&[]), Some(Condition::Always));
-        assert_eq!(of(&[("If-Match", "\"7\"")]), Some(Condition::Revision(7)));
-        assert_eq!(of(&[("If-None-Match", "*")]), Some(Condition::Absent));
-        assert_eq!(of(&[("If-Match", "*")]), None);
-        assert_eq!(of(&[("If-None-Match", "\"7\"")]), None);
-        assert_eq!(of(&[("If-Match", "1"), ("If-Match", "2")]), None);
+    fn a_content_coding_stays_with_its_bytes() {
+        let given = request(&[("Content-Encoding", "gzip,identity"), ("Content-Encoding", "br")]);
+        assert_eq!(encoding(of_request(&given).unwrap().iter()).unwrap(), "gzip, br");
+        assert!(of_request(&request(&[("Content-Encoding", "identity")])).unwrap().is_empty());
+        assert!(of_request(&request(&[("Content-Encoding", "<b>")])).is_err());
+        assert_eq!(encoding([("content-encoding", "gzip\rSet-Cookie: x")].into_iter()), None);
     }
 }

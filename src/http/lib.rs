@@ -7,6 +7,7 @@
 //! | files | contents |
 //! | --- | --- |
 //! | `failure`, `names`, `headers`, `origin`, `target`, `shapes` | translation between HTTP and the mesh, without I/O |
+//! | `head`, `meaning`, `conditions`, `range`, `digest` | the headers of HTTP that change the meaning of a request |
 //! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
 //! | `memory`, `json`, `inflow`, `pace` | bounds on the memory and the time that a client can take |
 //! | `call`, `answer`, `handlers` | one request |
@@ -14,18 +15,23 @@
 
 mod answer;
 mod call;
+mod conditions;
 mod connection;
+mod digest;
 mod dispatch;
 mod failure;
 mod handlers;
+mod head;
 mod headers;
 mod inflow;
 mod json;
+mod meaning;
 mod memory;
 mod names;
 mod openapi;
 mod origin;
 mod pace;
+mod range;
 mod route;
 mod routes;
 mod settings;
@@ -34,3 +40,4 @@ mod target;
 
 pub use call::Host;
 pub use connection::serve;
+pub use head::{HeadError, check_plain_head};

@@ -13,7 +13,7 @@ use crate::target::{Kind, Parameter};
 pub(crate) const BASE: &str = "/v1";
 
 /// Statuses of errors, which every route can have.
-const ERRORS: [(u16, &str); 14] = [
+const ERRORS: [(u16, &str); 18] = [
     (400, "The request is wrong."),
     (403, "The agent or the origin may not do this."),
     (404, "The tenant has nothing of this name."),
@@ -22,13 +22,24 @@ const ERRORS: [(u16, &str); 14] = [
     (409, "The name exists with other settings, or its state does not allow this."),
     (412, "A condition does not hold, or a delivery is stale. Nothing is stored."),
     (413, "The body is too large."),
+    (415, "The route takes no `Content-Encoding`."),
+    (416, "The range of a key or an object has none of its bytes."),
+    (417, "`Expect` is not `100-continue`."),
     (429, "The tenant or the session is above its rate. Repeat the request after `Retry-After`."),
     (500, "Stored data is damaged."),
+    (501, "`Transfer-Encoding` is not only `chunked`."),
     (502, "The answer does not come from a stream."),
     (503, "The home or the service is out of reach. Repeat the request after `Retry-After`."),
     (504, "No answer has come, so the outcome is unknown."),
     (507, "A quota, the stream or the disk is full."),
 ];
+
+const DIGEST: (&str, &str) =
+    ("Content-Digest", "`sha-256=:BASE64:` or `sha-512=:BASE64:` of the body. If it differs, nothing changes.");
+const ENCODING: (&str, &str) = (
+    "Content-Encoding",
+    "Coding of the body, such as `gzip`. The bytes stay as they are, and readers get this header.",
+);
 
 /// Names in paths, each with its description and an example.
 const NAMES: [(&str, &str, &str); 8] = [
@@ -76,6 +87,9 @@ pub(crate) fn document(routes: &[Route]) -> Value {
     for route in routes {
         if let Value::Object(methods) = paths.entry(format!("{BASE}{}", route.path)).or_insert(json!({})) {
             methods.insert(route.method.to_lowercase(), operation(route));
+            if route.method == "GET" {
+                methods.insert("head".to_owned(), head_operation(route));
+            }
         }
     }
     let error = |(status, text): (u16, &str)| {
@@ -104,8 +118,13 @@ fn operation(route: &Route) -> Value {
         json!({ "name": name, "in": "path", "required": true, "description": doc, "schema": schema, "example": example })
     });
     let header = |(name, doc): &(&str, &str)| json!({ "name": name, "in": "header", "description": doc, "schema": { "type": "string" } });
-    let parameters: Vec<_> =
-        names.chain(route.parameters().map(query)).chain(route.headers.iter().map(header)).collect();
+    let of_body: &[_] = match route.takes {
+        Takes::Nothing => &[],
+        Takes::Payload | Takes::Contents => &[DIGEST, ENCODING],
+        _ => &[DIGEST],
+    };
+    let headers = route.headers.iter().chain(of_body).map(header);
+    let parameters: Vec<_> = names.chain(route.parameters().map(query)).chain(headers).collect();
     let successes = route.gives.iter().map(|(status, gives)| (status.to_string(), success(*gives)));
     let error = |(status, _)| (format!("{status}"), json!({ "$ref": format!("#/components/responses/{status}") }));
     let responses: Map<_, _> = successes.chain(ERRORS.into_iter().map(error)).collect();
@@ -117,6 +136,21 @@ fn operation(route: &Route) -> Value {
         ("responses", json!(responses)),
     ];
     members.into_iter().filter(|(_, value)| !value.is_null()).collect()
+}
+
+/// Describes `HEAD` for a route of `GET`. It has no ranges, and no answer has a body.
+fn head_operation(route: &Route) -> Value {
+    let Value::Object(mut members) = operation(route) else { return Value::Null };
+    let successes = route.gives.iter().map(|(status, _)| (*status, "Success."));
+    let statuses = successes.chain(ERRORS).filter(|(status, _)| ![206, 416].contains(status));
+    let responses = statuses.map(|(status, text)| (status.to_string(), json!({ "description": text })));
+    members.insert("responses".to_owned(), Value::Object(responses.collect()));
+    members.insert("operationId".to_owned(), json!(format!("head_{}", route.id)));
+    members.insert("summary".to_owned(), json!("Answers as GET does, without the body"));
+    if let Some(Value::Array(parameters)) = members.get_mut("parameters") {
+        parameters.retain(|parameter| !parameter.get("name").is_some_and(|name| name == "Range" || name == "If-Range"));
+    }
+    members.into()
 }
 
 fn query(parameter: &Parameter) -> Value {

@@ -5,6 +5,9 @@ use hyper::header::{self, HeaderValue, ORIGIN};
 
 use crate::failure::Failure;
 
+/// Headers of answers that a page may read.
+const EXPOSED: &str = "ETag, Retry-After, Glocal-Header, Accept-Ranges, Content-Range, Content-Encoding";
+
 /// Returns the origin of a request, if it has one and `is_listed` accepts it.
 pub(crate) fn check(request: &HeaderMap, is_listed: impl Fn(&[u8]) -> bool) -> Result<Option<HeaderValue>, Failure> {
     let mut origins = request.get_all(ORIGIN).iter();
@@ -21,12 +24,13 @@ pub(crate) fn check(request: &HeaderMap, is_listed: impl Fn(&[u8]) -> bool) -> R
 pub(crate) fn allow(answer: &mut HeaderMap, origin: HeaderValue) {
     answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     answer.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
-    answer.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("ETag, Retry-After, Glocal-Header"));
+    answer.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
 }
 
 /// Answers the request with which a browser asks for permission.
 pub(crate) fn preflight(request: &HeaderMap, answer: &mut HeaderMap) {
-    answer.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, PATCH, DELETE"));
+    answer
+        .insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD, PUT, POST, PATCH, DELETE"));
     if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
     }

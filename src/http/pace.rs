@@ -14,7 +14,9 @@ use hyper::body::{Body, Incoming};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
+use crate::digest::Digests;
 use crate::failure::Failure;
+use crate::meaning;
 use crate::memory::Memory;
 
 const STALL: Duration = Duration::from_millis(HTTP_STALL_MS_MAX);
@@ -46,11 +48,17 @@ impl Pace {
 pub(crate) struct Input<B = Incoming> {
     body: B,
     pace: Pace,
+    digests: Digests,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Input<B> {
     pub(crate) fn new(body: B) -> Self {
-        Self { body, pace: Pace::default() }
+        Self { body, pace: Pace::default(), digests: Digests::default() }
+    }
+
+    /// Makes the body end with an error unless it has these digests.
+    pub(crate) fn verified(self, digests: Digests) -> Self {
+        Self { digests, ..self }
     }
 
     /// Returns the number of bytes that the client has announced and not sent.
@@ -64,11 +72,13 @@ impl<B: Body<Data = Bytes> + Unpin> Input<B> {
         let frame = timeout(self.pace.left(), self.body.frame()).await;
         let frame = frame.map_err(|_| Failure::new(408, "the body comes too slowly"))?;
         let frame = frame.transpose().map_err(|_| Failure::invalid("the body is incomplete or malformed"))?;
-        // Trailers carry nothing for the broker.
-        let part = frame.map(|frame| frame.into_data().unwrap_or_default());
+        let Some(frame) = frame else { return self.digests.finish().map(|()| None) };
+        frame.trailers_ref().map(meaning::check_trailers).transpose()?;
+        let part = frame.into_data().unwrap_or_default();
+        self.digests.update(&part);
         self.pace.waited += began.elapsed();
-        self.pace.moved(part.as_ref().map_or(0, Bytes::len));
-        Ok(part)
+        self.pace.moved(part.len());
+        Ok(Some(part))
     }
 }
 

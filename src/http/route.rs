@@ -17,6 +17,10 @@ pub(crate) const TIMEOUT: Parameter = Parameter {
     doc: "Time to wait for each answer of the home or of a service.",
 };
 
+/// Header of the routes that make one message.
+pub(crate) const CARRIER: (&str, &str) =
+    ("Glocal-Header", "One header of the message, as `Name: value`. It may be repeated.");
+
 /// One method on one path.
 #[derive(Clone, Copy)]
 pub(crate) struct Route {
@@ -86,6 +90,21 @@ impl Route {
     /// Returns the parameters of the query.
     pub(crate) fn parameters(&self) -> impl Iterator<Item = &'static Parameter> + Clone + use<> {
         self.query.iter().chain([&TIMEOUT])
+    }
+
+    /// Returns true if the request's `Nats-*` and `Glocal-*` headers become those of a message.
+    pub(crate) fn takes_message_headers(&self) -> bool {
+        self.headers.contains(&CARRIER)
+    }
+
+    /// Returns true if the resource has an entity tag: it is a key or an object.
+    pub(crate) fn is_tagged(&self) -> bool {
+        self.path.ends_with("{key}") || self.path.ends_with("{name}")
+    }
+
+    /// Returns the methods that the route answers.
+    pub(crate) fn methods(&self) -> impl Iterator<Item = &'static str> + use<> {
+        [Some(self.method), (self.method == "GET").then_some("HEAD")].into_iter().flatten()
     }
 
     pub(crate) const fn query(self, query: &'static [Parameter]) -> Self {

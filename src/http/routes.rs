@@ -9,11 +9,10 @@ use crate::call::Call;
 use crate::handlers::{buckets, keys, messages, objects, plain, publish, streams, work};
 use crate::openapi;
 use crate::route::Gives::{self, Many, One};
-use crate::route::Route;
 use crate::route::Takes::{self, Settings};
+use crate::route::{CARRIER, Route};
 use crate::target::matches;
 
-const CARRIER: (&str, &str) = ("Glocal-Header", "One header of the message, as `Name: value`. It may be repeated.");
 const OF_PUBLISH: &[(&str, &str)] = &[
     ("Nats-Msg-Id", "A message with the same id is stored only once. All other `Nats-*` headers pass, too."),
     (
@@ -22,7 +21,16 @@ const OF_PUBLISH: &[(&str, &str)] = &[
     ),
     CARRIER,
 ];
-const IF_MATCH: (&str, &str) = ("If-Match", "`ETag` that the key must have.");
+const IF_MATCH: (&str, &str) = ("If-Match", "`ETag`s of which it must have one. With `*`, it must exist.");
+const OF_CHANGE: &[(&str, &str)] =
+    &[IF_MATCH, ("If-None-Match", "`ETag`s that it must not have. With `*`, it must not exist.")];
+const OF_READ: &[(&str, &str)] = &[
+    IF_MATCH,
+    ("If-None-Match", "`ETag`s that the client has."),
+    ("Range", "One range, such as `bytes=1000-`."),
+    ("If-Range", "`ETag` to which the range refers. With another one, the answer has all bytes."),
+];
+const READ: &[(u16, Gives)] = &[(200, Gives::Bytes), (206, Gives::Bytes), (304, Gives::Nothing)];
 
 /// Makes a route that takes nothing and gives the result of a change. Its id is the name of its handler.
 macro_rules! route {
@@ -98,12 +106,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .query(&[buckets::FILTER]).gives(&[(200, Many("Name"))]),
     route!(DELETE "/kv/{bucket}", buckets::delete_key_bucket, "Deletes a key-value bucket"),
     route!(PUT "/kv/{bucket}/{key}", keys::put_key, "Sets a value")
-        .headers(&[IF_MATCH, ("If-None-Match", "With `*`, the key must have no value.")])
-        .query(&[keys::TTL]).takes(Takes::Payload).gives(&[(200, One("Revision"))]),
+        .headers(OF_CHANGE).query(&[keys::TTL]).takes(Takes::Payload).gives(&[(200, One("Revision"))]),
     route!(GET "/kv/{bucket}/{key}", keys::get_key, "Reads a value, whose `ETag` is its revision")
-        .headers(&[("If-None-Match", "`ETag` that the client has.")]).gives(&[(200, Gives::Bytes), (304, Gives::Nothing)]),
+        .headers(OF_READ).gives(READ),
     route!(DELETE "/kv/{bucket}/{key}", keys::delete_key, "Deletes a key")
-        .headers(&[IF_MATCH]).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),
+        .headers(OF_CHANGE).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),
 
     route!(PUT "/objects/{bucket}", buckets::create_object_bucket, "Creates a bucket of objects")
         .takes(Settings("BucketSettings")).gives(&[(200, One("Bucket"))]),
@@ -111,10 +118,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .gives(&[(200, Many("Name"))]),
     route!(DELETE "/objects/{bucket}", buckets::delete_object_bucket, "Deletes a bucket of objects"),
     route!(PUT "/objects/{bucket}/{name}", objects::put_object, "Stores an object")
-        .takes(Takes::Contents).gives(&[(200, One("StoredObject"))]),
-    route!(GET "/objects/{bucket}/{name}", objects::get_object, "Reads an object")
-        .gives(&[(200, Gives::Bytes)]),
-    route!(DELETE "/objects/{bucket}/{name}", objects::delete_object, "Deletes an object"),
+        .headers(OF_CHANGE).takes(Takes::Contents).gives(&[(200, One("StoredObject"))]),
+    route!(GET "/objects/{bucket}/{name}", objects::get_object, "Reads an object, whose `ETag` is its SHA-256")
+        .headers(OF_READ).gives(READ),
+    route!(DELETE "/objects/{bucket}/{name}", objects::delete_object, "Deletes an object")
+        .headers(OF_CHANGE),
 
     route!(POST "/send/{subject}", plain::send, "Publishes a message without waiting for a stream")
         .headers(&[CARRIER]).query(&[plain::CLASS]).takes(Takes::Payload).gives(&[(204, Gives::Nothing)]),
@@ -134,13 +142,14 @@ pub(crate) static ROUTES: &[Route] = &[
 /// Returns the route of a request, and the encoded names in its path.
 pub(crate) fn find<'p>(method: &str, path: &'p str) -> Option<(&'static Route, Vec<(&'static str, &'p str)>)> {
     let path = path.strip_prefix(openapi::BASE)?;
+    let method = if method == "HEAD" { "GET" } else { method };
     ROUTES.iter().filter(|route| route.method == method).find_map(|route| Some((route, matches(route.path, path)?)))
 }
 
 /// Returns the methods that a path has.
 pub(crate) fn methods(path: &str) -> Vec<&'static str> {
     let Some(path) = path.strip_prefix(openapi::BASE) else { return Vec::new() };
-    ROUTES.iter().filter(|route| matches(route.path, path).is_some()).map(|route| route.method).collect()
+    ROUTES.iter().filter(|route| matches(route.path, path).is_some()).flat_map(Route::methods).collect()
 }
 
 async fn openapi_document(call: Call) -> Outcome {
@@ -158,7 +167,7 @@ mod tests {
             let path = format!("/v1{}", route.path);
             assert_eq!(find(route.method, &path).unwrap().0.id, route.id);
         }
-        assert_eq!(methods("/v1/streams/a"), ["PUT", "PATCH", "GET", "DELETE"]);
+        assert_eq!(methods("/v1/streams/a"), ["PUT", "PATCH", "GET", "HEAD", "DELETE"]);
         assert!(methods("/v1streams").is_empty() && methods("/streams").is_empty());
     }
 

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, ObjectInfo, Publish};
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
@@ -132,11 +133,16 @@ pub(crate) enum AckResult {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Purge {
     /// Only those whose subjects match.
+    #[serde(default, deserialize_with = "not_null")]
+    #[schema(nullable = false)]
     pub(crate) filter: Option<String>,
     /// Only those before this sequence.
-    #[schema(minimum = 1)]
+    #[serde(default, deserialize_with = "not_null")]
+    #[schema(minimum = 1, nullable = false)]
     pub(crate) seq: Option<u64>,
     /// All except this number of the latest ones.
+    #[serde(default, deserialize_with = "not_null")]
+    #[schema(nullable = false)]
     pub(crate) keep: Option<u64>,
 }
 
@@ -154,6 +160,8 @@ pub(crate) struct Seek {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pause {
     /// End of the pause, in the form of RFC 3339.
+    #[serde(default, deserialize_with = "not_null")]
+    #[schema(nullable = false)]
     pub(crate) until: Option<String>,
     /// Ends the pause.
     #[serde(default)]
@@ -283,6 +291,12 @@ impl From<&ObjectInfo> for StoredObject {
         let sha256 = info.sha256.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
         Self { name: info.meta.name.clone(), size: info.size, sha256 }
     }
+}
+
+/// Reads a key that narrows a request. A null is mostly a variable without a value, and must not widen the request.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<Option<T>, D::Error> {
+    let value = Option::<T>::deserialize(value)?;
+    value.map(Some).ok_or_else(|| D::Error::custom("null would widen the request; give a value, or leave the key out"))
 }
 
 pub(crate) fn base64(payload: &[u8]) -> String {

@@ -6,3 +6,5 @@ pub mod handshakes;
 pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;
 pub mod sockets;
+
+pub use glocal_http::{HeadError, check_plain_head};

@@ -71,6 +71,7 @@ mod schedule_list;
 mod search;
 mod spans;
 mod streams;
+mod strict;
 mod subjects;
 mod survey;
 #[cfg(test)]

@@ -36,6 +36,9 @@ pub enum BucketError {
     /// Another client has replaced or deleted the object during the operation.
     #[error("the object '{0}' was replaced or deleted meanwhile")]
     Changed(String),
+    /// The condition of a change of an object does not hold. Nothing has changed.
+    #[error("the object '{0}' is not the expected one")]
+    Unexpected(String),
     /// The chunks of an object do not agree with its description, or the description is malformed.
     #[error("the object '{name}' is damaged: {reason}")]
     Damaged {

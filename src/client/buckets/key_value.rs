@@ -6,7 +6,8 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use glocal_core::limits::BUCKET_BATCH_MAX;
+use glocal_core::headers::Headers;
+use glocal_core::limits::{BUCKET_BATCH_MAX, HEADERS_BYTES_MAX};
 use glocal_core::name::{RawFilter, RawName};
 use serde_json::json;
 
@@ -67,6 +68,8 @@ pub struct Entry {
     pub time: SystemTime,
     /// Kind of the change.
     pub change: Change,
+    /// Headers of the stored message.
+    pub headers: Headers,
 }
 
 /// Kind of a revision.
@@ -183,12 +186,28 @@ impl KeyValue {
         condition: Condition,
         ttl: Option<Duration>,
     ) -> Result<u64, BucketError> {
+        self.put_with_headers(key, value, Headers::new(), condition, ttl).await
+    }
+
+    /// Works as [`Self::put_with`], and stores headers that describe the value, such as `Content-Encoding`.
+    ///
+    /// # Errors
+    /// As [`Self::put_with`]. Names that begin with `Nats-`, `Glocal-` or `KV-` are [`BucketError::Invalid`].
+    pub async fn put_with_headers(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+        headers: Headers,
+        condition: Condition,
+        ttl: Option<Duration>,
+    ) -> Result<u64, BucketError> {
+        check_headers(&headers)?;
         if ttl.is_some() && self.has_history && !matches!(condition, Condition::Absent | Condition::Revision(0)) {
             let rule = "in a bucket with a history, only a key without a value can get a time to live: \
                         the value before would return at the expiry";
             return Err(BucketError::Invalid(rule.to_owned()));
         }
-        let publish = with_ttl(Publish::new(self.subject(key)?, value), ttl)?;
+        let publish = with_ttl(Publish { headers, ..Publish::new(self.subject(key)?, value) }, ttl)?;
         self.store(key, publish, condition).await
     }
 
@@ -366,7 +385,14 @@ impl Entry {
     pub(super) fn new(message: StoredMessage, prefix: &str) -> Self {
         let change = Change::of(&message);
         let key = message.subject.strip_prefix(prefix).unwrap_or(&message.subject).to_owned();
-        Self { key, value: message.payload, revision: message.seq, time: message.time, change }
+        Self {
+            key,
+            value: message.payload,
+            revision: message.seq,
+            time: message.time,
+            change,
+            headers: message.headers,
+        }
     }
 }
 
@@ -389,6 +415,19 @@ fn is_word(token: &str) -> bool {
 
 fn malformed(what: &str, text: &str, rule: impl fmt::Display) -> BucketError {
     BucketError::Invalid(format!("the {what} '{text}' is malformed: {rule}"))
+}
+
+/// Refuses headers that would change the meaning of a put, or leave no room for its condition and its time to live.
+fn check_headers(headers: &Headers) -> Result<(), BucketError> {
+    let is_reserved = |name: &str| ["Nats-", "Glocal-", "KV-"].iter().any(|start| name.starts_with(start));
+    if let Some((name, _)) = headers.iter().find(|(name, _)| is_reserved(name)) {
+        return Err(BucketError::Invalid(format!("the header '{name}' is reserved for the bucket itself")));
+    }
+    let bytes_max = HEADERS_BYTES_MAX / 2;
+    if headers.encode().len() > bytes_max {
+        return Err(BucketError::Invalid(format!("the headers of a value have at most {bytes_max} bytes")));
+    }
+    Ok(())
 }
 
 fn with_ttl(publish: Publish, ttl: Option<Duration>) -> Result<Publish, BucketError> {

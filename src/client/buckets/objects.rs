@@ -7,6 +7,7 @@
 mod chunks;
 mod download;
 mod info;
+mod part;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 pub use download::Download;
 pub use info::{ObjectInfo, ObjectLink, ObjectMeta};
+pub use part::Part;
 pub use upload::Upload;
 
 use super::error::{NO_ROOM, WRONG_REVISION};
@@ -149,13 +151,29 @@ impl ObjectStore {
     /// # Errors
     /// [`BucketError::NoObject`], or [`BucketError::Changed`] if another client was faster.
     pub async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        self.delete_if(name, |_| true).await
+    }
+
+    /// Deletes an object if `holds` accepts its description, which is `None` if it is malformed.
+    ///
+    /// # Errors
+    /// [`BucketError::Unexpected`], and those of [`Self::delete`].
+    pub async fn delete_if(
+        &self,
+        name: &str,
+        holds: impl FnOnce(Option<&ObjectInfo>) -> bool,
+    ) -> Result<(), BucketError> {
         let missing = || BucketError::NoObject(name.to_owned());
         let old = self.description(name).await?.ok_or_else(missing)?;
         // An object with a malformed description can be deleted, too.
-        let id = match ObjectInfo::read(&self.bucket.name, &old) {
-            Ok(info) => Some(info.ok_or_else(missing)?.id),
+        let object = match ObjectInfo::read(&self.bucket.name, &old) {
+            Ok(info) => Some(info.ok_or_else(missing)?),
             Err(_) => None,
         };
+        if !holds(object.as_ref()) {
+            return Err(BucketError::Unexpected(name.to_owned()));
+        }
+        let id = object.map(|object| object.id);
         let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
         match self.describe(name, &marker, Some(&old)).await {
             Err(error) if error.refusal().is_some_and(|number| NO_ROOM.contains(&number)) => {
@@ -265,6 +283,24 @@ impl ObjectStore {
             if ids.len() == known || answer.get("total").and_then(Value::as_u64).is_none_or(|total| offset >= total) {
                 return Ok(ids);
             }
+        }
+    }
+
+    /// Returns the number of chunks with an id.
+    async fn count_chunks(&self, id: &str) -> Result<u64, BucketError> {
+        let subject = self.chunk_subject(id);
+        let answer = self.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
+        let count = answer.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
+        Ok(count.and_then(Value::as_u64).unwrap_or(0))
+    }
+
+    /// Returns the error for wrong chunks. They are no damage if another client has deleted them with their object.
+    async fn explain(&self, info: &ObjectInfo, reason: String) -> BucketError {
+        let name = info.meta.name.clone();
+        match self.info(&name).await {
+            Ok(current) if current.id != info.id => BucketError::Changed(name),
+            Err(BucketError::NoObject(_)) => BucketError::Changed(name),
+            _ => BucketError::Damaged { name, reason },
         }
     }
 

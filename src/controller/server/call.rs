@@ -11,6 +11,7 @@ use glocal_core::deny::Deny;
 use glocal_core::name::NodeId;
 use glocal_enroll::Secret;
 use glocal_node::trust::{Usage, unix_now};
+use glocal_node::net::HeadError;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
@@ -104,6 +105,13 @@ pub(super) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Res
 /// Returns a successful answer with a JSON document.
 pub(super) fn json(document: &impl serde::Serialize) -> Response {
     respond("application/json", serde_json::to_vec(document).unwrap_or_default())
+}
+
+/// Returns the answer for a request whose head is refused.
+pub(super) fn malformed(error: HeadError) -> Response {
+    let mut response = respond("text/plain; charset=utf-8", format!("{error}\n"));
+    *response.status_mut() = error.status();
+    response
 }
 
 /// Returns the answer for a refusal.

@@ -1,7 +1,7 @@
 //! Whole buckets of both kinds.
 
 use bytes::Bytes;
-use futures_util::stream::try_unfold;
+use futures_util::stream::{empty, try_unfold};
 use glocal_client::{BucketKind, Names};
 use glocal_core::limits::HTTP_FREE_BYTES;
 use serde_json::json;
@@ -25,7 +25,8 @@ pub(crate) async fn create_object_bucket(call: Call) -> Outcome {
 }
 
 async fn create(call: Call, kind: BucketKind) -> Outcome {
-    let config = call.read::<BucketSettings>()?.into();
+    let config = call.read_object::<BucketSettings>()?.into();
+    call.check_creation(call.streams().bucket_info(kind, call.name("bucket"))).await?;
     call.json(&Bucket::from(call.streams().create_bucket(kind, call.name("bucket"), &config).await?))
 }
 
@@ -55,6 +56,10 @@ pub(crate) async fn list_objects(call: Call) -> Outcome {
 
 /// Answers with a list of any length.
 async fn list(mut call: Call, mut names: Names) -> Outcome {
+    if call.is_head {
+        // A list that is begun and dropped would leave its consumer behind.
+        return Ok(answer::streamed(&call.link.memory, JSON, empty()));
+    }
     reserve(&mut call.reserved, call.link.client.options().buffering.bytes_max / 2)?;
     // An error before the first name can still become a status.
     let Some(first) = names.next().await? else { return call.json(&json!([])) };

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use glocal_client::KeyValue;
-use hyper::StatusCode;
-use hyper::header::{ETAG, IF_NONE_MATCH};
+use bytes::Bytes;
+use glocal_client::{BucketError, Condition, KeyValue};
+use tokio::time::Instant;
 
-use crate::answer::{self, Answer, BYTES, Outcome};
+use super::stored::{Plan, Stored, tagged};
+use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
+use crate::conditions::State;
 use crate::failure::{Failure, NO_MESSAGE};
 use crate::headers;
 use crate::shapes::Revision;
@@ -25,35 +27,75 @@ pub(crate) async fn get_key(call: Call) -> Outcome {
     let _gate = call.collect();
     let entry = open(&call).await?.get(call.name("key")).await?;
     let entry = entry.ok_or_else(|| Failure { err_code: NO_MESSAGE, ..Failure::new(404, "the key has no value") })?;
-    let known = call.headers.get(IF_NONE_MATCH).and_then(|tag| headers::revision(tag.as_bytes()));
-    let answer = if known == Some(entry.revision) {
-        answer::empty(StatusCode::NOT_MODIFIED)
-    } else {
-        answer::whole(&call.link.memory, BYTES, entry.value)
+    let size = entry.value.len() as u64;
+    let stored = Stored { tag: entry.revision.to_string(), size, encoding: headers::encoding(entry.headers.iter()) };
+    let range = match stored.plan(&call)? {
+        Plan::Ready(answer) => return Ok(answer),
+        Plan::Send(range) => range,
     };
-    Ok(tagged(answer, entry.revision))
+    let index = |position| usize::try_from(position).unwrap_or(entry.value.len());
+    let body = match &range {
+        // A slice would keep the whole value in memory, and be charged only for its own length.
+        Some(range) => {
+            Bytes::copy_from_slice(entry.value.get(index(range.start)..index(range.end)).unwrap_or_default())
+        }
+        None => entry.value.clone(),
+    };
+    Ok(stored.describe(answer::whole(&call.link.memory, BYTES, body), range))
 }
 
 pub(crate) async fn put_key(call: Call) -> Outcome {
-    let condition = headers::condition(&call.headers)?;
+    let headers = headers::of_encoding(&call.headers)?;
     let ttl = Some(Duration::from_secs(call.target.number(&TTL))).filter(|ttl| !ttl.is_zero());
     if ttl.is_some() {
         // The bucket's history decides whether a value may expire, and may have changed.
         call.link.last_bucket.lock().take();
     }
-    let revision = open(&call).await?.put_with(call.name("key"), call.body.clone(), condition, ttl).await?;
-    Ok(tagged(call.json(&Revision { revision })?, revision))
+    let bucket = open(&call).await?;
+    let put = |condition| bucket.put_with_headers(call.name("key"), call.body.clone(), headers.clone(), condition, ttl);
+    let revision = change(&call, &bucket, put).await?;
+    Ok(tagged(call.json(&Revision { revision })?, &revision.to_string()))
 }
 
 pub(crate) async fn delete_key(call: Call) -> Outcome {
-    let condition = headers::condition(&call.headers)?;
     let bucket = open(&call).await?;
+    let key = call.name("key");
     let revision = if call.target.text(PURGE.name) == Some("true") {
-        bucket.purge(call.name("key"), condition, None).await?
+        change(&call, &bucket, |condition| bucket.purge(key, condition, None)).await?
     } else {
-        bucket.delete(call.name("key"), condition).await?
+        change(&call, &bucket, |condition| bucket.delete(key, condition)).await?
     };
     call.json(&Revision { revision })
+}
+
+/// Makes a change under the conditions of the request. Those that the home cannot check are tested on the current value, and
+/// the change then requires that value's revision.
+async fn change<F: Future<Output = Result<u64, BucketError>>>(
+    call: &Call,
+    bucket: &KeyValue,
+    attempt: impl Fn(Condition) -> F,
+) -> Result<u64, Failure> {
+    if let Some(condition) = call.conditions.of_key() {
+        return Ok(attempt(condition).await?);
+    }
+    let began = Instant::now();
+    loop {
+        let revision = current_revision(call, bucket).await?;
+        let tag = revision.map(|revision| revision.to_string());
+        call.conditions.require(tag.as_deref().map_or(State::Absent, State::Tagged))?;
+        match attempt(revision.map_or(Condition::Absent, Condition::Revision)).await {
+            Err(BucketError::Conflict(_)) if began.elapsed() < call.timeout => {}
+            Err(BucketError::Conflict(_)) => {
+                return Err(Failure::new(409, "other clients keep changing the key; repeat the request"));
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
+async fn current_revision(call: &Call, bucket: &KeyValue) -> Result<Option<u64>, Failure> {
+    let _gate = call.collect();
+    Ok(bucket.get(call.name("key")).await?.map(|entry| entry.revision))
 }
 
 /// Opens the bucket, unless the connection's last request has done so.
@@ -66,8 +108,4 @@ async fn open(call: &Call) -> Result<KeyValue, Failure> {
     let bucket = call.streams().key_value(name).await?;
     *call.link.last_bucket.lock() = Some((name.to_owned(), call.timeout, bucket.clone()));
     Ok(bucket)
-}
-
-fn tagged(answer: Answer, revision: u64) -> Answer {
-    answer::with(answer, ETAG, &format!("\"{revision}\""))
 }

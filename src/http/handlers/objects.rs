@@ -5,15 +5,17 @@
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
-use glocal_client::{BucketError, BucketKind, Download, ObjectMeta, Upload};
+use glocal_client::{BucketError, BucketKind, Download, ObjectInfo, ObjectMeta, ObjectStore, Part, Upload};
 use glocal_core::limits::{CLIENT_OUTBOX_BYTES_MAX, OBJECT_CHUNK_BYTES, OBJECT_CHUNKS_IN_FLIGHT_MAX};
 use glocal_core::quota::memory::Reserved;
-use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use serde_json::{Value, json};
 
+use super::stored::{Plan, Stored, tagged};
 use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
+use crate::conditions::{Conditions, State};
 use crate::failure::Failure;
+use crate::headers;
 use crate::memory::reserve;
 use crate::pace::Input;
 use crate::shapes::StoredObject;
@@ -22,11 +24,15 @@ use crate::shapes::StoredObject;
 const UPLOAD_BYTES: usize = OBJECT_CHUNKS_IN_FLIGHT_MAX * OBJECT_CHUNK_BYTES + 2 * CLIENT_OUTBOX_BYTES_MAX;
 
 pub(crate) async fn put_object(mut call: Call) -> Outcome {
-    refuse_conditions(&call)?;
     let mut input = call.contents.take().ok_or_else(|| Failure::invalid("the request has no body"))?;
     let size = input.announced_bytes();
-    let mut upload =
-        call.streams().object_store(call.name("bucket")).await?.upload(ObjectMeta::new(call.name("name")))?;
+    let mut meta = ObjectMeta::new(call.name("name"));
+    if let Some(encoding) = headers::encoding_of_request(&call.headers)? {
+        meta.headers.insert(headers::ENCODING.to_owned(), vec![encoding]);
+    }
+    let bucket = call.streams().object_store(call.name("bucket")).await?;
+    let mut upload = bucket.upload(meta)?;
+    check_conditions(&call, &bucket).await?;
     if let Some(size) = size.filter(|size| *size > OBJECT_CHUNK_BYTES as u64) {
         check_size(&call, size).await?;
     }
@@ -40,16 +46,31 @@ pub(crate) async fn put_object(mut call: Call) -> Outcome {
         () = call.link.host.leaving.cancelled() => Err(Failure::leaving()),
         written = copy(&mut input, &mut upload) => written,
     };
+    let conditions = call.conditions.clone();
     let stored = to_the_end(async move {
         let _reserved = reserved;
         if let Err(failure) = written {
             upload.abort().await;
             return Err(failure);
         }
-        Ok(StoredObject::from(&upload.finish().await?))
+        Ok(StoredObject::from(&upload.finish_if(|old| holds(&conditions, old)).await?))
     })
     .await?;
-    Ok(answer::with(call.json(&stored)?, ETAG, &format!("\"{}\"", stored.sha256)))
+    Ok(tagged(call.json(&stored)?, &stored.sha256))
+}
+
+/// Refuses an object whose condition fails already, before its first byte. The end of the upload tests it again.
+async fn check_conditions(call: &Call, bucket: &ObjectStore) -> Result<(), BucketError> {
+    if call.conditions.is_empty() {
+        return Ok(());
+    }
+    let name = call.name("name");
+    let old = match bucket.info(name).await {
+        Ok(old) => Some(old),
+        Err(BucketError::NoObject(_)) => None,
+        Err(error) => return Err(error),
+    };
+    if holds(&call.conditions, old.as_ref()) { Ok(()) } else { Err(BucketError::Unexpected(name.to_owned())) }
 }
 
 /// Refuses an object that can never fit, before its first byte.
@@ -74,52 +95,78 @@ async fn copy(input: &mut Input, upload: &mut Upload) -> Result<(), Failure> {
 
 pub(crate) async fn get_object(mut call: Call) -> Outcome {
     let download = call.streams().object_store(call.name("bucket")).await?.get(call.name("name")).await?;
-    let size = download.info().size;
-    let tag = format!("\"{}\"", StoredObject::from(download.info()).sha256);
+    let stored = describe(download.info());
+    let range = match stored.plan(&call)? {
+        Plan::Ready(answer) => return Ok(answer),
+        Plan::Send(range) => range,
+    };
     let pull_bytes = call.link.client.options().buffering.bytes_max / 2;
-    reserve(&mut call.reserved, usize::try_from(size).unwrap_or(usize::MAX).min(pull_bytes))?;
+    reserve(&mut call.reserved, usize::try_from(stored.size).unwrap_or(usize::MAX).min(pull_bytes))?;
 
-    let mut sending = Sending { download, left_bytes: size, _reserved: call.reserved };
+    let source = match range.clone().filter(|range| *range != (0..stored.size)) {
+        Some(range) => Source::Part(Box::new(download.into_part(range))),
+        None => Source::Whole { download: Box::new(download), left_bytes: stored.size },
+    };
+    let mut sending = Sending { source, _reserved: call.reserved };
     // An error before the first chunk can still become a status.
     let first = sending.next().await?;
     let rest = try_unfold(sending, |mut sending| async move {
         Ok::<_, Failure>(sending.next().await?.map(|chunk| (chunk, sending)))
     });
-    let answer = answer::streamed(&call.link.memory, BYTES, iter(first.map(Ok)).chain(rest));
-    Ok(answer::with(answer::with(answer, ETAG, &tag), CONTENT_LENGTH, &size.to_string()))
+    Ok(stored.describe(answer::streamed(&call.link.memory, BYTES, iter(first.map(Ok)).chain(rest)), range))
+}
+
+fn describe(object: &ObjectInfo) -> Stored {
+    let pairs = object.meta.headers.iter().filter_map(|(name, values)| Some((name.as_str(), values.first()?.as_str())));
+    Stored { tag: StoredObject::from(object).sha256, size: object.size, encoding: headers::encoding(pairs) }
 }
 
 /// Object on its way to the client.
 struct Sending {
-    download: Download,
-    left_bytes: u64,
+    source: Source,
     _reserved: Reserved,
+}
+
+enum Source {
+    Whole { download: Box<Download>, left_bytes: u64 },
+    Part(Box<Part>),
 }
 
 impl Sending {
     async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
-        let Some(chunk) = self.download.next().await? else { return Ok(None) };
-        self.left_bytes = self.left_bytes.saturating_sub(chunk.len() as u64);
-        if self.left_bytes == 0 {
+        let (download, left_bytes) = match &mut self.source {
+            Source::Whole { download, left_bytes } => (download, left_bytes),
+            Source::Part(part) => return part.next().await,
+        };
+        let Some(chunk) = download.next().await? else { return Ok(None) };
+        *left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
+        if *left_bytes == 0 {
             // The download deletes its consumer at its end, but nothing asks for more after the announced length.
-            self.download.next().await?;
+            download.next().await?;
         }
         Ok(Some(chunk))
     }
 }
 
 pub(crate) async fn delete_object(call: Call) -> Outcome {
-    refuse_conditions(&call)?;
     let bucket = call.streams().object_store(call.name("bucket")).await?;
     let name = call.name("name").to_owned();
-    to_the_end(async move { Ok(bucket.delete(&name).await?) }).await?;
+    let conditions = call.conditions.clone();
+    let is_expected = move |old: Option<&ObjectInfo>| match old {
+        Some(_) => holds(&conditions, old),
+        // The object exists, with a malformed description.
+        None => conditions.hold(State::Untagged),
+    };
+    to_the_end(async move { Ok(bucket.delete_if(&name, is_expected).await?) }).await?;
     call.json(&json!({ "success": true }))
 }
 
-fn refuse_conditions(call: &Call) -> Result<(), Failure> {
-    match [IF_MATCH, IF_NONE_MATCH, CONTENT_RANGE].iter().find(|name| call.headers.contains_key(*name)) {
-        Some(name) => Err(Failure::invalid(format!("a change of an object does not support the header '{name}'"))),
-        None => Ok(()),
+/// Returns true if an object may be changed. A link has no tag of its own.
+fn holds(conditions: &Conditions, object: Option<&ObjectInfo>) -> bool {
+    match object {
+        None => conditions.hold(State::Absent),
+        Some(object) if object.sha256.is_none() => conditions.hold(State::Untagged),
+        Some(object) => conditions.hold(State::Tagged(&StoredObject::from(object).sha256)),
     }
 }
 

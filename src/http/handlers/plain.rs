@@ -12,6 +12,7 @@ use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Reserved;
 use hyper::StatusCode;
+use hyper::header::CONTENT_ENCODING;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -51,13 +52,17 @@ pub(crate) async fn request(call: Call) -> Outcome {
     for value in headers::carried(&reply.headers()) {
         answer.headers_mut().append(headers::CARRIER, value);
     }
-    Ok(answer)
+    Ok(match headers::encoding(reply.headers().iter()) {
+        Some(encoding) => answer::with(answer, CONTENT_ENCODING, &encoding),
+        None => answer,
+    })
 }
 
 pub(crate) async fn subscribe(mut call: Call) -> Outcome {
     reserve(&mut call.reserved, HTTP_SUBSCRIPTION_BYTES)?;
     let filter = call.name("filter").to_owned();
-    let queue = call.target.text(QUEUE.name).map(str::to_owned);
+    // `HEAD` only tests the right to subscribe, and must not take a message from the members of a group.
+    let queue = call.target.text(QUEUE.name).filter(|_| !call.is_head).map(str::to_owned);
     let gate = call.link.gate.meter(call.link.memory.reading());
     let subscription = call.link.client.subscribe_with(Subscribe { filter, queue, buffering: None }).await?;
     gate.close();

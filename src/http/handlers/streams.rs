@@ -47,6 +47,7 @@ pub(crate) async fn create_stream(call: Call) -> Outcome {
     let mut config = settings::of_stream(call.read()?)?;
     config.entry("name").or_insert(json!(name));
     config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
+    call.check_creation(ask_stream(&call, "STREAM.INFO", Value::Null)).await?;
     ask_stream(&call, "STREAM.CREATE", config.into()).await
 }
 
@@ -65,7 +66,7 @@ pub(crate) async fn delete_stream(call: Call) -> Outcome {
 
 pub(crate) async fn purge_stream(call: Call) -> Outcome {
     // The home takes an empty filter and sequence 0 for none, and would delete everything.
-    let purge: Purge = call.read()?;
+    let purge: Purge = call.read_object()?;
     purge.filter.as_deref().map(names::filter).transpose()?;
     if purge.seq == Some(0) {
         return Err(Failure::invalid("'seq' is at least 1"));
@@ -86,6 +87,7 @@ pub(crate) async fn create_consumer(call: Call) -> Outcome {
     config.entry("durable_name").or_insert(json!(call.consumer()?));
     config.entry("ack_policy").or_insert(json!("explicit"));
     let body = json!({ "stream_name": call.stream()?, "action": "create", "config": Value::Object(config) });
+    call.check_creation(ask_consumer(&call, "INFO", Value::Null)).await?;
     ask_consumer(&call, "CREATE", body).await
 }
 
@@ -104,12 +106,12 @@ pub(crate) async fn delete_consumer(call: Call) -> Outcome {
 }
 
 pub(crate) async fn seek_consumer(call: Call) -> Outcome {
-    let Seek { seq } = call.read()?;
+    let Seek { seq } = call.read_object()?;
     ask_consumer(&call, "RESET", json!({ "seq": seq })).await
 }
 
 pub(crate) async fn pause_consumer(call: Call) -> Outcome {
-    let until = match call.read()? {
+    let until = match call.read_object()? {
         Pause { until: None, resume: true } => None,
         Pause { until, resume: false } => Some(until.unwrap_or_else(|| time_text(SystemTime::now() + CENTURY))),
         Pause { .. } => return Err(Failure::invalid("a pause has 'until' or 'resume', not both")),

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Router, middleware};
 use glocal_core::limits::{OPS_CONNECTIONS_MAX, OPS_REQUEST_MS_MAX};
 use glocal_store::CellStatus;
 use hyper::server::conn::http1;
@@ -37,7 +37,8 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .with_state(context.clone())
-        .merge(page::start(&context));
+        .merge(page::start(&context))
+        .layer(middleware::from_fn_with_state(context.clone(), page::screen));
     let service = TowerToHyperService::new(router);
     let connections = Handshakes::new(context.clock);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {

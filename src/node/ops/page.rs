@@ -37,7 +37,7 @@ use glocal_engine::inquiry::trace::Probe;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub(crate) use self::guard::LocalAddress;
+pub(crate) use self::guard::{LocalAddress, screen};
 use self::sampler::Sampler;
 use crate::context::Context;
 use crate::context::page_keys::Token;

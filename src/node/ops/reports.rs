@@ -9,7 +9,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::Snapshot;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::name::{Class, NodeId, TenantId};
+use glocal_core::name::{Class, Label, NodeId, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_engine::bridge::handshake::mode;
@@ -212,10 +212,13 @@ fn status_of_edges(context: &Context, tenants: &[Arc<Tenant>]) -> Vec<EdgeReport
         let edge = status.edge();
         let effective = status.edge().effective();
         let link = context.shared.link(edge.key());
+        let should_carry = planned(context, edge.name());
         let more = json!({
             "up": edge.is_up(),
             // Tenants that the edge carries now.
             "tenants": names(tenants, |tenant| effective.contains(tenant.key())),
+            // Tenants that the edge should carry; empty while it is up.
+            "cut_off": names(tenants, |tenant| !edge.is_up() && should_carry(tenant)),
             "queued_bytes": link.map_or(0, |link| link.inbox().with(|lanes| lanes.sched().backlog_bytes())),
         });
         EdgeReport::new(context, status, more)
@@ -226,10 +229,21 @@ fn status_of_edges(context: &Context, tenants: &[Arc<Tenant>]) -> Vec<EdgeReport
         peer: edge.peer.to_string(),
         state: "not-in-bundle",
         detail: "ignored until the bundle contains this edge".to_owned(),
-        more: json!({ "up": false, "tenants": [], "queued_bytes": 0 }),
+        more: json!({ "up": false, "tenants": [], "cut_off": [], "queued_bytes": 0 }),
         ..EdgeReport::default()
     });
     known.chain(unknown).collect()
+}
+
+/// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration allow.
+pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bool + use<> {
+    let trust = context.trust();
+    let configured = context.config().edges.iter().find(|one| one.name == *edge).map(|one| one.tenants.clone());
+    let edge = edge.clone();
+    move |tenant: &Tenant| {
+        trust.bundle().edge_allows(&edge, tenant.id().as_str())
+            && configured.as_ref().is_none_or(|globs| globs.matches(tenant.id()))
+    }
 }
 
 /// Returns the ids of the tenants for which `of` returns true.

@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::headers::raw_value;
+use super::strict::check_body;
 use super::{Answer, Keeper, Operation, Progress, StepError, done};
 use crate::config::read_json;
 use crate::error::ApiError;
@@ -72,6 +73,7 @@ impl Keeper {
 
     /// Returns the content of the answer to a request.
     fn carry_out(&mut self, tokens: &[&str], operation: &Operation) -> Result<Progress<Value>, StepError> {
+        check_body(tokens, &operation.payload)?;
         let query = || read_json::<Query>(&operation.payload);
         match *tokens {
             ["INFO"] => Ok(Progress::Done(self.account_info())),

@@ -37,6 +37,7 @@ mod resumption;
 mod schedules;
 mod search_model;
 mod settings;
+mod strict;
 mod survey;
 
 /// Rights of an agent that may do everything in its tenant.

@@ -44,6 +44,19 @@ export async function trace(page, tenant, subject, text) {
   await page.locator("#way", { hasText: text }).waitFor();
 }
 
+// Returns the texts that leave the window, are cut off, or are squeezed into a column of a few letters.
+export const unreadableTexts = (page) =>
+  page.evaluate(() => {
+    const isUnreadable = (element) => {
+      const box = element.getBoundingClientRect();
+      const isSqueezed = element.matches(".command code, .problems p, .branches li > :last-child") && box.width < 200;
+      const isCut = element.clientWidth > 0 && element.scrollWidth > element.clientWidth + 1;
+      return box.width > 0 && (box.left < 0 || box.right > innerWidth || isCut || isSqueezed);
+    };
+    const texts = document.querySelectorAll("h1, h2, h3, p, nav, nav a, button, input, code, dd, th, td, .scroll, .branches li > *");
+    return [...texts].filter(isUnreadable).map((element) => `${element.tagName} ${element.textContent.slice(0, 30)}`);
+  });
+
 // Returns the boxes of the map's brokers that overlap another, leave the map, or are narrower than their names.
 export const unreadableBrokers = (page) =>
   page.evaluate(() => {

@@ -9,7 +9,7 @@ import { connect, createServer as createTunnel } from "node:net";
 import { dirname } from "node:path";
 import { connect as connectTls } from "node:tls";
 import { promisify } from "node:util";
-import { invite, launch, newPage, PATIENCE_S, shown, trace, unreadableBrokers, VIEWS, visit } from "./page-lib.js";
+import { invite, launch, newPage, PATIENCE_S, shown, trace, unreadableBrokers, unreadableTexts, VIEWS, visit } from "./page-lib.js";
 import { check as checkWithin, equal, options } from "./report.js";
 
 const { binary, state, executable, directory, markup, payload, agent, nats } = options(
@@ -39,7 +39,7 @@ const errors = [];
 page.on("request", (request) => requests.push(request.url()));
 page.on("response", (response) => answers.push(response.text().catch(() => "")));
 page.on("pageerror", (error) => errors.push(error.message));
-page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && errors.push(message.text()));
+page.on("console", (message) => /Content Security|Trusted|attribute/.test(message.text()) && errors.push(message.text()));
 const stranger = await newPage(browser);
 
 await check("without a key, the page is locked and has no data", async () => {
@@ -51,6 +51,8 @@ await check("without a key, the page is locked and has no data", async () => {
 
 await check("a foreign Host is refused, and does not use up the key", async () => {
   equal((await stranger.goto(url.replace("127.0.0.1", "rebound.test"))).status(), 403);
+  const ask = async () => (await fetch("/metrics", { referrerPolicy: "no-referrer" })).status;
+  equal(await stranger.evaluate(ask), 403);
 });
 
 await check("the key opens the page and leaves its address; a reload needs none", async () => {
@@ -141,6 +143,11 @@ await check("the keyboard walks the map, searches and sorts, and updates keep th
   }
 });
 
+await check("an edge that is down shows the tenants that it should carry", async () => {
+  await visit(page, "fabric");
+  await text(page, "#table tr", /global-region-b.*3.*tenantA, tenantB/);
+});
+
 await check("markup in names of agents, connections, subjects and streams stays text", async () => {
   const [ca, cert, key] = [`${dirname(agent)}/root.pem`, `${agent}.pem`, `${agent}.key`].map((file) => readFileSync(file));
   const client = connectTls({ host: "127.0.0.1", port: Number(nats), ca, cert, key });
@@ -184,6 +191,19 @@ await check("both themes have readable text, and the choice survives a reload", 
   await page.reload();
   await shown(page, "overview");
   equal(await brightness(), "1/0");
+});
+
+await check("each view is readable in a window of 390 px, and none fails in a window without width", async () => {
+  await page.setViewportSize({ width: 390, height: 844 });
+  for (const view of VIEWS.toReversed()) {
+    await (view === "trace" ? trace(page, "tenantA", "orders.new", "carries it") : visit(page, view));
+    equal([view, await unreadableTexts(page)], [view, []]);
+  }
+  equal(await unreadableBrokers(page), []);
+  await page.setViewportSize({ width: 1, height: 844 });
+  await page.evaluate(() => dispatchEvent(new Event("resize")));
+  equal(errors, []);
+  await page.setViewportSize({ width: 1440, height: 900 });
 });
 
 await check("no answer had a payload, no request went elsewhere, and nothing failed", async () => {

@@ -80,7 +80,7 @@ class Agent:
     def expect(self, status, *request):
         answer = self.ask(*request)
         assert answer.status == status, f"{str(request)[:200]}: {answer.status} {answer.body[:300]}, not {status}"
-        assert status < 400 or answer.json()["error"]["code"] == status, answer
+        assert status < 400 or request[0] == "HEAD" or answer.json()["error"]["code"] == status, answer
         return answer
 
     def ok(self, *request):
@@ -126,7 +126,7 @@ def foreign_names():
     assert len(routes) >= 41, routes
     # A PUT would make Bob's own, so those of streams and buckets come last.
     makes = [route for route in routes if route[0] == "PUT" and route[1].count("/") == 1]
-    claims = {"Glocal-Tenant": "tenantA", "X-Forwarded-Client-Cert": "O=tenantA"}
+    claims = {"X-Tenant": "tenantA", "X-Forwarded-Client-Cert": "O=tenantA"}
 
     def answers(ack):
         bodies = {"acks": [{"ack": ack}], "publish": [{"subject": "private.x"}]}
@@ -191,7 +191,7 @@ def bad_input():
     assert alice.state("kept")["messages"] == 1
 
     assert b"openapi.json" in alice.expect(404, "POST", "stream", "body").body
-    assert alice.expect(405, "POST", "streams/kept", "{}").headers["Allow"] == "PUT, PATCH, GET, DELETE"
+    assert alice.expect(405, "POST", "streams/kept", "{}").headers["Allow"] == "PUT, PATCH, GET, HEAD, DELETE"
     assert b"PUT /v1/streams" in alice.expect(404, "POST", "publish/nowhere").body
     assert alice.expect(404, "POST", "streams/kept/consumers/none/next").json()["error"]["err_code"] == 10014
 
@@ -531,4 +531,5 @@ def shutdown():
     has_left_nothing()
 
 
-globals()[sys.argv[2]]()
+if __name__ == "__main__":
+    globals()[sys.argv[2]]()

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::ObjectStore;
@@ -84,10 +84,7 @@ impl Chunks {
         if self.confirmed <= 1 && !self.was_in_doubt {
             return Ok(self.confirmed);
         }
-        let subject = self.store.chunk_subject(&self.id);
-        let answer = self.store.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
-        let count = answer.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
-        Ok(count.and_then(Value::as_u64).unwrap_or(0))
+        self.store.count_chunks(&self.id).await
     }
 
     /// Leaves the chunks in the stream if this value is dropped, because a description may refer to them.

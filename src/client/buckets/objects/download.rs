@@ -1,12 +1,13 @@
 //! Reads an object, and compares it with its description.
 
 use std::fmt;
+use std::ops::Range;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
 
-use super::{ObjectInfo, ObjectStore};
+use super::{ObjectInfo, ObjectStore, Part};
 use crate::buckets::BucketError;
 use crate::buckets::reader::{Reader, Selection, WatchFrom};
 
@@ -50,6 +51,13 @@ impl Download {
         &self.info
     }
 
+    /// Reads only a range of the bytes, for example to resume a download. Call it instead of [`Self::next`]. A part cannot be
+    /// compared with the SHA-256 of the object, so compare the assembled bytes with [`ObjectInfo::sha256`].
+    #[must_use]
+    pub fn into_part(self, range: Range<u64>) -> Part {
+        Part::new(self.store, self.info, range)
+    }
+
     /// Returns the next chunk, or `None` after the last one. The last chunk comes only if size and SHA-256 of the whole
     /// object are right. Earlier chunks are not verified yet.
     ///
@@ -66,7 +74,7 @@ impl Download {
                 State::Wrong(reason) => {
                     let reason = reason.clone();
                     self.reader.close().await;
-                    return Err(self.explain(reason).await);
+                    return Err(self.store.explain(&self.info, reason).await);
                 }
             }
             let Some(message) = self.reader.next_stored().await? else {
@@ -95,16 +103,6 @@ impl Download {
             State::Complete
         } else {
             State::Wrong("its SHA-256 is wrong".to_owned())
-        }
-    }
-
-    /// Returns the error for wrong chunks. They are no damage if another client has deleted them with their object.
-    async fn explain(&self, reason: String) -> BucketError {
-        let name = self.info.meta.name.clone();
-        match self.store.info(&name).await {
-            Ok(current) if current.id != self.info.id => BucketError::Changed(name),
-            Err(BucketError::NoObject(_)) => BucketError::Changed(name),
-            _ => BucketError::Damaged { name, reason },
         }
     }
 }

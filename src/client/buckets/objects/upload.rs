@@ -88,7 +88,16 @@ impl Upload {
     /// # Errors
     /// After [`BucketError::NotStored`], the old object is unchanged. After other errors, the bucket has the old object
     /// or the new one.
-    pub async fn finish(mut self) -> Result<ObjectInfo, BucketError> {
+    pub async fn finish(self) -> Result<ObjectInfo, BucketError> {
+        self.finish_if(|_| true).await
+    }
+
+    /// Works as [`Self::finish`] if `holds` accepts the object that would be replaced, or `None` for a free name. No other
+    /// change can come between the test and the replacement.
+    ///
+    /// # Errors
+    /// As [`Self::finish`]. If `holds` refuses, the cause of [`BucketError::NotStored`] is [`BucketError::Unexpected`].
+    pub async fn finish_if(mut self, holds: impl Fn(Option<&ObjectInfo>) -> bool) -> Result<ObjectInfo, BucketError> {
         let info = match self.complete().await {
             Ok(info) => info,
             Err(error) => {
@@ -97,7 +106,7 @@ impl Upload {
             }
         };
         self.chunks.keep();
-        match self.describe(&info).await {
+        match self.describe(&info, &holds).await {
             Ok(Some(old_id)) => self.store.discard_chunks(&old_id).await,
             Ok(None) => {}
             Err(error @ BucketError::NotStored(_)) => {
@@ -148,11 +157,15 @@ impl Upload {
     }
 
     /// Stores the description. Returns the id of the chunks that it has made useless.
-    async fn describe(&self, info: &ObjectInfo) -> Result<Option<String>, BucketError> {
+    async fn describe(
+        &self,
+        info: &ObjectInfo,
+        holds: &impl Fn(Option<&ObjectInfo>) -> bool,
+    ) -> Result<Option<String>, BucketError> {
         let mut patience = Patience::of(&self.store.bucket.streams);
         let mut unanswered = None;
         loop {
-            let error = match self.attempt(info, &mut unanswered).await {
+            let error = match self.attempt(info, holds, &mut unanswered).await {
                 Ok(old_id) => return Ok(old_id),
                 // Another client was faster, or an unanswered attempt has arrived. The next attempt finds out.
                 Err(BucketError::Changed(_)) if patience.check().is_ok() => continue,
@@ -170,11 +183,13 @@ impl Upload {
     async fn attempt(
         &self,
         info: &ObjectInfo,
+        holds: &impl Fn(Option<&ObjectInfo>) -> bool,
         unanswered: &mut Option<Attempt>,
     ) -> Result<Option<String>, BucketError> {
         let name = &info.meta.name;
         let current = self.store.description(name).await?;
         let old = current.as_ref().and_then(|message| ObjectInfo::read(&info.bucket, message).ok().flatten());
+        let is_expected = holds(old.as_ref());
         let attempt =
             Attempt { revision: current.as_ref().map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
         if let Some(earlier) = unanswered {
@@ -185,6 +200,9 @@ impl Upload {
             if attempt.revision != earlier.revision {
                 return Err(not_stored(BucketError::Changed(name.clone())));
             }
+        }
+        if !is_expected {
+            return Err(BucketError::Unexpected(name.clone()));
         }
 
         match self.store.describe(name, &info.description(self.chunk_bytes), current.as_ref()).await {

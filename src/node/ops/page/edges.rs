@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
+use glocal_core::name::Label;
 use glocal_core::tenant::Tenants;
 use serde_json::{Value, json};
 
@@ -13,6 +14,7 @@ use super::tenants::{Rate, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
 use crate::context::edge_status::State;
+use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.
 const NAMED: usize = 4;
@@ -25,6 +27,7 @@ pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
 /// Edge of this broker at the last sample.
 #[derive(Clone, Debug)]
 pub(super) struct OwnEdge {
+    name: Label,
     pub(super) peer: String,
     pub(super) state: State,
     pub(super) sent: Rate,
@@ -41,6 +44,7 @@ struct Row<'s> {
     edge: &'s KnownEdge,
     own: Option<&'s OwnEdge>,
     state: &'static str,
+    tenant_count: Option<u64>,
     carries: String,
 }
 
@@ -51,6 +55,7 @@ pub(super) fn sample(context: &Context, before: &OwnEdges, traffics: &Traffics, 
         let edge = status.edge();
         let last = before.get(edge.name().as_str());
         let mut own = OwnEdge {
+            name: edge.name().clone(),
             peer: edge.peer().to_string(),
             state: status.state(),
             sent: last.map(|last| last.sent).unwrap_or_default(),
@@ -106,7 +111,7 @@ pub(super) fn map(context: &Context, edges: &[KnownEdge], own: &OwnEdges, reache
 
 /// Returns the table of all edges. Only this broker's own have figures.
 pub(super) fn table(
-    tenants: &Tenants,
+    context: &Context,
     edges: &[KnownEdge],
     own: &OwnEdges,
     reached: &BTreeSet<&str>,
@@ -123,17 +128,20 @@ pub(super) fn table(
         ("sent", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.sent.per_s))),
         ("received", |row| row.own.map_or(Cell::Unknown, |own| Cell::Number(own.received.per_s))),
         ("queued", |row| Cell::count_if_known(row.own.map(|own| own.queued_bytes as u64))),
-        ("tenants", |row| Cell::count_if_known(row.own.map(|own| own.tenants.len() as u64))),
+        ("tenants", |row| Cell::count_if_known(row.tenant_count)),
         ("carries", |row| Cell::text(&row.carries)),
     ];
+    let tenants = context.shared.tenants();
     let wanted = tenants.by_id(&query.find).map(|tenant| tenant.key());
     let rows = edges.iter().map(|edge| {
         let own = own.get(&edge.name);
+        let set = own.map(|own| tenants_of(context, &tenants, own));
         Row {
             edge,
             own,
             state: state(edge, own, reached),
-            carries: own.map(|own| carried(tenants, &own.tenants, wanted)).unwrap_or_default(),
+            tenant_count: set.as_ref().map(|set| set.len() as u64),
+            carries: set.map(|set| carried(&tenants, &set, wanted)).unwrap_or_default(),
         }
     });
     table::select(rows, columns, query, 0)
@@ -148,6 +156,15 @@ fn state(edge: &KnownEdge, own: Option<&OwnEdge>, reached: &BTreeSet<&str>) -> &
         None if edge.cost.is_some() => "up",
         None => "down",
     }
+}
+
+/// Returns the tenants that an edge carries. For one that is down, the operator needs those that it should carry.
+fn tenants_of(context: &Context, tenants: &Tenants, own: &OwnEdge) -> Arc<TenantSet> {
+    if own.state.up {
+        return Arc::clone(&own.tenants);
+    }
+    let should_carry = planned(context, &own.name);
+    Arc::new(tenants.iter().filter(|tenant| should_carry(tenant)).map(|tenant| tenant.key()).collect())
 }
 
 /// Names some tenants of an edge. A tenant that the operator searches for is the first, so that the search finds its edges.

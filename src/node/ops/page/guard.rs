@@ -1,4 +1,4 @@
-//! Checks of each request to the page, and the headers that confine the page in a browser.
+//! Checks of each request to the operators' port and to the page, and the headers that confine the page in a browser.
 
 use std::net::IpAddr;
 
@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::context::Context;
 use crate::context::page_keys::NoAccess;
+use crate::net::check_plain_head;
 
 /// The page may load only its own files, and may not turn any text into markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -24,16 +25,31 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-content-type-options", "nosniff"),
 ];
 
+/// Headers that browsers send, and monitoring programs do not. `Sec-Fetch-Mode` is missing, because Node.js sends it.
+const OF_BROWSERS: [&str; 4] = ["origin", "referer", "sec-fetch-site", "sec-fetch-dest"];
+
 /// Address of this machine at which a request has arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalAddress(pub(crate) IpAddr);
 
+/// Refuses malformed requests on all routes, and those of a browser under a foreign name. Prometheus and probes may use any name.
+pub(crate) async fn screen(State(context): State<Context>, request: Request, next: Next) -> Response {
+    if let Err(error) = check_plain_head(&request) {
+        return refuse(&context, error.status(), &error.to_string());
+    }
+    if is_from_browser(request.headers()) && !names_own_host(&request) {
+        let text = "a browser gets answers only at localhost and at this broker's IP address; use an SSH tunnel, or let \
+                    the proxy send that address as 'Host'";
+        return refuse(&context, StatusCode::FORBIDDEN, text);
+    }
+    next.run(request).await
+}
+
 /// Refuses requests that name another host, or that a page of another origin has made.
 pub(super) async fn require_own_origin(State(context): State<Context>, request: Request, next: Next) -> Response {
-    let local = request.extensions().get::<LocalAddress>().map(|local| local.0);
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = text_of(request.headers(), header::HOST);
     let origin = request.headers().get(header::ORIGIN);
-    let mut response = if !is_own_host(host, local) {
+    let mut response = if !names_own_host(&request) {
         let text = "the page answers only at localhost and at the address that 'glocal page' prints; use an SSH tunnel";
         refuse(&context, StatusCode::FORBIDDEN, text)
     } else if origin.is_some_and(|origin| origin.as_bytes().strip_prefix(b"http://") != Some(host.as_bytes())) {
@@ -72,6 +88,27 @@ pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Respo
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     response
+}
+
+/// Returns true if a request has the marks of a browser.
+///
+/// After DNS rebinding, a page asks its own origin without TLS. The browser then sends neither `Origin` nor `Sec-Fetch-Site`, and
+/// the page can switch `Referer` off. It can only change `Accept-Language`, for which runtimes of JavaScript send `*`.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    let has_browser_name = text_of(headers, header::USER_AGENT).starts_with("Mozilla/");
+    OF_BROWSERS.iter().any(|name| headers.contains_key(*name))
+        || headers.get(header::ACCEPT_LANGUAGE).is_some_and(|languages| languages != "*" || has_browser_name)
+}
+
+fn names_own_host(request: &Request) -> bool {
+    let local = request.extensions().get::<LocalAddress>().map(|local| local.0);
+    // A host in the request's first line counts, too (RFC 9112, 3.2.2).
+    request.uri().authority().is_none_or(|authority| is_own_host(authority.as_str(), local))
+        && is_own_host(text_of(request.headers(), header::HOST), local)
+}
+
+fn text_of(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// Returns true if `Host` names this machine. Other names are refused, because their owners can point them at any address (DNS

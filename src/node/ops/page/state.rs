@@ -35,7 +35,7 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "" => Ok(Value::Null),
         "edges" => {
             let node = context.shared.node.to_string();
-            edges::table(&all, &samples.edges, &samples.own_edges, &edges::reachable(&node, &samples.edges), query)
+            edges::table(context, &samples.edges, &samples.own_edges, &edges::reachable(&node, &samples.edges), query)
         }
         "tenants" => tenants::table(&all, &samples.traffics, &samples.survey, query),
         "queues" => queues::table(&all, &samples.survey, query),

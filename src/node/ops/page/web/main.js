@@ -17,6 +17,8 @@ const TYPING_MS = 200;
 const CARD_FRAME = 34;
 const CARD_GAP = 14;
 const CHART_WIDTH_MIN = 300;
+/** Least width for which charts and the map are drawn. A window that is hidden or being resized can have none. */
+const VIEW_WIDTH_MIN = 200;
 
 const search = /** @type {HTMLInputElement} */ (byId("find"));
 const probe = /** @type {HTMLFormElement} */ (byId("probe"));
@@ -92,7 +94,7 @@ function render() {
   // The view changes with its first answer, so that it never shows the rows of another one.
   if (shown.view !== view) return;
 
-  const width = byId("view").clientWidth;
+  const width = Math.max(VIEW_WIDTH_MIN, byId("view").clientWidth);
   const columns = width >= view.charts.length * (CHART_WIDTH_MIN + CARD_GAP) ? view.charts.length : 1;
   const frame = { width: Math.floor((width + CARD_GAP) / columns) - CARD_GAP - CARD_FRAME, at, pointer };
   const charts = view.charts.map((name) => chartCard(CHART_TITLES[name], state.charts[name], frame));

@@ -1,4 +1,5 @@
-// Geometry of the map. A small fabric with a cycle is drawn as a ring, and any other as the tree of layout.js.
+// Geometry of the map. A small fabric with a cycle is drawn as a ring, and any other as the tree of layout.js. In a
+// window that is too narrow for them, it is a list.
 
 import { layOut } from "./layout.js";
 
@@ -15,6 +16,10 @@ const RING_LABELS_MAX = 8;
 const GAP = 28;
 const LABEL_GAP = 170;
 const MARGIN = 6;
+const LISTED = { ...SMALL, row: 30, box: 22 };
+/** Width below which a map may become a list, in pixels, and the least scale at which its names can still be read. */
+const NARROW = 860;
+const SCALE_MIN = 0.9;
 
 /**
  * @typedef {{ name: string, x: number, y: number, half: number, column: number }} Box Centre and half width of a broker.
@@ -36,7 +41,29 @@ export function pictureOf(fabric, own, width) {
   const layout = layOut(fabric, own, Math.max(1, Math.floor((width / (boxWidth(SMALL) + GAP) - 1) / 2)));
   const brokers = fabric.brokers.length;
   const isRing = brokers > 2 && brokers <= RING_BROKERS_MAX && fabric.edges.length >= brokers;
-  return isRing ? ring(layout, boxWidth(LARGE), width, fabric.edges.length <= RING_LABELS_MAX) : tree(layout, boxWidth, width);
+  const picture = isRing ? ring(layout, boxWidth(LARGE), width, fabric.edges.length <= RING_LABELS_MAX) : tree(layout, boxWidth, width);
+  return width < NARROW && width < picture.width * SCALE_MIN ? list(layout, boxWidth(LISTED), width) : picture;
+}
+
+/**
+ * Returns one broker in each row, with the edges as arcs on their left.
+ * @param {Layout} layout
+ * @param {number} boxWidth
+ * @param {number} least Least width.
+ * @returns {Picture}
+ */
+function list({ places }, boxWidth, least) {
+  const width = Math.max(least, boxWidth + GAP + 2 * MARGIN);
+  const room = Math.min(LABEL_GAP, width - boxWidth - 2 * MARGIN);
+  const left = (width - boxWidth + room) / 2;
+  const boxes = places.map(({ name }, row) => ({ name, column: 0, half: boxWidth / 2, x: left + boxWidth / 2, y: (row + 0.5) * LISTED.row }));
+  const wire = (/** @type {Box} */ one, /** @type {Box} */ other) => {
+    // Longer arcs reach farther out, so that no two of one broker coincide.
+    const rows = Math.abs(one.y - other.y) / LISTED.row;
+    const x = left - (room * rows) / (rows + 2);
+    return { path: `M${left} ${one.y}C${x} ${one.y} ${x} ${other.y} ${left} ${other.y}`, label: null };
+  };
+  return { width, height: places.length * LISTED.row, size: LISTED, boxes, wire };
 }
 
 /**

@@ -5,6 +5,8 @@ import { count } from "./format.js";
 
 /** Numbers of rows that a table can have. The broker sends no more than the last. */
 export const LENGTHS = [25, 100, 500];
+/** Number of characters up to which a cell shares its line with others in a narrow window. */
+const SHORT_TEXT = 14;
 
 /**
  * @typedef {object} Column
@@ -53,8 +55,12 @@ function header({ key, title, number, isFixed }, choice) {
  * @param {Row[string]} value
  */
 function cell(column, value) {
-  if (value === null) return html("td", { class: column.number ? "number zero" : "zero" }, "–");
-  if (typeof value === "string") return html("td", { title: value }, column.text?.(value) ?? value);
+  // In a narrow window, each cell shows the title of its column.
+  const label = { "data-title": column.title };
+  if (value === null) return html("td", { ...label, class: column.number ? "number zero" : "zero" }, "–");
+  if (typeof value === "string") {
+    return html("td", { ...label, title: value, class: value.length > SHORT_TEXT && "long" }, column.text?.(value) ?? value);
+  }
   const classes = `number${value === 0 ? " zero" : ""}${column.isBad?.(value) ? " bad" : ""}`;
-  return html("td", { class: classes }, (column.number ?? String)(value));
+  return html("td", { ...label, class: classes }, (column.number ?? String)(value));
 }

@@ -1,0 +1,115 @@
+//! Reads a range of an object's bytes.
+//!
+//! Writers choose the sizes of their chunks, so the reader finds the first chunk by adding up the sizes of those before it,
+//! without fetching their payloads. The SHA-256 of the object says nothing about a part. Instead, the reader checks at its end
+//! that the bucket still has all chunks. Chunks are only ever deleted, so then none was missing, and all positions were right.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use glocal_core::limits::{BUCKET_BATCH_MAX, OBJECT_CHUNKS_IN_FLIGHT_MAX};
+
+use super::{ObjectInfo, ObjectStore};
+use crate::buckets::BucketError;
+use crate::buckets::reader::{Reader, Selection, WatchFrom};
+use crate::error::StreamError;
+
+/// Reader of a part of one object; see [`super::Download::into_part`].
+#[derive(Debug)]
+pub struct Part {
+    store: ObjectStore,
+    info: ObjectInfo,
+    /// Bytes that the caller does not have yet.
+    wanted: Range<u64>,
+    /// Position of the reader's next chunk in the object.
+    position: u64,
+    reader: Option<Reader>,
+    /// True during a read, and after one that has failed or was cancelled.
+    is_broken: bool,
+}
+
+impl Part {
+    pub(super) fn new(store: ObjectStore, info: ObjectInfo, range: Range<u64>) -> Self {
+        let wanted = range.start..range.end.min(info.size);
+        Self { store, info, wanted, position: 0, reader: None, is_broken: false }
+    }
+
+    /// Returns the next bytes, or `None` after the last ones. These come only if no chunk of the object is missing.
+    ///
+    /// # Errors
+    /// As [`super::Download::next`]. After an error, or if the future is dropped, the part cannot be continued.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
+        if std::mem::replace(&mut self.is_broken, true) {
+            return Err(BucketError::Invalid("an earlier read of this part has not succeeded".to_owned()));
+        }
+        let bytes = if self.wanted.is_empty() { None } else { Some(self.read().await?) };
+        self.is_broken = false;
+        Ok(bytes)
+    }
+
+    async fn read(&mut self) -> Result<Bytes, BucketError> {
+        let mut reader = match self.reader.take() {
+            Some(reader) => reader,
+            None => self.seek().await?,
+        };
+        let Some(message) = reader.next_stored().await? else { return Err(self.ended().await) };
+        let chunk = message.payload;
+        let index = |position: u64| {
+            usize::try_from(position.saturating_sub(self.position)).unwrap_or(usize::MAX).min(chunk.len())
+        };
+        let bytes = chunk.slice(index(self.wanted.start)..index(self.wanted.end));
+        self.position += chunk.len() as u64;
+        self.wanted.start += bytes.len() as u64;
+        if self.wanted.is_empty() {
+            reader.close().await;
+            self.check_chunks().await?;
+        } else {
+            self.reader = Some(reader);
+        }
+        Ok(bytes)
+    }
+
+    /// Returns a reader that begins at the chunk with the first wanted byte.
+    async fn seek(&mut self) -> Result<Reader, BucketError> {
+        let seq = if self.wanted.start == 0 { 1 } else { self.find_first_chunk().await? };
+        // A pull should not fetch much more than the part.
+        let chunk_bytes = self.info.size / self.info.chunks.max(1);
+        let chunks = (self.wanted.end - self.wanted.start).div_ceil(chunk_bytes.max(1));
+        let batch = usize::try_from(chunks).unwrap_or(usize::MAX).min(OBJECT_CHUNKS_IN_FLIGHT_MAX);
+        Ok(self.reader_from(seq, false, batch))
+    }
+
+    /// Moves the position to the chunk with the first wanted byte, and returns its sequence.
+    async fn find_first_chunk(&mut self) -> Result<u64, BucketError> {
+        let mut sizes = self.reader_from(1, true, BUCKET_BATCH_MAX);
+        while let Some(message) = sizes.next_stored().await? {
+            let size = message.headers.value("Nats-Msg-Size").and_then(|size| size.parse::<u64>().ok());
+            let end = self.position.saturating_add(size.ok_or(StreamError::Malformed)?);
+            if end > self.wanted.start {
+                sizes.close().await;
+                return Ok(message.seq);
+            }
+            self.position = end;
+        }
+        Err(self.ended().await)
+    }
+
+    fn reader_from(&self, seq: u64, headers_only: bool, batch: usize) -> Reader {
+        let filter = self.store.chunk_subject(&self.info.id);
+        Reader::new(&self.store.bucket, Selection { filter, from: WatchFrom::Revision(seq), headers_only, batch })
+    }
+
+    async fn check_chunks(&self) -> Result<(), BucketError> {
+        let found = self.store.count_chunks(&self.info.id).await?;
+        if found == self.info.chunks {
+            return Ok(());
+        }
+        let reason = format!("the bucket has {found} of its chunks instead of {}", self.info.chunks);
+        Err(self.store.explain(&self.info, reason).await)
+    }
+
+    async fn ended(&self) -> BucketError {
+        let reason = format!("it ends after {} of {} bytes", self.position, self.info.size);
+        self.store.explain(&self.info, reason).await
+    }
+}

@@ -1,0 +1,168 @@
+//! `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects have entity tags. All other resources only exist or do not.
+
+use glocal_client::Condition;
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+
+use crate::failure::Failure;
+use crate::head::{self, HeadError};
+
+/// Conditions of one request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions {
+    matching: Option<Tags>,
+    none_matching: Option<Tags>,
+}
+
+/// State of a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State<'t> {
+    Absent,
+    Untagged,
+    /// It has this tag, without the quotes.
+    Tagged(&'t str),
+}
+
+#[derive(Clone, Debug)]
+enum Tags {
+    Any,
+    List(Vec<Tag>),
+}
+
+#[derive(Clone, Debug)]
+struct Tag {
+    text: String,
+    is_weak: bool,
+}
+
+impl Conditions {
+    pub(crate) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
+        Ok(Self { matching: Tags::of(headers, IF_MATCH)?, none_matching: Tags::of(headers, IF_NONE_MATCH)? })
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.matching.is_none() && self.none_matching.is_none()
+    }
+
+    /// Returns true if a resource in this state may be changed.
+    pub(crate) fn hold(&self, state: State<'_>) -> bool {
+        self.is_expected(state) && !self.is_known(state)
+    }
+
+    /// Refuses a change of a resource in this state, unless the conditions hold.
+    pub(crate) fn require(&self, state: State<'_>) -> Result<(), Failure> {
+        if self.hold(state) { Ok(()) } else { Err(self.failure(state)) }
+    }
+
+    /// Returns true if a read needs the representation, and false if the client has it.
+    pub(crate) fn is_modified(&self, state: State<'_>) -> Result<bool, Failure> {
+        if self.is_expected(state) { Ok(!self.is_known(state)) } else { Err(self.failure(state)) }
+    }
+
+    /// Returns the same condition in a form that the home checks for a key, if there is one.
+    pub(crate) fn of_key(&self) -> Option<Condition> {
+        match (&self.matching, &self.none_matching) {
+            (None, None) => Some(Condition::Always),
+            (None, Some(Tags::Any)) => Some(Condition::Absent),
+            (Some(Tags::List(tags)), None) => match tags.as_slice() {
+                [Tag { text, is_weak: false }] => text.parse().ok().map(Condition::Revision),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    fn is_expected(&self, state: State<'_>) -> bool {
+        self.matching.as_ref().is_none_or(|tags| tags.include(state, |tag| !tag.is_weak))
+    }
+
+    fn is_known(&self, state: State<'_>) -> bool {
+        self.none_matching.as_ref().is_some_and(|tags| tags.include(state, |_| true))
+    }
+
+    fn failure(&self, state: State<'_>) -> Failure {
+        let reason = match state {
+            _ if self.is_expected(state) => "'If-None-Match' does not hold: the resource exists",
+            State::Absent => "'If-Match' does not hold: the resource does not exist",
+            State::Tagged(_) => "'If-Match' does not hold: the resource has another 'ETag'",
+            State::Untagged => return HeadError::Untagged.into(),
+        };
+        Failure::new(412, format!("{reason}; nothing has changed"))
+    }
+}
+
+impl Tags {
+    /// Reads a header. No tag of this broker has a comma, so one that is cut at a comma rightly matches nothing.
+    fn of(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, Failure> {
+        if !headers.contains_key(&name) {
+            return Ok(None);
+        }
+        let items: Vec<_> = head::items(headers, name.clone()).collect();
+        let is_any = |item: &&[u8]| *item == b"*";
+        match items.as_slice() {
+            [item] if is_any(item) => Ok(Some(Self::Any)),
+            // An empty header is mostly a variable without a value.
+            items if items.is_empty() || items.iter().any(is_any) => {
+                Err(Failure::invalid(format!("'{name}' has either a list of ETags, or '*'")))
+            }
+            items => Ok(Some(Self::List(items.iter().copied().map(Tag::parse).collect()))),
+        }
+    }
+
+    fn include(&self, state: State<'_>, counts: impl Fn(&Tag) -> bool) -> bool {
+        match (self, state) {
+            (Self::Any, state) => state != State::Absent,
+            (Self::List(tags), State::Tagged(text)) => tags.iter().any(|tag| tag.text == text && counts(tag)),
+            (Self::List(_), _) => false,
+        }
+    }
+}
+
+impl Tag {
+    /// Reads an entity tag. Shells easily lose its quotes.
+    fn parse(item: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(item.strip_prefix(b"W/").unwrap_or(item));
+        Self { text: text.trim_matches('"').to_owned(), is_weak: item.starts_with(b"W/") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::tests::headers;
+
+    fn of(pairs: &[(&str, &str)]) -> Conditions {
+        Conditions::of(&headers(pairs)).unwrap()
+    }
+
+    #[test]
+    fn conditions_hold_as_the_rfc_says() {
+        for (name, value, expected) in [
+            ("If-Match", "*", [false, true, true]),
+            ("If-Match", "\"1\", \"7\"", [false, false, true]),
+            ("If-Match", "7", [false, false, true]),
+            ("If-Match", "W/\"7\"", [false, false, false]),
+            ("If-None-Match", "*", [true, false, false]),
+            ("If-None-Match", "\"1\", W/\"7\"", [true, true, false]),
+            ("If-None-Match", "\"1\"", [true, true, true]),
+        ] {
+            let held =
+                [State::Absent, State::Untagged, State::Tagged("7")].map(|state| of(&[(name, value)]).hold(state));
+            assert_eq!(held, expected, "{name}: {value}");
+        }
+        let both = of(&[("If-Match", "\"1\""), ("If-None-Match", "\"7\"")]);
+        assert_eq!(both.is_modified(State::Tagged("7")).unwrap_err().code, 412);
+        for value in ["", "*, \"1\""] {
+            assert!(Conditions::of(&headers(&[("If-Match", value)])).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn the_home_checks_the_usual_conditions_of_a_key_itself() {
+        assert_eq!(of(&[]).of_key(), Some(Condition::Always));
+        assert_eq!(of(&[("If-Match", "\"7\"")]).of_key(), Some(Condition::Revision(7)));
+        assert_eq!(of(&[("If-None-Match", "*")]).of_key(), Some(Condition::Absent));
+        assert_eq!(of(&[("If-Match", "*")]).of_key(), None);
+        assert_eq!(of(&[("If-Match", "1"), ("If-Match", "2")]).of_key(), None);
+    }
+}

@@ -1,0 +1,66 @@
+//! The steps that reads of keys and of objects share: conditions, range, and the headers that describe the bytes.
+
+use std::ops::Range;
+
+use hyper::StatusCode;
+use hyper::header::{ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG};
+
+use crate::answer::{self, Answer, BYTES};
+use crate::call::Call;
+use crate::conditions::State;
+use crate::failure::Failure;
+use crate::range::{self, Wanted};
+
+/// Description of a value or an object.
+pub(super) struct Stored {
+    pub(super) tag: String,
+    pub(super) size: u64,
+    pub(super) encoding: Option<String>,
+}
+
+/// Way to answer a read.
+pub(super) enum Plan {
+    /// The answer needs none of the bytes.
+    Ready(Answer),
+    /// These bytes. `None` means all, without a range.
+    Send(Option<Range<u64>>),
+}
+
+impl Stored {
+    pub(super) fn plan(&self, call: &Call) -> Result<Plan, Failure> {
+        if !call.conditions.is_modified(State::Tagged(&self.tag))? {
+            return Ok(Plan::Ready(tagged(answer::empty(StatusCode::NOT_MODIFIED), &self.tag)));
+        }
+        if call.is_head {
+            let answer = answer::with(answer::empty(StatusCode::OK), CONTENT_TYPE, BYTES);
+            return Ok(Plan::Ready(self.describe(answer, None)));
+        }
+        Ok(match range::wanted(&call.headers, self.size, &self.tag) {
+            Wanted::All => Plan::Send(None),
+            Wanted::Part(range) => Plan::Send(Some(range)),
+            Wanted::Beyond => {
+                let failure = Failure::new(416, format!("the range has none of the {} bytes", self.size));
+                let answer = answer::failed(&call.link.memory, failure);
+                Plan::Ready(answer::with(answer, CONTENT_RANGE, &format!("bytes */{}", self.size)))
+            }
+        })
+    }
+
+    /// Completes an answer whose body has these bytes.
+    pub(super) fn describe(&self, answer: Answer, range: Option<Range<u64>>) -> Answer {
+        let mut answer = answer::with(tagged(answer, &self.tag), ACCEPT_RANGES, "bytes");
+        if let Some(encoding) = &self.encoding {
+            answer = answer::with(answer, CONTENT_ENCODING, encoding);
+        }
+        let Some(Range { start, end }) = range else {
+            return answer::with(answer, CONTENT_LENGTH, &self.size.to_string());
+        };
+        *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+        let answer = answer::with(answer, CONTENT_RANGE, &format!("bytes {start}-{}/{}", end - 1, self.size));
+        answer::with(answer, CONTENT_LENGTH, &(end - start).to_string())
+    }
+}
+
+pub(super) fn tagged(answer: Answer, tag: &str) -> Answer {
+    answer::with(answer, ETAG, &format!("\"{tag}\""))
+}

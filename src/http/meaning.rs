@@ -1,0 +1,104 @@
+//! Headers that change the meaning of a request. On every route, such a header works or is refused.
+//!
+//! `conditions`, `range` and `digest` handle those that all routes know.
+
+use hyper::HeaderMap;
+use hyper::header::{EXPECT, IF_MATCH, IF_UNMODIFIED_SINCE};
+
+use crate::failure::Failure;
+use crate::head::{self, HeadError};
+use crate::route::{Route, Takes};
+
+/// Headers that no route supports, each with the way to the same effect.
+const UNSUPPORTED: [(&str, &str); 5] = [
+    ("content-md5", "send 'Content-Digest: sha-256=:BASE64:'"),
+    ("idempotency-key", "POST /v1/publish/{subject} stores a message with the same 'Nats-Msg-Id' only once"),
+    ("x-http-method-override", "use the method itself"),
+    ("x-http-method", "use the method itself"),
+    ("x-method-override", "use the method itself"),
+];
+/// Beginnings of the other names that would have a meaning in the head.
+const OF_HEAD: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
+
+/// Refuses a header that the route would ignore.
+pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
+    for name in headers.keys().map(|name| name.as_str()) {
+        if let Some((_, advice)) = UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name) {
+            return Err(Failure::invalid(format!("the header '{name}' is not supported; {advice}")));
+        }
+        if is_of_message(name) && !route.takes_message_headers() {
+            return Err(Failure::invalid(format!("this route does not take the header '{name}'; {}", advice(route))));
+        }
+    }
+    // With `If-Match`, the date has no meaning (RFC 9110, 13.1.4).
+    if headers.contains_key(IF_UNMODIFIED_SINCE) && !headers.contains_key(IF_MATCH) {
+        return Err(Failure::invalid("'If-Unmodified-Since' is not supported; send 'If-Match' with an 'ETag'"));
+    }
+    if head::items(headers, EXPECT).any(|item| !item.eq_ignore_ascii_case(b"100-continue")) {
+        return Err(Failure::new(417, "the only supported 'Expect' is '100-continue'"));
+    }
+    if head::content_codings(headers).next().is_some() && !matches!(route.takes, Takes::Payload | Takes::Contents) {
+        return Err(HeadError::ContentCoding.into());
+    }
+    Ok(())
+}
+
+/// Refuses a field after the body that would have had a meaning before it.
+pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
+    let has_meaning = |name: &&str| {
+        is_of_message(name)
+            || OF_HEAD.iter().any(|start| name.starts_with(start))
+            || ["digest", "repr-digest"].contains(name)
+            || UNSUPPORTED.iter().any(|(unsupported, _)| unsupported == name)
+    };
+    match trailers.keys().map(|name| name.as_str()).find(has_meaning) {
+        Some(name) => Err(Failure::invalid(format!("'{name}' is not supported after the body; send it as a header"))),
+        None => Ok(()),
+    }
+}
+
+fn is_of_message(name: &str) -> bool {
+    name.starts_with("nats-") || name.starts_with("glocal-")
+}
+
+fn advice(route: &Route) -> &'static str {
+    match route.takes {
+        Takes::Messages => "each message of a list has its own 'headers'",
+        Takes::Payload => "a key takes '?ttl_s=' and 'If-Match', and POST /v1/publish/$KV.{bucket}.{key} all headers",
+        _ => "only POST /v1/publish/{subject}, /v1/send and /v1/request take headers of a message",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::tests::headers;
+    use crate::routes::ROUTES;
+
+    fn takers(name: &str, value: &str) -> Vec<&'static str> {
+        let headers = headers(&[(name, value)]);
+        ROUTES.iter().filter(|route| check(route, &headers).is_ok()).map(|route| route.id).collect()
+    }
+
+    #[test]
+    fn only_the_routes_that_use_a_header_take_it() {
+        for name in ["Nats-TTL", "Nats-Expected-Last-Sequence", "Nats-Msg-Id", "Glocal-Acks", "Glocal-Header"] {
+            assert_eq!(takers(name, "1"), ["publish", "send", "request"], "{name}");
+        }
+        assert_eq!(takers("Content-Encoding", "gzip"), ["publish", "put_key", "put_object", "send", "request"]);
+        for name in ["Content-MD5", "Idempotency-Key", "X-HTTP-Method-Override", "If-Unmodified-Since", "Expect"] {
+            assert!(takers(name, "1").is_empty(), "{name}");
+        }
+        for (name, value) in [("Expect", "100-Continue"), ("Content-Type", "a/b"), ("Traceparent", "1")] {
+            assert_eq!(takers(name, value).len(), ROUTES.len(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_trailer_with_a_meaning_is_refused() {
+        for name in ["Content-Digest", "Repr-Digest", "Content-MD5", "Nats-Msg-Id", "If-Match"] {
+            assert!(check_trailers(&headers(&[(name, "1")])).is_err(), "{name}");
+        }
+        assert_eq!(check_trailers(&headers(&[("Server-Timing", "1")])), Ok(()));
+    }
+}
