@@ -19,6 +19,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              the client's API (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
+  cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh; 30 min)
   turns      a search for the input that makes one turn of a broker cost most finds none above 2 million instructions
@@ -56,7 +57,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential)
+PARTS=(release clients upgrade failover cuts join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -152,6 +153,12 @@ part_failover() {
         run/tests/federation_failover_test.sh --cycles 20 --load "$load" || failed=1
     done
     return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_cuts() {
+    GLOCAL_CUT_SECONDS=300 cargo test --workspace --test it mesh_cut_off::books -- --nocapture &&
+        GLOCAL_SIM_SEEDS=120 cargo test -p glocal-sim --lib tests::cuts -- --nocapture
 }
 
 # shellcheck disable=SC2329

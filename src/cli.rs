@@ -17,6 +17,7 @@ mod completions;
 mod connect;
 mod context;
 mod control;
+mod cuts;
 mod demo;
 mod disconnect;
 mod edges;

@@ -5,16 +5,17 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use glocal_client::{Client, Event, Publish, PublishError, Published};
+use glocal_client::{Client, Event, Publish, PublishError, Published, Unreached};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::io::{AsyncReadExt as _, BufReader, Stdin};
 use tokio::sync::broadcast;
 
 use super::connect::{ConnectArgs, block_on};
+use super::cuts;
 use super::failure::{outcome_unknown, with_hint};
 use super::lines::Lines;
 use super::message::MessageArgs;
-use super::output::{Out, escape, note, stderr_is_terminal};
+use super::output::{Out, complain, escape, note, stderr_is_terminal};
 use super::sealing::ToArgs;
 
 // clap interprets `{n}` as a line break. An empty style inside prevents this.
@@ -30,13 +31,19 @@ Examples:
   glocal pub orders.new hi --to lab/anna             only anna can read it, with 'sub --open'
 
 '{{\x1b[0mn}}' in subject and payload is the message's number when --count is given. The command waits
-until the broker has accepted all messages. If it refuses one, the exit code is 1.";
+until the broker has accepted all messages. If it refuses one, the exit code is 1.
+
+If a broker is out of reach, subscribers in reach still get every message. The exit code is 1 if a
+message has missed its stream or all its subscribers. Otherwise there is a warning.";
 
 const MAY_ARRIVE: &str =
     "messages that were sent may have arrived, or may still arrive; a repetition can deliver them twice";
 
 /// Number of messages between two checks for refusals.
 const LOOK_EVERY: u64 = 256;
+
+/// Number of different warnings that are not repeated.
+const WARNINGS_KEPT: usize = 8;
 
 /// Arguments of `glocal pub`.
 #[derive(Debug, clap::Args)]
@@ -78,11 +85,19 @@ pub(crate) struct Args {
     connect: ConnectArgs,
 }
 
+impl Args {
+    /// Returns true if the command may publish more than one message.
+    fn is_lasting(&self) -> bool {
+        self.lines || self.count.is_some_and(|count| count > 1)
+    }
+}
+
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(false).await?;
-        let mut events = Events { receiver: client.events(), goodbye: None };
+        let mut events =
+            Events { receiver: client.events(), goodbye: None, warned_of: Vec::new(), is_lasting: args.is_lasting() };
         let result = publish_all(&client, &args, &mut events).await;
         client.close().await;
         result
@@ -96,15 +111,22 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
     let mut out = Out::new();
     let start = Instant::now();
     let mut sent = 0u64;
+    let mut targets_min = None;
     while let Some(mut publish) = source.next(args).await? {
         pace(start, sent, args.rate).await;
         let subject = publish.subject.clone();
         if let Some(sealing) = &sealing {
             publish.payload = sealing.seal_for(client, &subject, &publish.payload).await?.envelope();
         }
-        match client.publish_with(publish).await {
-            Ok(published) if args.ack && !args.json => out.line(&acknowledgement(&subject, published))?,
-            Ok(_) => {}
+        match client.publish_reporting(&publish).await {
+            Ok((published, unreached)) => {
+                if let Published::Acknowledged { targets } = published {
+                    targets_min = Some(targets.min(targets_min.unwrap_or(targets)));
+                }
+                if args.ack && !args.json {
+                    out.line(&acknowledgement(&subject, published, unreached.as_ref()))?;
+                }
+            }
             Err(PublishError::Denied(denied)) => return Err(refused(denied)),
             Err(error @ (PublishError::Timeout | PublishError::Disconnected | PublishError::Closed)) => {
                 events.refusal()?;
@@ -116,7 +138,8 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
             }
         }
         sent += 1;
-        if sent.is_multiple_of(LOOK_EVERY) || args.rate.is_some_and(|rate| rate < 1000.0) {
+        if sent.is_multiple_of(LOOK_EVERY) || !events.receiver.is_empty() || args.rate.is_some_and(|rate| rate < 1000.0)
+        {
             events.refusal()?;
             progress.set_position(sent);
             out.flush()?;
@@ -127,7 +150,7 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
     events.refusal()?;
     confirmed?;
     progress.finish_and_clear();
-    report(client, args, out, sent, start.elapsed())
+    report(client, args, out, Totals { sent, targets_min, elapsed: start.elapsed() })
 }
 
 /// Waits until the broker has accepted all messages.
@@ -138,8 +161,22 @@ async fn confirm(client: &Client) -> anyhow::Result<()> {
     acknowledged.map_err(|error| outcome_unknown("messages are without an acknowledgement", error, MAY_ARRIVE))
 }
 
-fn report(client: &Client, args: &Args, mut out: Out, sent: u64, elapsed: Duration) -> anyhow::Result<ExitCode> {
+/// Results of the whole command.
+struct Totals {
+    sent: u64,
+    /// Lowest number of targets in an acknowledgement that the command has waited for.
+    targets_min: Option<u32>,
+    elapsed: Duration,
+}
+
+fn report(client: &Client, args: &Args, mut out: Out, totals: Totals) -> anyhow::Result<ExitCode> {
+    let Totals { sent, targets_min, elapsed } = totals;
     let statistics = client.statistics();
+    let unreached = client.unreached();
+    if statistics.denied > unreached.failed {
+        // The events about a cut can displace that of a refusal.
+        anyhow::bail!("the broker has refused {} of the messages", statistics.denied - unreached.failed);
+    }
     if statistics.unacknowledged > 0 {
         let about = format!("{} messages", statistics.unacknowledged);
         return Err(outcome_unknown(&about, "no acknowledgement", MAY_ARRIVE));
@@ -148,22 +185,30 @@ fn report(client: &Client, args: &Args, mut out: Out, sent: u64, elapsed: Durati
         out.json(&serde_json::json!({
             "published": sent,
             "acknowledged": statistics.acknowledged,
+            "targets": targets_min,
+            "failed": unreached.failed,
+            "partial": unreached.partial,
+            "unreachable": unreached.brokers,
             "seconds": elapsed.as_secs_f64(),
         }))?;
-    } else if stderr_is_terminal() {
+    } else if stderr_is_terminal() && unreached.failed == 0 {
         let rate = sent as f64 / elapsed.as_secs_f64().max(1e-6);
         let what = if sent == 1 { "message" } else { "messages" };
         note(&format!("published {sent} {what} in {:.3} s ({rate:.0}/s)", elapsed.as_secs_f64()));
     }
-    out.finish()
+    // A closed pipe ends a command with success, so the failure comes first.
+    let finished = out.finish();
+    cuts::check(&unreached, sent)?;
+    finished
 }
 
-fn acknowledgement(subject: &str, published: Published) -> String {
-    let subject = escape(subject.as_bytes());
-    match published {
-        Published::Acknowledged { targets } => format!("{subject} acknowledged targets={targets}"),
-        Published::Accepted | Published::Buffered => format!("{subject} accepted"),
-    }
+fn acknowledgement(subject: &str, published: Published, unreached: Option<&Unreached>) -> String {
+    let success = match published {
+        Published::Acknowledged { targets } => format!("acknowledged targets={targets}"),
+        Published::Accepted | Published::Buffered => "accepted".to_owned(),
+    };
+    let outcome = unreached.map(|unreached| cuts::outcome(unreached, &success));
+    format!("{} {}", escape(subject.as_bytes()), outcome.unwrap_or(success))
 }
 
 /// Events of the command's connection.
@@ -171,6 +216,10 @@ struct Events {
     receiver: broadcast::Receiver<Event>,
     /// Reason that the broker has given for ending the session.
     goodbye: Option<String>,
+    /// Warnings about cuts that were printed.
+    warned_of: Vec<String>,
+    /// True if the command goes on after a message has failed, and must say so at once.
+    is_lasting: bool,
 }
 
 impl Events {
@@ -178,6 +227,13 @@ impl Events {
     fn refusal(&mut self) -> anyhow::Result<()> {
         loop {
             match self.receiver.try_recv() {
+                Ok(Event::Unreached(unreached)) => self.warn(unreached.to_string()),
+                // The command goes on, so that a cut does not stop the messages for subscribers in reach.
+                Ok(Event::Denied(denied)) if cuts::is_cut(&denied) => {
+                    if self.is_lasting {
+                        self.warn(denied.text);
+                    }
+                }
                 Ok(Event::Denied(denied)) => return Err(refused(denied)),
                 Ok(Event::Goodbye { text, .. }) => self.goodbye = Some(text),
                 Ok(Event::Disconnected { reason }) => {
@@ -186,6 +242,15 @@ impl Events {
                 Ok(_) | Err(broadcast::error::TryRecvError::Lagged(_)) => {}
                 Err(_) => return Ok(()),
             }
+        }
+    }
+
+    /// Prints a warning, unless it is one of the last few.
+    fn warn(&mut self, text: String) {
+        if !self.warned_of.contains(&text) {
+            complain("warning", &text);
+            self.warned_of.insert(0, text);
+            self.warned_of.truncate(WARNINGS_KEPT);
         }
     }
 
@@ -212,8 +277,7 @@ async fn pace(start: Instant, sent: u64, rate: Option<f64>) {
 }
 
 fn progress(args: &Args) -> ProgressBar {
-    let bulk = args.lines || args.count.is_some_and(|count| count > 1);
-    if !bulk || args.ack || args.json || !stderr_is_terminal() {
+    if !args.is_lasting() || args.ack || args.json || !stderr_is_terminal() {
         return ProgressBar::hidden();
     }
     let (bar, template) = match args.count {
@@ -255,7 +319,8 @@ impl Source {
         };
         let mut publish = args.message.publish(&subject, payload)?;
         publish.reply.clone_from(&args.reply);
-        publish.ack = args.ack;
+        // The answer to the last message also tells whether the home has got it, and so those before it.
+        publish.ack = args.ack || matches!(self, Self::Repeated { done, count, .. } if done == count);
         Ok(Some(publish))
     }
 }

@@ -93,7 +93,8 @@ impl<'s> Request<'s> {
             replies_max = usize::MAX;
             sealed = Some((&sealing.sealer, request));
         }
-        let replies = client.request_many(publish, replies_max, args.timeout).await.map_err(advised)?;
+        let replies =
+            client.request_many(publish, replies_max, args.timeout).await.map_err(|error| advised(client, error))?;
         Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
     }
 
@@ -129,7 +130,7 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
             Err(RequestError::Timeout) if seen > 0 => break,
             Err(error) => {
                 out.flush()?;
-                return Err(advised(error));
+                return Err(advised(client, error));
             }
         }
         out.flush()?;
@@ -137,7 +138,12 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-fn advised(error: RequestError) -> anyhow::Error {
+fn advised(client: &Client, error: RequestError) -> anyhow::Error {
+    if matches!(error, RequestError::NoResponders(_))
+        && let Some(cut) = super::cuts::unanswered(client, &error.to_string())
+    {
+        return cut;
+    }
     if may_have_arrived(&error) {
         let hint = "a service may have received the request; if it is slow, set a longer --timeout";
         return outcome_unknown("the request", error, hint);
@@ -154,7 +160,7 @@ async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count:
     let mut times: Vec<Duration> = Vec::new();
     for _ in 0..count {
         let start = Instant::now();
-        Request::send(client, args, sealing).await?.next().await.map_err(advised)?;
+        Request::send(client, args, sealing).await?.next().await.map_err(|error| advised(client, error))?;
         times.push(start.elapsed());
     }
     times.sort_unstable();

@@ -263,6 +263,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
         Control::Denied(body) => inner.denied(body),
         Control::Ack(body) => inner.resolve(body.seq, Ok(body.targets)),
         Control::NoResponders(body) => inner.no_responders(&body),
+        Control::Unreached(body) => inner.on_unreached(body),
         Control::Ping(Ping { token }) => {
             let pong = Control::from(Pong { token });
             // The reader must not wait for the send buffer: the broker may be waiting for this client to read.

@@ -65,6 +65,7 @@ mod subscription;
 mod sync;
 mod tls;
 mod transport;
+mod unreached;
 
 pub use buckets::{
     BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, Names, ObjectInfo,
@@ -89,6 +90,7 @@ pub use state::{Event, Session, Statistics};
 pub use stored::StoredMessage;
 pub use streams::{Acknowledgement, Pull, Pulled, Stored, Storing, Streams};
 pub use subscription::{Subscribe, Subscription};
+pub use unreached::{Unreached, UnreachedTotals};
 
 pub use glocal_wire::control::Welcome;
 

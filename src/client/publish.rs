@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_core::name::{Class, Destination};
 use glocal_wire::EncodeError;
+use glocal_wire::control::FEATURE_UNREACHED;
 use glocal_wire::data::{DataHead, DataKind};
 use tokio::sync::{SemaphorePermit, oneshot};
 
@@ -13,8 +14,9 @@ use crate::Client;
 use crate::error::{FlushError, PublishError};
 use crate::message::{Publish, Published};
 use crate::outbox::PushError;
-use crate::state::{Inner, Pending, count};
+use crate::state::{Answer, Inner, Pending, count};
 use crate::sync::lock;
+use crate::unreached::Unreached;
 
 /// A publish before it is encoded into the send buffer.
 pub(crate) struct Outgoing<'a> {
@@ -26,8 +28,10 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) ttl: Option<Duration>,
     /// Sequence number that the broker uses in its answers. `ctrl` and `bulk` always have one.
     pub(crate) number: Option<u64>,
+    /// True if the caller gets the outcome from the replies.
+    pub(crate) is_request: bool,
     /// Receives the broker's answer.
-    pub(crate) waiter: Option<oneshot::Sender<Result<u32, PublishError>>>,
+    pub(crate) waiter: Option<oneshot::Sender<Answer>>,
 }
 
 impl Client {
@@ -45,11 +49,27 @@ impl Client {
     /// in the send buffer. `ctrl` and `bulk` wait while there are too many unacknowledged publishes.
     ///
     /// # Errors
-    /// [`PublishError`]. Without `ack`, a refusal by the broker arrives later as [`crate::Event::Denied`].
+    /// [`PublishError`]. Without `ack`, a refusal by the broker arrives later as [`crate::Event::Denied`]. A message that has
+    /// missed its stream or all its subscribers in a cut is [`PublishError::Denied`] with the code `unreachable`.
     pub async fn publish_with(&self, publish: Publish) -> Result<Published, PublishError> {
+        match self.publish_reporting(&publish).await? {
+            (_, Some(unreached)) if unreached.is_failure() => {
+                Err(PublishError::Denied(unreached.denied(&publish.subject)))
+            }
+            (published, _) => Ok(published),
+        }
+    }
+
+    /// Publishes like [`Self::publish_with`]. With [`Publish::ack`], it also returns the brokers that the message has missed in a
+    /// cut. The caller must decide whether that is a failure, for example with [`Unreached::is_failure`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_reporting(&self, publish: &Publish) -> Result<(Published, Option<Unreached>), PublishError> {
         let headers = publish.headers.encode();
+        let reply = publish.reply.as_deref().unwrap_or_default();
         let mut outgoing = Outgoing {
-            reply: publish.reply.as_deref().unwrap_or_default(),
+            reply,
             headers: &headers,
             class: publish.class,
             ttl: publish.ttl,
@@ -57,7 +77,7 @@ impl Client {
         };
         let inner = self.inner();
         if !publish.ack {
-            return send(inner, outgoing).await.map(|()| Published::Buffered);
+            return send(inner, outgoing).await.map(|()| (Published::Buffered, None));
         }
         let number = inner.number();
         let is_reliable = outgoing.is_reliable(inner);
@@ -67,18 +87,24 @@ impl Client {
         // Runs also if this future is dropped.
         let _forget = Forget { inner, number, is_reliable };
         send(inner, outgoing).await?;
-        if is_reliable {
-            let targets = tokio::time::timeout(inner.options.timeouts.answer, answer)
+        if is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0) {
+            let (targets, unreached) = tokio::time::timeout(inner.options.timeouts.answer, answer)
                 .await
                 .map_err(|_| PublishError::Timeout)?
                 .map_err(|_| PublishError::Closed)??;
-            return Ok(Published::Acknowledged { targets });
+            return Ok((
+                if is_reliable { Published::Acknowledged { targets } } else { Published::Accepted },
+                unreached,
+            ));
         }
-        // Other classes have no acknowledgement. The broker sends a refusal before the pong, so a flush tells.
+        // The broker sends no acknowledgement. It sends a refusal or a notice before the pong, so a flush tells.
         let flushed = self.flush().await;
+        if flushed.is_ok() {
+            inner.resolve(number, Ok(0));
+        }
         match (answer.try_recv(), flushed) {
             (Ok(Err(error)), _) => Err(error),
-            (_, Ok(())) => Ok(Published::Accepted),
+            (answer, Ok(())) => Ok((Published::Accepted, answer.ok().and_then(|answer| answer.ok()?.1))),
             (_, Err(FlushError::Timeout)) => Err(PublishError::Timeout),
             (_, Err(FlushError::Disconnected)) => Err(PublishError::Disconnected),
             (_, Err(FlushError::Closed)) => Err(PublishError::Closed),
@@ -103,7 +129,17 @@ impl Drop for Forget<'_> {
 
 impl<'a> Outgoing<'a> {
     pub(crate) const fn new(subject: &'a str, payload: &'a [u8]) -> Self {
-        Self { subject, reply: "", headers: "", payload, class: None, ttl: None, number: None, waiter: None }
+        Self {
+            subject,
+            reply: "",
+            headers: "",
+            payload,
+            class: None,
+            ttl: None,
+            number: None,
+            is_request: false,
+            waiter: None,
+        }
     }
 
     /// Returns true if the broker acknowledges the message. The class in a qualified subject takes precedence.
@@ -154,7 +190,8 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
         if let Some(number) = outgoing.number
             && (is_reliable || waiter.is_some())
         {
-            lock(&inner.state).pending.insert(number, Pending { waiter, is_reliable });
+            let is_request = outgoing.is_request;
+            lock(&inner.state).pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None });
         }
         if let Some(permit) = permit.take() {
             // The acknowledgement releases the permit.

@@ -15,7 +15,7 @@ use crate::error::RequestError;
 use crate::message::{Message, Publish};
 use crate::options::{Buffering, Overflow};
 use crate::publish::{Outgoing, send};
-use crate::state::Inner;
+use crate::state::{Inner, OpenRequest};
 use crate::subscription::{Subscribe, subscribe_entry};
 use crate::sync::lock;
 
@@ -63,6 +63,17 @@ impl Client {
         replies_max: usize,
         timeout: Duration,
     ) -> Result<Replies, RequestError> {
+        self.open_request(publish, replies_max, timeout, false).await
+    }
+
+    /// Sends a request. With `is_for_home`, it has no responders if the tenant's home is out of reach.
+    pub(crate) async fn open_request(
+        &self,
+        publish: Publish,
+        replies_max: usize,
+        timeout: Duration,
+        is_for_home: bool,
+    ) -> Result<Replies, RequestError> {
         let inner = self.inner();
         let deadline = Instant::now() + timeout;
         let prefix = tokio::time::timeout_at(deadline, mux(inner)).await.map_err(|_| RequestError::Timeout)??;
@@ -81,7 +92,7 @@ impl Client {
             if state.mux.as_ref() != Some(&prefix) {
                 return Err(RequestError::Disconnected);
             }
-            state.requests.insert(number, Arc::clone(&queue));
+            state.requests.insert(number, OpenRequest { queue: Arc::clone(&queue), is_for_home, unreached: None });
         }
         // The receiver exists before the request is sent, so that its drop removes the entry after any failure.
         let replies =
@@ -94,6 +105,7 @@ impl Client {
             class: publish.class,
             ttl: publish.ttl,
             number: Some(number),
+            is_request: true,
             ..Outgoing::new(&replies.subject, &publish.payload)
         };
         let sent = tokio::time::timeout_at(deadline, send(inner, outgoing)).await;

@@ -22,6 +22,7 @@ use crate::error::{Denied, PublishError};
 use crate::options::{Address, ConnectOptions};
 use crate::outbox::Outbox;
 use crate::sync::lock;
+use crate::unreached::{Unreached, UnreachedTotals};
 
 /// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and features.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +111,9 @@ pub enum Event {
         /// Description of the refusal.
         reason: String,
     },
+    /// A publish has reached some subscribers, and has missed others whose broker is out of reach. If it has missed its stream or
+    /// all subscribers, the event is [`Event::Denied`] with the code `unreachable`. Its subject is empty.
+    Unreached(Unreached),
 }
 
 /// Counters of a client.
@@ -121,7 +125,7 @@ pub struct Statistics<N = u64> {
     pub acknowledged: N,
     /// Publishes without an acknowledgement when their connection was lost.
     pub unacknowledged: N,
-    /// Refusals by a broker, of publishes and subscriptions.
+    /// Refusals by a broker, of publishes and subscriptions, and publishes that have [failed](Unreached::is_failure) in a cut.
     pub denied: N,
     /// Messages received.
     pub delivered: N,
@@ -172,9 +176,23 @@ impl Entry {
 
 /// A publish that the broker may still answer.
 pub(crate) struct Pending {
-    pub(crate) waiter: Option<oneshot::Sender<Result<u32, PublishError>>>,
-    /// True if the broker acknowledges the publish. It then holds a permit of `in_flight`.
+    pub(crate) waiter: Option<oneshot::Sender<Answer>>,
+    /// True in `ctrl` and `bulk`. The publish then holds a permit of `in_flight`.
     pub(crate) is_reliable: bool,
+    /// True if its caller gets the outcome from the replies.
+    pub(crate) is_request: bool,
+    pub(crate) unreached: Option<Box<Unreached>>,
+}
+
+/// Answer of the broker to a publish: the number of its targets, and the brokers that it has missed.
+pub(crate) type Answer = Result<(u32, Option<Unreached>), PublishError>;
+
+/// A request that waits for replies.
+pub(crate) struct OpenRequest {
+    pub(crate) queue: Arc<Backlog>,
+    /// True if only the tenant's home can answer it.
+    pub(crate) is_for_home: bool,
+    pub(crate) unreached: Option<Unreached>,
 }
 
 pub(crate) struct State {
@@ -185,7 +203,9 @@ pub(crate) struct State {
     pub(crate) is_online: bool,
     pub(crate) entries: HashMap<u32, Arc<Entry>>,
     pub(crate) pending: HashMap<u64, Pending>,
-    pub(crate) requests: HashMap<u64, Arc<Backlog>>,
+    pub(crate) requests: HashMap<u64, OpenRequest>,
+    pub(crate) unreached: UnreachedTotals,
+    pub(crate) cut_of_last_request: Option<Unreached>,
     pub(crate) pings: HashMap<u64, oneshot::Sender<()>>,
     /// Prefix of the reply subjects of this connection, without the request's number.
     pub(crate) mux: Option<Arc<str>>,
@@ -230,6 +250,8 @@ impl Inner {
                 entries: HashMap::new(),
                 pending: HashMap::new(),
                 requests: HashMap::new(),
+                unreached: UnreachedTotals::default(),
+                cut_of_last_request: None,
                 pings: HashMap::new(),
                 mux: None,
             }),
@@ -297,8 +319,8 @@ impl Inner {
         let requests = std::mem::take(&mut state.requests);
         state.pings.clear();
         drop(state);
-        for queue in requests.into_values() {
-            queue.end(End::Disconnected);
+        for request in requests.into_values() {
+            request.queue.end(End::Disconnected);
         }
         let mut unacknowledged = 0;
         for pending in pending.into_values() {
@@ -331,11 +353,22 @@ impl Inner {
     /// Passes the broker's answer to the pending publish.
     pub(crate) fn resolve(&self, seq: u64, answer: Result<u32, PublishError>) {
         let Some(pending) = lock(&self.state).pending.remove(&seq) else { return };
+        let settle = |unreached: Box<Unreached>, targets: u32| {
+            // In `live` and `tele`, an acknowledgement does not count the other brokers.
+            let delivered = targets > 0 || (unreached.delivered && !pending.is_reliable);
+            Unreached { delivered, ..*unreached }
+        };
+        let answer = answer.map(|targets| (targets, pending.unreached.map(|unreached| settle(unreached, targets))));
+        let unreached = answer.as_ref().ok().and_then(|(_, unreached)| unreached.as_ref());
+        if let Some(unreached) = unreached {
+            self.report_unreached(unreached, 1);
+        }
         if pending.is_reliable {
-            self.in_flight.add_permits(1);
-            if answer.is_ok() {
+            if answer.is_ok() && !unreached.is_some_and(Unreached::is_failure) {
                 count(&self.counters.acknowledged);
             }
+            // Last, so that `acknowledged` returns only when the counters are complete.
+            self.in_flight.add_permits(1);
         }
         if let Some(waiter) = pending.waiter {
             let _ = waiter.send(answer);
@@ -356,10 +389,7 @@ impl Inner {
             seq => Some(seq),
         };
         if let Some(number) = number {
-            let queue = lock(&self.state).requests.remove(&number);
-            if let Some(queue) = queue {
-                queue.end(End::NoResponders);
-            }
+            lock(&self.state).end_unanswered(number);
             // The notice also answers the publish, which has reached no target.
             self.resolve(number, Ok(0));
         }
@@ -377,8 +407,8 @@ impl Inner {
         match denied.access {
             Access::Write if body.id != 0 => {
                 let request = lock(&self.state).requests.remove(&body.id);
-                if let Some(queue) = request {
-                    queue.end(End::Denied(denied.clone()));
+                if let Some(request) = request {
+                    request.queue.end(End::Denied(denied.clone()));
                 }
                 self.resolve(body.id, Err(PublishError::Denied(denied.clone())));
             }
@@ -398,7 +428,7 @@ impl Inner {
     /// Returns the request to which a reply subject belongs.
     pub(crate) fn request_of(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
         let number = number_of(std::str::from_utf8(inbox).ok()?)?;
-        lock(&self.state).requests.get(&number).cloned()
+        lock(&self.state).requests.get(&number).map(|request| Arc::clone(&request.queue))
     }
 }
 

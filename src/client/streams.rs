@@ -166,7 +166,7 @@ impl Streams {
     /// [`StreamError::Request`].
     pub async fn send(&self, mut publish: Publish) -> Result<Storing, StreamError> {
         publish.class.get_or_insert(Class::Bulk);
-        Ok(Storing(self.client.request_many(publish, 1, self.timeout).await?))
+        Ok(Storing(self.client.open_request(publish, 1, self.timeout, true).await?))
     }
 
     /// Asks a consumer for up to `batch` messages. The pull waits up to `wait` for the first message, and then ends as

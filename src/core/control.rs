@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::access::bundle::Head;
 use crate::count::Drop;
 use crate::deny::Deny;
-use crate::home::push_group;
+use crate::home::{HomeGroup, push_group};
 use crate::keys::TenantKey;
 use crate::limits::SUBSCRIPTIONS_ENDED_MAX;
 use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
@@ -31,6 +31,7 @@ mod interest;
 mod mesh;
 mod presence;
 mod routing;
+mod stream_subjects;
 mod subscriptions;
 mod tables;
 
@@ -41,6 +42,7 @@ use subscriptions::{Reach, SubRecord, Subscriptions};
 
 pub use change::{Narrowed, Refused};
 pub use interest::{Interests, Message, RoutedControl};
+pub use stream_subjects::Subjects;
 
 /// A record to send over an edge, in the tenant's own `ctrl` lane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,6 +198,14 @@ impl Control {
         if record.reach.is_announced() {
             self.interest.add(tenant, record.interest());
             self.presence.hold(&self.mesh, tenant);
+            self.announce_stream_subject(tenant, record);
+        }
+    }
+
+    /// Makes other brokers ask for the subjects of the streams here, if `record` has changed them.
+    fn announce_stream_subject(&mut self, tenant: TenantKey, record: &SubRecord) {
+        if record.sub.queue().and_then(HomeGroup::of).is_some() {
+            self.presence.repeat(&self.mesh, tenant);
         }
     }
 
@@ -250,6 +260,7 @@ impl Control {
         }
         if record.reach.is_announced() {
             self.interest.remove(tenant, record.interest());
+            self.announce_stream_subject(tenant, record);
             self.presence.release(&self.mesh, tenant);
         }
     }

@@ -93,6 +93,9 @@ catalogue! {
     Rate = "rate-limited", "rate limit exceeded";
     /// A broker or session that must take the message did not keep up for five seconds. Try again later, or publish less.
     Congested = "congested", "a subscriber or its broker does not keep up";
+    /// The message has missed its stream, or all its subscribers, because their broker is out of reach. Subscribers in reach have it.
+    /// `glocal edges` shows the cause. Publish it again when the edge is up.
+    Unreachable = "unreachable", "a broker that wants the message is out of reach";
     /// The tenant has no memory left on this broker for a new session, for a subscription, or for a large message that it sends.
     /// Sessions and subscriptions that exist are kept; a session that has waited for five seconds to send a large message ends.
     /// Use fewer sessions and subscriptions or shorter names, or allow the tenant more memory.

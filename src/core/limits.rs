@@ -4,6 +4,7 @@
 
 mod administration;
 mod client;
+mod cuts;
 mod enrolment;
 mod home;
 mod http;
@@ -19,6 +20,7 @@ mod takeover;
 
 pub use administration::*;
 pub use client::*;
+pub use cuts::*;
 pub use enrolment::*;
 pub use home::*;
 pub use http::*;

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::access::bundle::Section;
-use crate::home::is_for_home;
+use crate::home::{HomeGroup, is_for_home};
 use crate::limits::{HOME_COPIES_MAX, OWN_SEARCH_NODES_MAX, SEARCH_WORK_MIN};
+use crate::mesh::interest::Members;
 use crate::mesh::routes::{BrokerIndex, Routes};
-use crate::name::{Class, RawFilter, RawName};
+use crate::name::{Class, ClassSet, RawFilter, RawName};
 use crate::queue::session::Subscription;
 use crate::quota::work::Work;
 
@@ -23,6 +24,7 @@ mod leaf;
 mod matching;
 mod tree;
 mod trie;
+mod unreached;
 mod withheld;
 
 pub use choose::{Member, choose, choose_local};
@@ -31,7 +33,11 @@ pub use leaf::RemoteInterest;
 use matching::Search;
 pub use matching::{Found, GroupMatch, Match, RemoteMembers, SessionTarget};
 use trie::{Bookmark, Trie, Visitor};
+pub use unreached::{FarStreams, Unreached};
 pub use withheld::{Withheld, Withholding};
+
+/// Origin of the entries for the remembered subjects of streams. No broker has this number.
+const REMEMBERED: BrokerIndex = BrokerIndex(u32::MAX);
 
 /// Immutable routing table.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +48,7 @@ pub struct Table {
     in_sync: bool,
     unsynced: Arc<[BrokerIndex]>,
     is_unopened: bool,
+    far_streams: FarStreams,
     /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other lists,
     /// which are added and removed step by step.
     lists: Arc<BTreeMap<BrokerIndex, u8>>,
@@ -59,7 +66,7 @@ impl Table {
         self.in_sync
     }
 
-    /// Returns the brokers that have subscribers whose filters are not known here. They receive every message.
+    /// Returns the brokers that have subscribers whose filters are not known here. They receive every message, or lose it.
     pub fn unsynced(&self) -> &[BrokerIndex] {
         &self.unsynced
     }
@@ -68,6 +75,11 @@ impl Table {
     /// gets every message that a stream could store.
     pub const fn is_unopened(&self) -> bool {
         self.is_unopened
+    }
+
+    /// Returns what this broker remembers about the tenant's streams at another one.
+    pub const fn far_streams(&self) -> FarStreams {
+        self.far_streams
     }
 
     /// Returns the next hops of this tenant.
@@ -88,7 +100,8 @@ impl Table {
                 visit(filter, !sub.is_observer())?;
             }
             for interest in leaf.remotes_after(None) {
-                visit(filter, !interest.observer && interest.list == self.list(interest.broker))?;
+                let is_current = interest.broker != REMEMBERED && interest.list == self.list(interest.broker);
+                visit(filter, !interest.observer && is_current)?;
             }
             ControlFlow::Continue(())
         });
@@ -126,6 +139,19 @@ impl Table {
 
     pub(crate) const fn set_unopened(&mut self, is_unopened: bool) {
         self.is_unopened = is_unopened;
+    }
+
+    pub(crate) const fn set_far_streams(&mut self, far_streams: FarStreams) {
+        self.far_streams = far_streams;
+    }
+
+    /// Adds a subject of a stream at another broker. It stays when the interest of that broker ends.
+    pub(crate) fn remember_stream_subject(&mut self, filter: &RawFilter) {
+        self.add_remote(filter, &stream_subject());
+    }
+
+    pub(crate) fn forget_stream_subject(&mut self, filter: &RawFilter) {
+        self.remove_remote(filter, &stream_subject());
     }
 
     pub(crate) fn add_local(&mut self, filter: &RawFilter, sub: Arc<Subscription>) {
@@ -224,6 +250,19 @@ impl Table {
         let (found, left) = Search::new(self, (class, raw), section, found, may_do).run(raw.is_advisory(class));
         work.add(may_do - left);
         found
+    }
+}
+
+/// Returns the entry for a remembered subject of a stream.
+fn stream_subject() -> RemoteInterest {
+    let queue = Some(HomeGroup::Serves.name().clone());
+    RemoteInterest {
+        broker: REMEMBERED,
+        queue,
+        classes: ClassSet::ALL,
+        observer: false,
+        members: Members::ONE,
+        list: 0,
     }
 }
 

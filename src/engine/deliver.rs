@@ -10,3 +10,4 @@ pub mod loss_report;
 pub(crate) mod publish;
 pub mod reliable;
 pub mod routed;
+pub(crate) mod unreached;

@@ -221,6 +221,11 @@ impl Driver {
         &self.control
     }
 
+    /// Returns the control half, for the subjects of streams that the node keeps on disk.
+    pub const fn control_mut(&mut self) -> &mut Control {
+        &mut self.control
+    }
+
     /// Returns the tenants of the fabric that this node knows.
     pub fn tenants(&self) -> Arc<glocal_core::tenant::Tenants> {
         self.shared.tenants()

@@ -85,7 +85,7 @@ async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
         let call = Call { link, target, headers: head.headers, conditions, is_head, body, contents, timeout, reserved };
         handle(route, call).await
     };
-    match outcome.await {
+    match outcome.await.map_err(|failure| failure.naming_cut(&link.client)) {
         Ok(answer) => answer,
         Err(failure) if is_streamed => last(link, failure),
         Err(failure) => answer::failed(&link.memory, failure),

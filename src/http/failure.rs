@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use glocal_client::{BucketError, ConnectError, Denied, PublishError, RequestError, StreamError, SubscribeError};
+use glocal_client::{
+    BucketError, Client, ConnectError, Denied, PublishError, RequestError, StreamError, SubscribeError,
+};
 use glocal_core::deny::Deny;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -63,6 +65,16 @@ impl Failure {
     pub(crate) fn no_stream() -> Self {
         let text = "no stream stores this subject; create one with PUT /v1/streams/{stream}";
         Self { err_code: NO_STREAM, ..Self::new(404, text) }
+    }
+
+    /// Names the cut that has left the client's last request without responders, if there was one.
+    pub(crate) fn naming_cut(self, client: &Client) -> Self {
+        match client.take_cut_of_last_request() {
+            Some(cut) if self.code == 503 => {
+                Self { description: format!("nobody answers, because {}", cut.cause()), ..self }
+            }
+            _ => self,
+        }
     }
 
     /// Translates a refusal of the home. The JetStream API has code 500 for many mistakes of the client.

@@ -34,6 +34,7 @@ use crate::reload;
 use crate::session::listener;
 use crate::session::listener::carrier::Carrier;
 use crate::start::{Listening, Prepared, StartError};
+use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
 use crate::tasks::{control_task, incarnation, log_summary, reliable_task};
 use crate::trust::{ServerCertificates, Trust, tls};
 
@@ -200,13 +201,17 @@ impl Node {
 /// if one of them fails.
 async fn start_owners(
     context: &Context,
-    driver: Driver,
+    mut driver: Driver,
     queue: ControlQueue,
     requests: mpsc::Receiver<streams::Request>,
 ) -> CancellationToken {
     let broken = CancellationToken::new();
+    let unwritten = Arc::<Unwritten>::default();
+    if let Some(file) = SubjectsFile::restore(&context.config().state_dir, driver.control_mut()) {
+        context.tasks.spawn(file.run(Arc::clone(&unwritten), context.stop.clone()));
+    }
     // The control half must outlive all other tasks, because they send commands to it while they end.
-    let control = control_task::run(driver, queue, context.clock, CancellationToken::new());
+    let control = control_task::run(driver, queue, context.clock, unwritten, CancellationToken::new());
     tokio::spawn(watch("the control half", control, broken.clone()));
     context.tasks.spawn(watch("the home of streams", home::run(context.clone(), requests), broken.clone()));
     context.streams.started().await;

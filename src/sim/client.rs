@@ -1,6 +1,6 @@
 //! Client of the simulation: its session at the broker, bytes in transit, and expected answers.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{BufMut, BytesMut};
 use glocal_core::name::Class;
@@ -9,7 +9,7 @@ use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::{Effects, NativeSession};
-use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Subscribe, Unsubscribe};
+use glocal_wire::control::{Control, FEATURE_UNREACHED, Hello, PROTOCOL_VERSION, Subscribe, Unreached, Unsubscribe};
 use glocal_wire::data::{DataFrame, DataHead, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
@@ -44,6 +44,8 @@ pub(crate) struct Client {
     pub(crate) inbox: String,
     /// Expected acknowledgements.
     pub(crate) acks: BTreeSet<u64>,
+    /// Notices about publishes that have missed a broker, by number. `None` if the client does not ask for them.
+    pub(crate) unreached: Option<BTreeMap<u64, Vec<Unreached>>>,
     /// Expected refusals: access and number.
     pub(crate) refusals: BTreeSet<(u8, u64)>,
     /// Subscriptions without a confirmation.
@@ -88,7 +90,7 @@ pub(crate) enum Got {
 
 impl Client {
     /// Returns a client that has written its hello.
-    pub(crate) fn new(number: u32, node: usize, session: NativeSession, echo: bool) -> Self {
+    pub(crate) fn new(number: u32, node: usize, session: NativeSession, echo: bool, hears_of_cuts: bool) -> Self {
         let mut client = Self {
             number,
             node,
@@ -101,6 +103,7 @@ impl Client {
             received: BytesMut::new(),
             inbox: String::new(),
             acks: BTreeSet::new(),
+            unreached: hears_of_cuts.then(BTreeMap::new),
             refusals: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
             unanswered: BTreeSet::new(),
@@ -112,8 +115,8 @@ impl Client {
             next_seq: 1,
             counts: [0; 4],
         };
-        let hello =
-            Hello { versions: vec![PROTOCOL_VERSION], features: 0, client: "sim".into(), default_class: 0, echo };
+        let features = if hears_of_cuts { FEATURE_UNREACHED } else { 0 };
+        let hello = Hello { versions: vec![PROTOCOL_VERSION], features, client: "sim".into(), default_class: 0, echo };
         client.write(&hello.into());
         client
     }
@@ -170,7 +173,7 @@ impl Client {
         debug_assert!(encoded.is_ok(), "the simulator writes valid frames: {encoded:?}");
         if refused {
             self.refusals.insert((1, seq));
-        } else if numbered && publish.class.is_reliable() {
+        } else if numbered && (publish.class.is_reliable() || (self.unreached.is_some() && reply.is_empty())) {
             self.acks.insert(seq);
         }
         (id, seq)

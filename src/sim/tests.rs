@@ -4,6 +4,7 @@ use crate::oracle::filter_matches;
 use crate::run::{Report, STEPS_DEFAULT, Stats, run};
 
 mod cell;
+mod cuts;
 mod sealed;
 mod streams;
 

@@ -61,6 +61,8 @@ pub(crate) struct World {
     pub(crate) weather: Weather,
     /// True if there was any fault.
     pub(crate) faulted: bool,
+    /// True if new clients ask for notices about publishes that miss a broker.
+    pub(crate) hears_of_cuts: bool,
     pub(crate) stats: Stats,
     /// Log of events, if requested.
     pub(crate) story: Option<Vec<String>>,
@@ -94,6 +96,7 @@ impl World {
             recorded: Vec::new(),
             weather: Weather::fair(&plan),
             faulted: false,
+            hears_of_cuts: false,
             stats: Stats::default(),
             story: None,
             next_client: 1,
@@ -234,6 +237,10 @@ impl World {
             Got::Control(Control::Ack(body)) => client.acks.remove(&body.seq),
             Got::Control(Control::Denied(body)) => client.refusals.remove(&(body.access, body.id)),
             Got::Control(Control::NoResponders(body)) => client.unanswered.insert(body.seq),
+            Got::Control(Control::Unreached(body)) => {
+                let notices = client.unreached.as_mut().filter(|_| client.acks.contains(&body.seq));
+                notices.map(|notices| notices.entry(body.seq).or_default().push(body.clone())).is_some()
+            }
             Got::Control(_) => false,
             Got::Message(delivered) => return self.receive_message(number, delivered),
         };

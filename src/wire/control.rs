@@ -19,8 +19,8 @@ use glocal_core::limits::{CONTROL_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
 
 pub use body::{
     Ack, AllowedSet, AnnounceBroker, AnnounceSender, BridgeError, BridgeHello, Denied, Error, ForgetHandles, Goodbye,
-    Hello, NoResponders, Ping, Pong, Ready, Routed, Subscribe, Subscribed, TenantAttach, TenantAttached, Unsubscribe,
-    Welcome, clip,
+    Hello, NoResponders, Ping, Pong, Ready, Routed, Subscribe, Subscribed, TenantAttach, TenantAttached, Unreached,
+    Unsubscribe, Welcome, clip,
 };
 pub use delivery::{Delivered, LossQuery, LossReport, Memberless, Overflowed, Undelivered, Unsendable, Unserved};
 pub use interest::{
@@ -37,6 +37,9 @@ use crate::{EncodeError, FrameError};
 
 /// Protocol version of this crate, as offered in a `Hello`.
 pub const PROTOCOL_VERSION: u16 = 1;
+
+/// Bit of [`Hello::features`] and [`Welcome::features`]: the client learns of publishes that miss a broker, see [`Unreached`].
+pub const FEATURE_UNREACHED: u64 = 1;
 
 /// Bit of [`BridgeHello::features`]: on the sender's edge, each tenant has its own connection. Both sides must agree.
 pub const FEATURE_DEDICATED: u64 = 1;
@@ -102,6 +105,7 @@ control! {
     Pong = 0x0a;
     Goodbye = 0x0b;
     Error = 0x0c;
+    Unreached = 0x0d;
     BridgeHello = 0x10;
     AllowedSet = 0x11;
     Ready = 0x12;

@@ -12,8 +12,8 @@ use crate::control::{
     ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LinkAgree, LinkDigest,
     LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkUp, LossQuery, LossReport, Memberless, NoResponders,
     Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready, Routed,
-    SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unsendable, Unserved, Unsubscribe,
-    Welcome,
+    SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unreached, Unsendable, Unserved,
+    Unsubscribe, Welcome,
 };
 use crate::data::{DataFrame, DataHead, DataKind};
 use crate::ext::ExtBuilder;
@@ -71,11 +71,26 @@ fn native_controls() -> Vec<(&'static str, Control)> {
         ("denied-read", Denied { access: 0, id: 0, retry_after_ms: None, ..denied }.into()),
         ("ack", Ack { seq: 9, targets: 3 }.into()),
         ("no-responders", NoResponders { seq: 0, subject: text("svc.x"), reply: text("_INBOX.x1.t.1") }.into()),
+        ("unreached", unreached().into()),
         ("ping", Ping { token: u64::MAX }.into()),
         ("pong", Pong { token: 1 }.into()),
         ("goodbye", Goodbye { code: text("shutting-down"), text: text("bye"), grace_ms: 2_000 }.into()),
         ("error", Error { code: text("protocol"), text: text("unknown kind") }.into()),
     ]
+}
+
+fn unreached() -> Unreached {
+    Unreached {
+        seq: 9,
+        messages: 1,
+        brokers: 2,
+        stream: true,
+        presumed: false,
+        sent: false,
+        delivered: true,
+        broker: text("global/g"),
+        edge: text("a-global"),
+    }
 }
 
 /// Returns one or two samples of every bridge body.

@@ -28,6 +28,7 @@ mod mesh_cases;
 mod mesh_certificates;
 mod mesh_cresco;
 mod mesh_cut;
+mod mesh_cut_off;
 mod mesh_dedicated;
 mod mesh_dedicated_hostile;
 mod mesh_delivery;

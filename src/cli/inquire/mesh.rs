@@ -163,7 +163,8 @@ impl Desk {
 
 /// Sends a request, and returns when its broker has taken it.
 async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), String> {
-    match client.publish_with(request?).await.map_err(|error| error.to_string())? {
+    // The asker reports each broker that does not answer, so a cut needs no words of its own.
+    match client.publish_reporting(&request?).await.map_err(|error| error.to_string())?.0 {
         Published::Acknowledged { targets: 0 } => {
             Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())
         }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::outage::Outage;
 use crate::cli::connect::{ConnectArgs, block_on};
+use crate::cli::cuts;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::output::{self, escape};
 use crate::cli::units::seconds;
@@ -151,6 +152,11 @@ impl Home {
 
     /// Adds the object of the request and the next step to an error.
     pub(crate) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
+        if matches!(error, StreamError::Request(RequestError::NoResponders(_)))
+            && let Some(cut) = cuts::unanswered(&self.client, "the home of the streams does not answer")
+        {
+            return cut;
+        }
         if matches!(
             error,
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Refused { err_code: 10039, .. }

@@ -57,8 +57,10 @@ impl Outage {
             return;
         }
         complain("note", "the home of the streams does not answer; waiting for it");
-        // A tenant without a home gets the same error as one whose home is down.
-        if !self.has_answered.get() {
+        if let Some(cut) = client.take_cut_of_last_request() {
+            complain("note", &cut.cause());
+        } else if !self.has_answered.get() {
+            // A broker before 0.6.0 gives the same answer for a tenant without a home as for one whose home is down.
             complain("hint", super::home::NO_HOME);
         }
     }

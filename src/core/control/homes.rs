@@ -25,3 +25,14 @@ pub(super) fn awaits_takeover(mesh: &Mesh, tenant: TenantKey, seat: Option<Seat>
     let is_reached = |broker| broker == mesh.topology.own() || mesh.tables.routes(tenant).hop(broker).is_some();
     seat.is_some_and(|seat| seat.is_vacant() && is_reached(seat.broker))
 }
+
+/// Returns the broker that stores the tenant's streams now, if that is another one and in reach.
+pub(super) fn active_remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<BrokerIndex> {
+    let seat = seat(mesh, tenant).filter(|seat| !seat.is_vacant())?;
+    mesh.tables.routes(tenant).hop(seat.broker).map(|_| seat.broker)
+}
+
+/// Returns true if an edge that is down separates this broker from the tenant's home.
+pub(super) fn is_cut_from_home(mesh: &Mesh, tenant: TenantKey) -> bool {
+    seat(mesh, tenant).is_some_and(|seat| mesh.tables.routes(tenant).cuts().edge(seat.broker).is_some())
+}

@@ -6,6 +6,8 @@
 //! A broker without a publisher follows the tenant's home alone, while a subscription may listen to a push consumer. So it learns
 //! the deliver subjects.
 //!
+//! It also follows the home after each of its presence records ([`survey`]), and keeps the lists of brokers that are cut off.
+//!
 //! Of a cell, all brokers are followed. The list of one that begins a term is requested again: its new subjects may still be on
 //! their way when the term is known, and until they have come, nobody may be told that there are no responders.
 
@@ -13,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::RecordError;
-use super::homes::{awaits_takeover, remote_homes, seat};
+use super::homes::{awaits_takeover, is_cut_from_home, remote_homes, seat};
 use super::mesh::Mesh;
 use super::presence::{Moved, Presences};
+use super::stream_subjects::StreamSubjects;
 use super::tables::{ListId, Tables};
 use crate::count::Drop;
 use crate::keys::TenantKey;
@@ -27,6 +30,8 @@ use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
 use crate::seat::Seat;
 use crate::time::{Time, Timers};
+
+mod survey;
 
 /// A message to another broker of a tenant's mesh, at any distance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +92,7 @@ struct Following {
     is_whole: bool,
     since: Time,
     publishers: BTreeSet<u64>,
-    /// Time at which the last publisher ended, or since which only the home is followed.
+    /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an origin.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
     /// Seat of the home at the last refresh.
@@ -136,6 +141,11 @@ impl Followed {
         self.in_reach && !self.observes
     }
 
+    /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of reach.
+    const fn is_known(&self) -> bool {
+        if self.in_reach { self.pulled.is_complete() } else { self.pulled.was_complete() }
+    }
+
     /// Replaces the lists that have ended in the table.
     fn replace_ended(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex) {
         let ended = self.pulled.take_ended();
@@ -180,6 +190,7 @@ pub struct Interests {
     /// Times at which [`Self::tick`] visits tenants. Every event of a tenant causes a visit, which sets the next time.
     visits: Timers<TenantKey>,
     routed: Vec<RoutedControl>,
+    stream_subjects: StreamSubjects,
     next_stream: u64,
 }
 
@@ -239,6 +250,7 @@ impl Interests {
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
         self.tenants.remove(&tenant);
         self.visits.set(tenant, None);
+        self.stream_subjects.forget_tenant(tenant);
         for tenants in self.publishing.values_mut() {
             tenants.remove(&tenant);
         }
@@ -256,6 +268,9 @@ impl Interests {
         let Moved { tenant, origin, is_new_incarnation } = moved;
         if is_new_incarnation && let Some(followed) = self.followed(tenant, origin) {
             followed.void(&mut mesh.tables, tenant, origin);
+        }
+        if presences.is_present(tenant, origin) && remote_homes(mesh, tenant).contains(&origin) {
+            self.begin_survey(mesh, tenant);
         }
         self.refresh(mesh, presences, tenant);
     }
@@ -303,6 +318,10 @@ impl Interests {
         let Some(following) = self.following(tenant) else { return true };
         if mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS) {
             return true;
+        }
+        // Right after a start, a message for a stream would fail although the edge to its home is about to come up.
+        if !mesh.is_started() && is_cut_from_home(mesh, tenant) {
+            return false;
         }
         let mut reachable = following.origins.values().filter(|followed| followed.in_reach);
         self.is_view_complete(mesh, tenant) && reachable.all(|followed| followed.pulled.is_complete())
@@ -369,6 +388,7 @@ impl Interests {
         let taken = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
         let is_complete = followed.pulled.is_complete();
         let Taken { changes, list: number, answer, overfull, .. } = taken;
+        let changes_streams = changes.iter().any(Change::is_of_home);
         mesh.tables.change_remote(ListId { tenant, origin, number }, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
         self.visits.wake(tenant, Time::IMMEDIATELY);
@@ -377,6 +397,9 @@ impl Interests {
         }
         if let Some(pull) = answer {
             self.routed.push(RoutedControl::pull(tenant, origin, pull));
+        }
+        if is_complete && (changes_streams || !was_complete) {
+            self.note_stream_subjects(mesh, tenant, origin);
         }
         if was_complete != is_complete {
             self.refresh(mesh, presences, tenant);
@@ -398,16 +421,21 @@ impl Interests {
             state.following.get_or_insert_with(|| Following::of_home(mesh.now));
         }
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
-            // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
-            if following.is_whole {
-                unsynced.extend(homes.iter().filter(|home| !present_homes.contains(home)));
-                unsynced.sort_unstable();
-            }
+            let routes = mesh.tables.routes(tenant);
+            let absent_homes = homes.iter().copied().filter(|home| !present_homes.contains(home));
+            let absent_homes: Vec<_> = absent_homes.filter(|home| routes.hop(*home).is_some()).collect();
             following.follow_seat(seat);
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
+                // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
+                unsynced.extend(absent_homes);
+                unsynced.sort_unstable();
                 unsynced.iter().copied().chain(mesh.topology.observing()).collect()
             } else {
-                present_homes
+                let is_kept =
+                    |origin: &BrokerIndex| routes.is_remembered(*origin) && unsynced.binary_search(origin).is_ok();
+                let kept = following.origins.keys().copied().filter(is_kept);
+                let surveyed = absent_homes.into_iter().filter(|_| self.stream_subjects.is_doubted(tenant));
+                present_homes.into_iter().chain(kept).chain(surveyed).collect()
             };
             following.origins.retain(|origin, followed| {
                 let stays = present.contains(origin);
@@ -417,7 +445,6 @@ impl Interests {
                 stays
             });
 
-            let routes = mesh.tables.routes(tenant);
             let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
             for origin in present {
                 let followed = following.origins.entry(origin).or_insert_with(|| Followed {
@@ -429,7 +456,7 @@ impl Interests {
             }
             self.curious.insert(tenant);
             self.visits.wake(tenant, Time::IMMEDIATELY);
-            unsynced.retain(|origin| following.origins.get(origin).is_none_or(|f| !f.pulled.is_complete()));
+            unsynced.retain(|origin| following.origins.get(origin).is_none_or(|followed| !followed.is_known()));
         }
         let in_sync = self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, seat);
         mesh.tables.set_sync(tenant, unsynced, in_sync);
@@ -447,6 +474,7 @@ impl Interests {
 
     /// Sends requests again to origins that were unreachable, after the routes of a tenant have changed.
     pub(super) fn rerouted(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+        self.survey_reached_home(mesh, tenant);
         let routes = mesh.tables.routes(tenant);
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         for (origin, followed) in &mut following.origins {
@@ -454,6 +482,7 @@ impl Interests {
             if in_reach && !followed.in_reach {
                 // Changes may have been lost while there was no route.
                 followed.pulled.doubt();
+                following.idle = mesh.now;
             }
             followed.in_reach = in_reach;
         }
@@ -505,8 +534,9 @@ impl Interests {
             let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
             self.visits.set(tenant, state.wakes_at());
             let Some(Following { origins, seat, .. }) = ended else { continue };
-            if state.needs_home(mesh, tenant) {
-                // The refresh ends all lists but that of the home.
+            let routes = mesh.tables.routes(tenant);
+            if state.needs_home(mesh, tenant) || origins.keys().any(|origin| routes.is_remembered(*origin)) {
+                // The refresh ends all lists but those of the home and of brokers that are cut off.
                 state.following = Some(Following { origins, seat, ..Following::of_home(now) });
             } else {
                 for (origin, mut followed) in origins {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::mesh::Mesh;
 use super::{Outgoing, RecordError};
 use crate::keys::TenantKey;
-use crate::limits::PRESENCE_END_MS;
+use crate::limits::{PRESENCE_END_MS, PRESENCE_REPEAT_MS};
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::interest::presence::{EdgeExclusion, Presence, Record, Subject, View};
 use crate::mesh::routes::BrokerIndex;
@@ -34,6 +34,8 @@ struct TenantPresence {
     seq: u64,
     /// True if other brokers know that there are subscribers here.
     is_announced: bool,
+    /// Time of the last statement of this broker.
+    announced_at: Time,
     /// Statements of other brokers, and of this one about its edges.
     view: View,
     /// Early statements. Each names an incarnation that its broker is not yet known to be in. Only the last one about each
@@ -99,10 +101,25 @@ impl Presences {
         }
     }
 
+    /// Announces again that the tenant has subscribers here, unless this was announced a short time ago.
+    pub(super) fn repeat(&mut self, mesh: &Mesh, tenant: TenantKey) {
+        let is_due = |state: &TenantPresence| mesh.now >= state.announced_at.plus_millis(PRESENCE_REPEAT_MS);
+        if self.tenants.get(&tenant).is_some_and(|state| state.is_announced && is_due(state)) {
+            self.announce(mesh, tenant, true);
+        }
+    }
+
+    /// Returns true if another broker is known to have subscribers of a tenant.
+    pub(super) fn is_present(&self, tenant: TenantKey, broker: BrokerIndex) -> bool {
+        let said = self.tenants.get(&tenant).and_then(|state| state.view.of(&Subject::Subscribers(broker)));
+        said.is_some_and(|said| said.present)
+    }
+
     /// Announces to all brokers of the tenant's mesh whether it has subscribers here.
     fn announce(&mut self, mesh: &Mesh, tenant: TenantKey, is_present: bool) {
         let Some(state) = self.tenants.change(tenant) else { return };
         state.is_announced = is_present;
+        state.announced_at = mesh.now;
         state.seq += 1;
         let presence = state.own(mesh.topology.incarnation());
         self.flood(mesh, tenant, &Subject::Subscribers(mesh.topology.own()), presence, None);

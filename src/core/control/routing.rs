@@ -8,7 +8,7 @@ use super::presence::Presences;
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::mesh::routes::{Behind, BrokerIndex, Link, Routes, behind, compute};
+use crate::mesh::routes::{Behind, BrokerIndex, Link, PlannedEdge, Routes, behind, compute};
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
@@ -158,7 +158,24 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         known => known,
     });
     let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links);
-    Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations)).with_terms(mesh.topology.terms())
+    Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
+        .with_terms(mesh.topology.terms())
+        .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
+}
+
+/// Returns the edges that would carry the tenants if they were up. An edge that a configuration closes for them is no fault.
+fn planned<'m>(
+    mesh: &'m Mesh,
+    usable: &'m Usable,
+    allowed: &'m BTreeSet<Label>,
+) -> impl Iterator<Item = PlannedEdge<'m>> {
+    // A dedicated edge also lacks a tenant while that tenant's connection is down.
+    let is_closed =
+        |state: &&EdgeState| state.up && !state.edge.is_dedicated() && !usable.own.contains(&state.edge.key());
+    let closed: BTreeSet<&Label> = mesh.edges.values().filter(is_closed).map(|state| state.edge.name()).collect();
+    let is_open =
+        move |name: &Label| allowed.contains(name) && !usable.excluded.contains(name) && !closed.contains(name);
+    mesh.topology.edges().filter(move |(name, ..)| is_open(name)).map(|(name, ends, _)| (name, ends))
 }
 
 /// By the bundle: an edge that is down or excluded now may have been in use when something was sent.

@@ -11,11 +11,14 @@
 //!   entry has the number of its list, and searches ignore all lists but the current one. So one list replaces the
 //!   other at once, however long they are. The old entries are removed later, a few in each turn.
 //! - A broker without a publisher pulls the list of the tenant's home alone, if a subscriber may listen to a push consumer.
+//! - Each new presence record of a home makes all brokers of the tenant pull its list for a minute. They remember the subjects of
+//!   its streams, so that they can tell publishers in a cut.
+//! - The list of an origin that is cut off stays for a day, also without a publisher.
 //! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
 //!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
 //!   publisher here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -57,6 +60,11 @@ impl Interest {
     /// Returns true if the entry announces the deliver subject of a push consumer.
     pub(crate) fn is_deliver_subject(&self) -> bool {
         self.queue.as_ref() == Some(push_group())
+    }
+
+    /// Returns the group and the filter if the entry is for a home.
+    fn of_home(&self) -> Option<(HomeGroup, RawFilter)> {
+        Some((HomeGroup::of(self.queue.as_ref()?)?, self.filter.clone()))
     }
 
     /// Returns the memory that the entry takes at a broker that has pulled it, in bytes.
@@ -111,7 +119,7 @@ pub struct Change {
 
 impl Change {
     /// Returns true if the change concerns the subjects of streams. Their home waits until other brokers have it.
-    fn is_of_home(&self) -> bool {
+    pub(crate) fn is_of_home(&self) -> bool {
         self.interest.queue.as_ref().and_then(HomeGroup::of).is_some()
     }
 
@@ -198,6 +206,8 @@ pub(crate) struct List {
     number: u8,
     sum: Sum,
     wishes: BTreeMap<Interest, Members>,
+    /// Filters of the entries that are for a home.
+    of_home: BTreeSet<(HomeGroup, RawFilter)>,
     held_bytes: usize,
     /// Number of entries with several members of a queue group.
     large_groups: usize,
@@ -220,6 +230,7 @@ impl List {
     pub(crate) fn insert(&mut self, interest: Interest, members: Members) -> Option<Members> {
         let digest = interest.digest();
         let bytes = interest.held_bytes();
+        self.of_home.extend(interest.of_home());
         let before = self.wishes.insert(interest, members);
         if before.is_none() {
             self.sum.add(digest);
@@ -237,12 +248,21 @@ impl List {
     /// Removes an entry. Returns its members, if it existed.
     pub(crate) fn remove(&mut self, interest: &Interest) -> Option<Members> {
         let members = self.wishes.remove(interest)?;
+        if let Some(of_home) = interest.of_home() {
+            self.of_home.remove(&of_home);
+        }
         self.sum.remove(interest.digest());
         self.held_bytes -= interest.held_bytes();
         if members > Members::ONE {
             self.large_groups -= 1;
         }
         Some(members)
+    }
+
+    /// Returns the subjects of the origin's streams in order, or `None` if the origin cannot read them.
+    pub(crate) fn stream_subjects(&self) -> Option<impl ExactSizeIterator<Item = &RawFilter>> {
+        let is_readable = self.of_home.last().is_none_or(|(group, _)| *group == HomeGroup::Serves);
+        is_readable.then(|| self.of_home.iter().map(|(_, filter)| filter))
     }
 
     /// Removes and returns an entry of a list that has ended.

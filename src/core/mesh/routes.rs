@@ -14,6 +14,11 @@ use crate::mesh::edge::{Edge, EdgeKey};
 use crate::name::NodeId;
 use crate::time::Time;
 
+mod cuts;
+
+pub use cuts::Cuts;
+pub(crate) use cuts::PlannedEdge;
+
 /// Node-local number of a broker. On the wire it is replaced by a handle, which is announced for each lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BrokerIndex(pub u32);
@@ -133,13 +138,26 @@ pub struct Routes {
     terms: BTreeMap<BrokerIndex, u64>,
     /// Brokers that became unreachable a short time ago, each with the time of the loss.
     missed: BTreeMap<BrokerIndex, Time>,
+    cuts: Cuts,
 }
 
 impl Routes {
     /// Returns routes with these next hops and the known incarnations of the brokers.
     #[must_use]
-    pub const fn new(hops: Vec<Option<Hop>>, behind: Arc<Behind>, incarnations: Arc<Vec<u64>>) -> Self {
-        Self { hops, behind, incarnations, terms: BTreeMap::new(), missed: BTreeMap::new() }
+    pub fn new(hops: Vec<Option<Hop>>, behind: Arc<Behind>, incarnations: Arc<Vec<u64>>) -> Self {
+        Self { hops, behind, incarnations, ..Self::default() }
+    }
+
+    /// Adds the brokers that `own` would reach if all `edges` were up.
+    #[must_use]
+    pub(crate) fn with_cuts<'e>(self, own: BrokerIndex, edges: impl Iterator<Item = PlannedEdge<'e>>) -> Self {
+        let cuts = Cuts::find(edges, |broker| broker == own || self.hop(broker).is_some());
+        Self { cuts, ..self }
+    }
+
+    /// Returns the brokers that are cut off.
+    pub const fn cuts(&self) -> &Cuts {
+        &self.cuts
     }
 
     /// Adds the terms of the brokers that say that they are active in a cell.
@@ -168,6 +186,7 @@ impl Routes {
                 self.missed.entry(broker).or_insert(now);
             }
         }
+        self.cuts.continue_from(&before.cuts, now);
         self
     }
 
@@ -177,10 +196,16 @@ impl Routes {
         self.missed.contains_key(&broker)
     }
 
-    /// Returns true if a broker has been missed for [`MISSED_MS_MAX`].
+    /// Returns true if messages for the subscribers of the unreachable `broker` count as lost.
+    #[must_use]
+    pub fn is_remembered(&self, broker: BrokerIndex) -> bool {
+        self.is_missed(broker) || self.cuts.remembers(broker)
+    }
+
+    /// Returns true if a broker has been missed or remembered for long enough.
     #[must_use]
     pub(crate) fn is_outdated(&self, now: Time) -> bool {
-        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX))
+        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX)) || self.cuts.is_outdated(now)
     }
 
     /// Returns true if both lead every message the same way, to the same incarnations and terms of brokers.
@@ -195,6 +220,7 @@ impl Routes {
             && self.hops.iter().zip(&other.hops).all(same)
             && self.behind == other.behind
             && self.missed.keys().eq(other.missed.keys())
+            && self.cuts.is_same(&other.cuts)
             && self.incarnations == other.incarnations
             && self.terms == other.terms
     }

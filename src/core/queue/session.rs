@@ -52,6 +52,7 @@ pub struct SessionHandle {
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
     is_http: AtomicBool,
+    hears_of_cuts: AtomicBool,
     /// Number of messages for which its lanes had no room.
     pub lost: Counter,
 }
@@ -76,6 +77,7 @@ impl SessionHandle {
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
             is_http: AtomicBool::new(false),
+            hears_of_cuts: AtomicBool::new(false),
             lost: Counter::default(),
         }
     }
@@ -101,6 +103,16 @@ impl SessionHandle {
     /// Notes that the session's native frames are translated from and to HTTP.
     pub fn mark_http(&self) {
         self.is_http.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that the client wants to know of publishes that miss a broker.
+    pub fn tell_of_cuts(&self) {
+        self.hears_of_cuts.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true after [`Self::tell_of_cuts`].
+    pub fn hears_of_cuts(&self) -> bool {
+        self.hears_of_cuts.load(Ordering::Relaxed)
     }
 
     /// Returns the name of the protocol that the client speaks.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
-use super::Table;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
+use super::{FarStreams, REMEMBERED, Table, Unreached};
 use crate::access::bundle::Section;
 use crate::deny::Deny;
-use crate::home::HomeGroup;
+use crate::home::{HomeGroup, may_be_stored};
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
 use crate::name::{Class, NameForm, QueueGroup, RawName};
@@ -41,6 +41,8 @@ pub struct GroupMatch {
     pub locals: SmallVec<[Arc<Subscription>; 1]>,
     /// Brokers with members, nearest first, then by name.
     pub remotes: SmallVec<[RemoteMembers; 1]>,
+    /// One of the unreachable brokers with members.
+    unreached_at: Option<BrokerIndex>,
 }
 
 impl GroupMatch {
@@ -88,13 +90,16 @@ pub struct Match {
     pub edges: Vec<EdgeTargets>,
     /// Unreachable brokers with plain subscribers. Messages of acknowledged classes are kept for them.
     pub missed: Vec<BrokerIndex>,
-    /// Number of brokers with plain subscribers, and of groups without a reachable member, that became unreachable a short time
-    /// ago. Messages of unacknowledged classes are lost for them.
-    pub unreached: usize,
+    /// Subscribers at unreachable brokers, for which messages are lost. Few names have any.
+    pub unreached: Option<Box<Unreached>>,
     /// Target brokers that have only observers.
     pub observers: Vec<BrokerIndex>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
+    /// True if a stream at another broker has stored the name, as far as this broker remembers.
+    pub is_stored_far: bool,
+    /// Knowledge about the streams at another broker.
+    pub far_streams: FarStreams,
     /// True if a responder matched. Observers are not responders.
     pub responders: bool,
     /// True if there is a plain subscriber at another broker among the responders.
@@ -116,6 +121,12 @@ impl Match {
         self.groups.get(self.group_places.find(&self.groups, name, |group| group.name == *name)?)
     }
 
+    /// Returns true if a broker that is cut off may have a stream for the name, because its subjects are not known here.
+    #[must_use]
+    pub fn may_be_stored_far(&self) -> bool {
+        self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
+    }
+
     /// Returns the approximate number of entries in all lists.
     pub fn weight(&self) -> usize {
         let withheld = self.withheld.as_ref().map_or(0, |withheld| 3 + 2 * withheld.group_count());
@@ -124,6 +135,7 @@ impl Match {
             + self.groups.len()
             + self.edges.len()
             + self.homes.len()
+            + self.unreached.as_ref().map_or(0, |unreached| 2 + unreached.known.len() + unreached.presumed.len())
             + withheld
     }
 
@@ -216,13 +228,16 @@ pub struct Found {
     /// Last entry that was taken from the current leaf. Remote ones come after all local ones.
     after_local: Option<SubKey>,
     after_remote: Option<RemoteInterest>,
-    /// The result, as far as it is known. `unreached` counts only groups here.
+    /// The result, as far as it is known.
     matched: Match,
     /// Index of the sessions by number and form of names.
     session_places: Places<(u64, NameForm)>,
     brokers: Vec<BrokerIndex>,
     responding: Vec<BrokerIndex>,
+    /// Unreachable brokers with plain subscribers.
     unreached: BTreeSet<BrokerIndex>,
+    /// True if a queue group has a member at an unreachable broker.
+    has_unreached_members: bool,
 }
 
 impl Found {
@@ -238,6 +253,7 @@ impl Found {
             brokers: Vec::new(),
             responding: Vec::new(),
             unreached: BTreeSet::new(),
+            has_unreached_members: false,
         }
     }
 }
@@ -338,6 +354,10 @@ impl<'t> Search<'t> {
     }
 
     fn add_remote(&mut self, interest: &RemoteInterest) {
+        if interest.broker == REMEMBERED {
+            self.found.matched.is_stored_far = true;
+            return;
+        }
         let is_current = self.table.list(interest.broker) == interest.list;
         if !is_current || !interest.classes.contains(self.class) {
             return;
@@ -373,22 +393,48 @@ impl<'t> Search<'t> {
         routes.hop(broker).is_some() || (self.class.is_reliable() && routes.is_missed(broker))
     }
 
-    /// Counts interest of a broker that became unreachable a short time ago. Observers do not count.
+    /// Notes interest of an unreachable broker that is still remembered. Observers do not count.
     fn note_unreached(&mut self, interest: &RemoteInterest) {
-        if interest.observer || !self.table.routes.is_missed(interest.broker) {
+        if interest.observer || !self.table.routes.is_remembered(interest.broker) {
             return;
         }
         match &interest.queue {
-            Some(name) => self.found.matched.add_to(name, |_| ()),
+            Some(name) => {
+                self.found.has_unreached_members = true;
+                self.found.matched.add_to(name, |group| group.unreached_at = Some(interest.broker));
+            }
             None => {
                 self.found.unreached.insert(interest.broker);
             }
         }
     }
 
-    fn finish(self) -> Match {
+    /// Returns the subscribers that lose each message, if there are any.
+    fn take_unreached(&mut self) -> Option<Box<Unreached>> {
+        let mut known = std::mem::take(&mut self.found.unreached);
+        let routes = &self.table.routes;
+        let is_presumed = |broker: &BrokerIndex| {
+            let is_lost =
+                routes.is_remembered(*broker) && !known.contains(broker) && !self.found.brokers.contains(broker);
+            // Few subscribers want replies or advisories, and each connection would count as a loss.
+            is_lost && may_be_stored(self.raw) && !self.raw.is_advisory(self.class)
+        };
+        let presumed: Vec<BrokerIndex> = self.table.unsynced().iter().copied().filter(is_presumed).collect();
+        let mut copies = known.len() + presumed.len();
+
+        if self.found.has_unreached_members {
+            for group in self.found.matched.groups.iter().filter(|group| group.is_unreached()) {
+                copies += 1;
+                known.extend(group.unreached_at.filter(|broker| !presumed.contains(broker)));
+            }
+        }
+        (copies > 0).then(|| Box::new(Unreached { copies, known, presumed }))
+    }
+
+    fn finish(mut self) -> Match {
+        let unreached = self.take_unreached();
         let Self { table, found, section, .. } = self;
-        let Found { mut matched, mut brokers, mut responding, unreached, .. } = found;
+        let Found { mut matched, mut brokers, mut responding, .. } = found;
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
         let unsynced: Vec<BrokerIndex> = unsynced.copied().collect();
@@ -411,11 +457,12 @@ impl<'t> Search<'t> {
         Match {
             generation: table.generation,
             missed: brokers.iter().copied().filter(|broker| routes.hop(*broker).is_none()).collect(),
-            unreached: matched.unreached + unreached.len(),
+            unreached,
             edges: routes.by_edge(&brokers),
             observers,
             far_responders: !responding.is_empty(),
             in_sync: table.in_sync,
+            far_streams: table.far_streams,
             ..matched
         }
     }
@@ -430,9 +477,11 @@ impl Match {
             group_places: Places(Vec::new()),
             edges: Vec::new(),
             missed: Vec::new(),
-            unreached: 0,
+            unreached: None,
             observers: Vec::new(),
             homes: Vec::new(),
+            is_stored_far: false,
+            far_streams: FarStreams::Unknown,
             responders: false,
             far_responders: false,
             in_sync: false,
@@ -453,23 +502,24 @@ impl Match {
         }
     }
 
-    /// Calls `add` to add members to a group. A group without members counts as unreached.
+    /// Calls `add` to add members to a group.
     fn add_to(&mut self, name: &QueueGroup, add: impl FnOnce(&mut GroupMatch)) {
         let known = self.group_places.find(&self.groups, name, |group| group.name == *name);
         let place = known.unwrap_or_else(|| {
-            self.groups.push(GroupMatch { name: name.clone(), locals: SmallVec::new(), remotes: SmallVec::new() });
+            self.groups.push(GroupMatch {
+                name: name.clone(),
+                locals: SmallVec::new(),
+                remotes: SmallVec::new(),
+                unreached_at: None,
+            });
             self.group_places.add_last(&self.groups, |group| group.name.clone());
-            self.unreached += 1;
             if let Some(withheld) = &mut self.withheld {
                 withheld.serve(name);
             }
             self.groups.len() - 1
         });
-        let Some(group) = self.groups.get_mut(place) else { return };
-        let was_unreached = group.is_unreached();
-        add(group);
-        if was_unreached && !group.is_unreached() {
-            self.unreached -= 1;
+        if let Some(group) = self.groups.get_mut(place) {
+            add(group);
         }
     }
 }

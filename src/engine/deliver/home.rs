@@ -15,12 +15,12 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::inquiry::{addressee, is_inquiry};
 use glocal_core::limits::WORK_TABLE_NODE;
-use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Class, RawName};
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::name::{ADVISORY_TOKEN, Class, RawName};
 use glocal_core::queue::pulls::SessionPulls;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::seat::Seat;
-use glocal_core::table::{Match, Withholding};
+use glocal_core::table::{FarStreams, Match, Withholding};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;
@@ -42,28 +42,52 @@ pub(crate) struct HomeCopy {
     pub(crate) broker: BrokerIndex,
     pub(crate) group: HomeGroup,
     pub(crate) class: Class,
+    /// True if no broker in reach can take the message.
+    pub(crate) is_away: bool,
+    /// True if the home is cut off, and the subjects of its streams are not known here.
+    pub(crate) is_presumed: bool,
 }
 
 impl HomeCopy {
+    const fn new(broker: BrokerIndex, group: HomeGroup, class: Class) -> Self {
+        Self { broker, group, class, is_away: false, is_presumed: false }
+    }
+
+    /// Returns true if an edge that is down separates this broker from the tenant's home.
+    pub(crate) fn is_cut_off(shared: &Shared, tenant: &Tenant, routes: &Routes) -> bool {
+        let section = tenant.section();
+        let seat = section.streams.as_ref().and_then(|terms| Seat::find(&terms.home, &shared.brokers(), routes));
+        seat.is_some_and(|seat| routes.cuts().edge(seat.broker).is_some())
+    }
+
     /// Returns the copy for a name with the subscribers `found`, or `None` if the home does not want the name.
     #[inline]
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
         // A table is never in sync while a broker could refuse for a vacant seat.
-        let is_unwanted = found.homes.is_empty() && found.in_sync;
+        let is_unwanted = found.homes.is_empty() && found.in_sync && !found.is_stored_far && !found.may_be_stored_far();
         if !is_request && (is_unwanted || !may_be_stored(name)) {
             return None;
         }
         if is_inquiry(name.as_str()) {
             let broker = shared.brokers().index(&addressee(name.as_str())?)?;
-            return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
+            return Some(Self::new(broker, HomeGroup::Serves, Class::Ctrl));
         }
         let section = tenant.section();
         let home = &section.streams.as_ref()?.home;
         let seat = Seat::find(home, &shared.brokers(), &found.routes)?;
         let broker = seat.broker;
+        let is_in_reach = broker == shared.own || found.routes.hop(broker).is_some();
         if is_request {
-            return Some(Self { broker, group: HomeGroup::Serves, class: Class::Ctrl });
+            return Some(Self { is_away: !is_in_reach, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
+        }
+        if !is_in_reach {
+            let is_known = group_for_refusal(shared, home, found) == HomeGroup::Serves;
+            let is_unknown = found.far_streams == FarStreams::Unknown && found.routes.cuts().edge(broker).is_some();
+            // Few streams store advisories, and each connection would count as a loss.
+            let is_presumed = !is_known && is_unknown && name.tokens().next() != Some(ADVISORY_TOKEN);
+            let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
+            return (is_known || is_presumed).then_some(copy);
         }
         let group = if seat.is_vacant() {
             group_for_refusal(shared, home, found)
@@ -71,13 +95,17 @@ impl HomeCopy {
             let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
             of_home.map(|(_, group)| *group).min()?
         };
-        Some(Self { broker, group, class: Class::Bulk })
+        let is_away = seat.is_vacant() && group == HomeGroup::Serves;
+        Some(Self { is_away, ..Self::new(broker, group, Class::Bulk) })
     }
 }
 
-/// Returns the group of a message for a cell without an active broker. The subjects of the last one still count if they are
+/// Returns the group of a message for a home without an active broker in reach. The subjects of the last one still count if they are
 /// known, so that their messages are refused or counted even if they have subscribers.
 fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
+    if found.is_stored_far {
+        return HomeGroup::Serves;
+    }
     let brokers = shared.brokers();
     let is_of_cell =
         |at: Option<BrokerIndex>| brokers.name(at.unwrap_or(shared.own)).is_some_and(|name| cell.contains(name));

@@ -20,7 +20,7 @@ use glocal_core::home::HomeGroup;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
-use glocal_core::name::Destination;
+use glocal_core::name::{Class, Destination};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::table::Match;
 use glocal_core::time::Time;
@@ -28,7 +28,8 @@ use glocal_core::time::Time;
 use crate::deliver::batch::Batch;
 use crate::deliver::home::HomeCopy;
 use crate::deliver::local::Uncollected;
-use crate::message::{Full, Message};
+use crate::deliver::unreached::Missed;
+use crate::message::{Full, Message, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
 
@@ -52,6 +53,15 @@ pub(crate) struct Publisher<'p> {
     pub(crate) is_granted: bool,
 }
 
+impl Publisher<'_> {
+    /// Returns true if the acknowledgement of `message` waits for the copy that the home gets in `class`.
+    fn awaits_home(&self, message: &Message<'_>, class: Class) -> bool {
+        // Released clients expect no acknowledgement that waits for another class.
+        let own = message.destination.class();
+        own == class || (self.session.hears_of_cuts() && (own.is_reliable() || message.reply.is_empty()))
+    }
+}
+
 /// State of a publish between two calls of [`publish`].
 #[derive(Debug)]
 pub(crate) struct Progress {
@@ -61,6 +71,8 @@ pub(crate) struct Progress {
     turn: u64,
     /// True if the home was given its copy.
     is_at_home: bool,
+    /// True if the home is out of reach, and its copy is not counted as lost yet.
+    has_missed_home: bool,
     /// Index of the current part.
     part: usize,
     /// Chosen members of the queue groups of this part.
@@ -71,6 +83,8 @@ pub(crate) struct Progress {
     local: LocalDelivery,
     /// Target brokers of earlier parts, except those that only observe.
     counted_brokers: BTreeSet<BrokerIndex>,
+    /// Broker of the request that the message answers, if it is out of reach.
+    lost_requester: Option<BrokerIndex>,
     reached: Reached,
     awaited: Awaited,
 }
@@ -81,11 +95,13 @@ impl Progress {
             seq,
             turn,
             is_at_home: false,
+            has_missed_home: false,
             part: 0,
             members: Members::new(),
             has_room: false,
             local: LocalDelivery::default(),
             counted_brokers: BTreeSet::new(),
+            lost_requester: None,
             reached: Reached::default(),
             awaited: Awaited::default(),
         }
@@ -116,6 +132,8 @@ pub(crate) struct Reached {
     pub(crate) pending: bool,
     /// Number of further sequence numbers that were used, for the message's later parts.
     pub(crate) further: u64,
+    /// Brokers that the message has missed, if the publish has no number and the session must tell its client.
+    pub(crate) missed: Option<Missed>,
 }
 
 /// Collects the copies of a message for the subscribers `found`, and for the `home`.
@@ -144,6 +162,13 @@ pub(crate) fn publish(
 
         let is_last = found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
         if is_last {
+            if let Some(home) = home.filter(|_| progress.has_missed_home) {
+                message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
+                progress.reached.wanted = true;
+            }
+            if !found.routes.cuts().is_empty() || found.unreached.is_some() || home.is_some_and(|home| home.is_away) {
+                tell_missed(publisher, found, home, message, progress);
+            }
             return Ok(finish(message, progress, batch));
         }
         progress.begin_next_part();
@@ -168,7 +193,10 @@ fn publish_part(
     if !progress.has_room && !found.groups.is_empty() {
         choose::members(publisher, found, progress, &mut batch.work);
     }
-    let reply_route = choose::reply_route(message, now);
+    let mut reply_route = choose::reply_route(message, now);
+    if let Some(lost) = reply_route.take_if(|route| choose::is_lost(found, message, route.origin)) {
+        progress.lost_requester = Some(lost.origin);
+    }
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);
     let sessions = choose::sessions(publisher, found, message, &progress.members);
@@ -184,8 +212,8 @@ fn publish_part(
         }
         progress.has_room = true;
         // Counted only now, so that a publish that waits for room counts them once.
-        if !message.groups_only && found.unreached > 0 {
-            count_without_route(message, found.unreached as u64);
+        if !message.groups_only && (found.unreached.is_some() || progress.lost_requester.is_some()) {
+            count_unreached(found, message, progress.lost_requester);
             progress.reached.wanted = true;
         }
     }
@@ -202,17 +230,54 @@ fn publish_part(
     Ok(())
 }
 
+/// Counts the copies for subscribers that are out of reach.
+#[cold]
+fn count_unreached(found: &Match, message: &Message<'_>, requester: Option<BrokerIndex>) {
+    let unreached = found.unreached.as_deref();
+    let is_counted = |broker| unreached.is_some_and(|unreached| unreached.contains(broker));
+    let requesters = usize::from(requester.is_some_and(|broker| !is_counted(broker)));
+    let copies = unreached.map_or(0, |unreached| unreached.copies) + requesters;
+    message.counters().dropped(DropReason::NoRoute, copies as u64);
+}
+
+/// Tells the publisher of the brokers that its message has missed. This precedes [`finish`], after which another task may send the
+/// acknowledgement.
+#[cold]
+fn tell_missed(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    home: Option<&HomeCopy>,
+    message: &Message<'_>,
+    progress: &mut Progress,
+) {
+    let Publisher { shared, session, number, is_granted } = *publisher;
+    if !session.hears_of_cuts() {
+        return;
+    }
+    let missed = if is_granted {
+        Missed::under_grant(shared, message.tenant, &found.routes)
+    } else {
+        let is_delivered = progress.reached.targets + progress.local.sessions > 0;
+        Missed::at_origin(found, home, progress.lost_requester).map(|missed| Missed { is_delivered, ..missed })
+    };
+    match (missed, number) {
+        (Some(missed), Some(number)) => encoder::answer(session, &missed.notice(shared, &found.routes, number).into()),
+        _ => progress.reached.missed = missed,
+    }
+}
+
 /// Adds the sessions here to the result, after the last part.
 fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> Reached {
     let sessions = progress.local.sessions;
     let is_acknowledged = progress.awaited.close(message, sessions, batch);
-    let Reached { targets, wanted, responders, pending, .. } = progress.reached;
+    let Reached { targets, wanted, responders, pending, missed, .. } = progress.reached;
     Reached {
         targets: targets + sessions,
         wanted: wanted || targets + sessions > 0,
         responders: responders || sessions > 0,
         pending: pending && !is_acknowledged,
         further: progress.part as u64,
+        missed,
     }
 }
 
@@ -250,8 +315,8 @@ fn publish_to_home(
         if is_inquiry(destination.raw().as_str()) {
             return Ok(());
         }
-        count_without_route(&copy, 1);
-        progress.reached.wanted = true;
+        // A publish that waits for room comes here again, and must be counted once.
+        progress.has_missed_home = true;
         return Ok(());
     }
 
@@ -260,8 +325,10 @@ fn publish_to_home(
 
     reserve::in_windows(publisher, &brokers, &copy)?;
 
-    // The acknowledgement of a publish waits only for copies in the class of the publish.
-    let is_awaited = home.class == message.destination.class();
+    let is_awaited = publisher.awaits_home(message, home.class);
+    if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
+        progress.awaited.span_classes();
+    }
     let publisher = Publisher { number: publisher.number.filter(|_| is_awaited), ..*publisher };
     progress.awaited.expect_answers(&publisher, &copy, &brokers);
     batch.begin();
@@ -297,9 +364,4 @@ pub(crate) fn publish_to_broker(
     batch.begin();
     queue::acknowledged(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
     Ok(())
-}
-
-/// Counts copies that are lost because no route leads to their receivers.
-fn count_without_route(message: &Message<'_>, copies: u64) {
-    message.counters().dropped(DropReason::NoRoute, copies);
 }

@@ -166,7 +166,9 @@ pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: B
 /// Acknowledges completed publishes to their sessions.
 fn acknowledge_publishes(finished: impl IntoIterator<Item = Finished<Waiting>>) {
     for Finished { to, targets } in finished {
-        encoder::answer(&to.session, &Ack { seq: to.number, targets: to.reported_targets.unwrap_or(targets) }.into());
+        if let Some(targets) = to.finish(targets) {
+            encoder::answer(&to.session, &Ack { seq: to.number, targets }.into());
+        }
     }
 }
 

@@ -38,11 +38,13 @@ mod cache;
 mod identity;
 mod pulls;
 mod quota;
+mod untold;
 
 use accepted::Accepted;
 use cache::{Resolution, Unresolved};
 pub(crate) use identity::Identity;
 use quota::PublishQuota;
+use untold::Untold;
 
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]
@@ -200,6 +202,8 @@ pub(crate) struct Client {
     announced_last: Option<TenantKey>,
     /// Made for the session's first pull or listener.
     puller: Option<Box<Puller>>,
+    /// Made for the first publish without a number that misses a broker.
+    untold: Option<Box<Untold>>,
     /// True once the puller knows that the session has ended.
     is_closed: bool,
 }
@@ -237,6 +241,7 @@ impl Client {
             announced: HashSet::new(),
             announced_last: None,
             puller: None,
+            untold: None,
             is_closed: false,
         }
     }
@@ -402,6 +407,13 @@ impl Client {
         }
     }
 
+    /// Appends all waiting notices about publishes that have missed a broker.
+    pub(crate) fn tell_missed(&mut self, effects: &mut Effects) {
+        if let Some(untold) = &mut self.untold {
+            untold.write(&mut effects.replies);
+        }
+    }
+
     /// Clears the caches at the end of the session. Returns true if another turn is needed to drop their memory.
     pub(crate) fn forget(&mut self, work: &mut Work) -> bool {
         self.begun = None;
@@ -512,6 +524,11 @@ impl Client {
         }
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
         resolution.note_withheld(now);
+        if let Some(missed) = reached.missed {
+            let untold = self.untold.get_or_insert_default();
+            untold.add(missed, || missed.notice(shared, &resolution.found.routes, 0));
+            untold.write_due(now, &mut effects.replies);
+        }
         effects.end_finished();
         let published = published(outgoing, resolution, reached);
         reliable::relieve(&mut effects.batch, shared, now);

@@ -20,7 +20,8 @@ use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::FrameError;
 use glocal_wire::control::{
-    Ack, Control, Denied, Error, Goodbye, Hello, NoResponders, PROTOCOL_VERSION, Ping, Pong, Subscribe, Welcome, clip,
+    Ack, Control, Denied, Error, FEATURE_UNREACHED, Goodbye, Hello, NoResponders, PROTOCOL_VERSION, Ping, Pong,
+    Subscribe, Welcome, clip,
 };
 use glocal_wire::data::{DataFrame, DataKind, PlainPublish};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
@@ -251,8 +252,9 @@ impl NativeSession {
                 effects.batch.work.add(WORK_SUBSCRIPTION);
                 effects.commands.push(Command::Unsubscribe { session: self.id(), sid: body.sid, max: body.max });
             }
-            (Control::Ping(ping), Some(_)) => {
+            (Control::Ping(ping), Some(client)) => {
                 effects.batch.work.add(WORK_PING);
+                client.tell_missed(effects);
                 append(&mut effects.replies, &Pong { token: ping.token }.into());
             }
             (Control::Pong(_), Some(_)) => {}
@@ -272,11 +274,15 @@ impl NativeSession {
             client.admit_by(admission);
             client.handle().mark_http();
         }
+        let features = hello.features & FEATURE_UNREACHED;
+        if let Some(session) = self.handle().filter(|_| features != 0) {
+            session.tell_of_cuts();
+        }
         let shared = &self.identity.shared;
         let principal = &self.identity.principal;
         let welcome = Welcome {
             version: PROTOCOL_VERSION,
-            features: 0,
+            features,
             node: shared.node.to_string(),
             session: self.identity.id,
             tenant: principal.tenant().to_string(),
@@ -319,7 +325,7 @@ impl NativeSession {
         };
         let id = frame.seq.unwrap_or(0);
         match client.offer(&self.identity, &outgoing, now, effects) {
-            Ok(published) => answer(frame, published, effects),
+            Ok(published) => answer(frame, published, client.handle(), effects),
             Err(Unpublished::Wait(until)) => {
                 effects.wait(until);
                 return Ok(false);
@@ -369,9 +375,11 @@ struct Operation<'o> {
     id: u64,
 }
 
-fn answer(frame: &DataFrame<'_>, published: Published, effects: &mut Effects) {
+fn answer(frame: &DataFrame<'_>, published: Published, session: &SessionHandle, effects: &mut Effects) {
+    // In `live` and `tele`, only the copy for a home is acknowledged, but the client cannot know which messages have one.
+    let is_acknowledged = published.class.is_reliable() || (session.hears_of_cuts() && frame.reply.is_empty());
     if let Some(seq) = frame.seq
-        && published.class.is_reliable()
+        && is_acknowledged
         && !published.pending
     {
         append(&mut effects.replies, &Ack { seq, targets: published.targets }.into());

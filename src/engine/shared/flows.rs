@@ -36,6 +36,10 @@ use crate::message::sender::Sender;
 use crate::shared::home_queues::Queues;
 use crate::shared::pullers::Pullers;
 
+mod waiting;
+
+pub(crate) use waiting::{Joint, Waiting};
+
 /// Stored message. One from a session here is kept until its targets have it, and one from another broker until its
 /// turn.
 #[derive(Clone, Debug)]
@@ -155,16 +159,6 @@ impl StoredMessage {
             seal: None,
         })
     }
-}
-
-/// A native session that waits for the acknowledgement of its publish.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    pub(crate) session: Arc<SessionHandle>,
-    /// Client's own number for the publish.
-    pub(crate) number: u64,
-    /// Number of targets in the acknowledgement, if the session must not learn the real one.
-    pub(crate) reported_targets: Option<u32>,
 }
 
 /// Delivery of the stored messages of one origin to sessions here, one after another. A message with many subscribers

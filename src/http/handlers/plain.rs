@@ -12,7 +12,7 @@ use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Reserved;
 use hyper::StatusCode;
-use hyper::header::CONTENT_ENCODING;
+use hyper::header::{CONTENT_ENCODING, HeaderName};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -33,6 +33,9 @@ pub(crate) const CLASS: Parameter = Parameter {
 pub(crate) const QUEUE: Parameter =
     Parameter { name: "queue", kind: Kind::Text, doc: "Queue group: only one of its members gets each message." };
 
+/// Header of an answer with the number of brokers that the message has missed.
+const UNREACHABLE: HeaderName = HeaderName::from_static("glocal-unreachable");
+
 fn message(call: &Call) -> Result<Publish, Failure> {
     let subject = names::subject(call.name("subject"))?;
     let headers = headers::of_request(&call.headers)?;
@@ -41,8 +44,15 @@ fn message(call: &Call) -> Result<Publish, Failure> {
 }
 
 pub(crate) async fn send(call: Call) -> Outcome {
-    call.link.client.publish_with(message(&call)?).await?;
-    Ok(answer::empty(StatusCode::NO_CONTENT))
+    let (_, unreached) = call.link.client.publish_reporting(&message(&call)?).await?;
+    let answer = answer::empty(StatusCode::NO_CONTENT);
+    match unreached {
+        Some(unreached) if unreached.is_failure() => {
+            Err(Failure::new(503, format!("{unreached} ({})", Deny::Unreachable.code())))
+        }
+        Some(unreached) => Ok(answer::with(answer, UNREACHABLE, &unreached.brokers.to_string())),
+        None => Ok(answer),
+    }
 }
 
 pub(crate) async fn request(call: Call) -> Outcome {

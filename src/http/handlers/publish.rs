@@ -100,6 +100,6 @@ async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
     match call.streams().api("STREAM.NAMES", json!({ "subject": subject })).await {
         Ok(names) if names.get("total").is_some_and(|total| total == 0) => Failure::no_stream(),
-        _ => error.into(),
+        _ => Failure::from(error).naming_cut(&call.link.client),
     }
 }

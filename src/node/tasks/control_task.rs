@@ -3,6 +3,7 @@
 //! It works in short rounds. A round first serves the requests that are not from sessions. Then the tenants take turns with the
 //! requests of their sessions. At the end of a round, the task publishes the tables, sends the answers, and lets other tasks run.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
 use crate::os::clock::Clock;
+use crate::tasks::stream_subjects::Unwritten;
 
 /// Interval at which records that found no room are sent again, in milliseconds.
 const PUMP_MS: u64 = 20;
@@ -23,8 +25,14 @@ const SETTLE_MS: u64 = 1_500;
 const SWEEP_MS: u64 = 1_000;
 
 /// Runs the control half until `stop` is cancelled.
-pub(crate) async fn run(driver: Driver, mut queue: ControlQueue, clock: Clock, stop: CancellationToken) {
-    let mut control = ControlTask { driver, clock, worked: Vec::new(), answers: Vec::new() };
+pub(crate) async fn run(
+    driver: Driver,
+    mut queue: ControlQueue,
+    clock: Clock,
+    unwritten: Arc<Unwritten>,
+    stop: CancellationToken,
+) {
+    let mut control = ControlTask { driver, clock, unwritten, worked: Vec::new(), answers: Vec::new() };
     let mut follow = tokio::time::interval(Duration::from_millis(FOLLOW_MS));
     follow.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sweep = tokio::time::interval(Duration::from_millis(SWEEP_MS));
@@ -63,6 +71,7 @@ pub(crate) async fn run(driver: Driver, mut queue: ControlQueue, clock: Clock, s
 struct ControlTask {
     driver: Driver,
     clock: Clock,
+    unwritten: Arc<Unwritten>,
     /// Tenants that had a turn in this round.
     worked: Vec<TenantKey>,
     /// Jobs that are complete but not answered yet.
@@ -142,6 +151,7 @@ impl ControlTask {
     fn finish(&mut self, queue: &ControlQueue) {
         let began = self.clock.now();
         self.driver.commit(began);
+        self.unwritten.collect(self.driver.control_mut());
         for (session, line) in self.driver.take_denials() {
             tracing::warn!(session = session.id(), remote = session.remote().map(tracing::field::display), "{line}");
         }

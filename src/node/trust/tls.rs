@@ -190,7 +190,7 @@ fn client_config(
     Ok(config)
 }
 
-/// Configures connections to the database of a cell. The broker shows no certificate there, because it has a password.
+/// Configures connections to the database of a cell. `identity` is for a server that demands a client certificate.
 pub(crate) fn database_client_config(
     verifier: DatabaseVerifier,
     identity: Option<rustls::sign::CertifiedKey>,

@@ -201,7 +201,7 @@ impl Cell {
 }
 
 /// Returns the brokers that the tenant's edges connect with one broker, without passing another one.
-fn reached(plan: &Plan, from: usize, without: Option<usize>) -> BTreeSet<usize> {
+pub(super) fn reached(plan: &Plan, from: usize, without: Option<usize>) -> BTreeSet<usize> {
     let avoids = |ends: &[usize; 2]| without.is_none_or(|node| !ends.contains(&node));
     let edges = plan.edges.iter().filter(|edge| edge.effective().contains(&TENANT) && avoids(&edge.ends));
     let ways = graph::ways(plan.nodes.len(), from, edges.map(|edge| (edge.ends, edge.cost())));

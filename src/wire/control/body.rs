@@ -124,6 +124,30 @@ pub struct NoResponders {
     pub reply: String,
 }
 
+/// Notice that a publish has missed brokers that are out of reach. Only clients with [`super::FEATURE_UNREACHED`] get it, and
+/// before any other answer to the publish.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Unreached {
+    /// Sequence number of the publish; 0 if there is none.
+    pub seq: u64,
+    /// Number of publishes. Only those without a sequence number share a notice.
+    pub messages: u64,
+    /// Number of brokers that have not got the message.
+    pub brokers: u32,
+    /// True if one of them has the stream that stores the message.
+    pub stream: bool,
+    /// True if it is not known whether the named broker wants the message.
+    pub presumed: bool,
+    /// True if the message was sent to the named broker, which has not acknowledged it.
+    pub sent: bool,
+    /// True if subscribers in reach have the message. In `ctrl` and `bulk`, the `Ack` has the final word.
+    pub delivered: bool,
+    /// Name of the home, or else of one of the brokers. It is empty under a grant.
+    pub broker: String,
+    /// Name of the edge that is down on the way to that broker, or empty.
+    pub edge: String,
+}
+
 /// Request for a [`Pong`] after all earlier frames have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ping {

@@ -56,6 +56,10 @@ pub(super) fn check(control: &Control) -> Checked {
             at_most("subject", body.subject.len(), QUALIFIED_BYTES_MAX)?;
             at_most("reply", body.reply.len(), QUALIFIED_BYTES_MAX)
         }
+        Control::Unreached(body) => {
+            at_most("broker", body.broker.len(), NODE_ID_BYTES_MAX)?;
+            at_most("edge", body.edge.len(), LABEL_BYTES_MAX)
+        }
         Control::Goodbye(body) => reason(&body.code, &body.text),
         Control::Error(body) => reason(&body.code, &body.text),
         Control::Subscribed(_) | Control::Unsubscribe(_) | Control::Ack(_) | Control::Ping(_) | Control::Pong(_) => {

@@ -128,6 +128,8 @@ fn out_of_range() -> Vec<(&'static str, Control)> {
         Denied.text = long(513);
         NoResponders.subject = long(1096);
         NoResponders.reply = long(1096);
+        Unreached.broker = long(200);
+        Unreached.edge = long(100);
         Goodbye.code = long(65);
         Goodbye.text = long(513);
         Error.code = long(65);

@@ -124,7 +124,7 @@ impl Entry {
     }
 
     /// Waits until the broker has handled all earlier operations.
-    pub(super) async fn flush(&mut self) {
+    pub(crate) async fn flush(&mut self) {
         match self {
             Self::Native { client, .. } => client.flush().await.unwrap(),
             Self::Nats(nats) => nats.flush().await,

@@ -368,10 +368,14 @@ fn limited(command: &Command, soft: u32, hard: u32) -> Command {
     limited
 }
 
-/// Returns the command `glocal run` without any settings in its environment. `MESH_BIN` selects another binary, as for the scripts.
+/// Returns the path of `glocal`. `MESH_BIN` selects another binary, as for the scripts.
+pub(crate) fn program() -> std::ffi::OsString {
+    std::env::var_os("MESH_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_glocal").into())
+}
+
+/// Returns the command `glocal run` without any settings in its environment.
 pub(crate) fn run_command(config: &Path) -> Command {
-    let binary = std::env::var_os("MESH_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_glocal").into());
-    let mut command = Command::new(binary);
+    let mut command = Command::new(program());
     let ours = std::env::vars_os().map(|(name, _)| name);
     for name in ours.filter(|n| n.to_str().is_some_and(|n| n.starts_with("GLOCAL_") || n.starts_with("CRESCO_"))) {
         command.env_remove(name);

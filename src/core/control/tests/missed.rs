@@ -8,7 +8,7 @@ fn wanted(world: &World, class: Class) -> (usize, usize, bool) {
 }
 
 fn unreached(world: &World, class: Class) -> usize {
-    world.find_in(class, 1, "tenantA", "x").unreached
+    world.find_in(class, 1, "tenantA", "x").unreached.map_or(0, |unreached| unreached.copies)
 }
 
 #[test]
@@ -27,7 +27,9 @@ fn unacknowledged_messages_for_unreachable_brokers_count_as_lost() {
     world.subscribe(1, &a, 2, "x", Some("q"));
     assert_eq!(unreached(&world, Class::Live), 1, "the group is served here");
     world.pass(6_000);
-    assert_eq!(unreached(&world, Class::Live), 0, "gone");
+    assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "nothing is kept any more");
+    world.pass(crate::limits::CUT_REMEMBERED_MS);
+    assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [0; 4], "forgotten");
 }
 
 #[test]
@@ -60,4 +62,41 @@ fn a_broker_whose_edges_were_never_up_knows_its_own_term() {
     world.run();
     let own = world.nodes[0].topology().own();
     assert_eq!(world.tenants[0].by_id("tenantA").unwrap().table().routes().term(own), Some(3));
+}
+
+/// Returns a mesh in which broker 1 has published and has a subscriber to `x` at broker 2, and whose path is cut since.
+fn cut_without_a_publisher(idle_ms_before: u64) -> World {
+    let mut world = World::joined();
+    world.subscriber(2, "tenantA", "x");
+    assert!(world.nodes[1].close_session(7));
+    world.pass(idle_ms_before);
+    world.down(1);
+    for _ in 0..3 {
+        world.pass(crate::limits::PUBLISHER_IDLE_MS);
+    }
+    world
+}
+
+#[test]
+fn the_subscribers_of_a_broker_that_is_cut_off_outlast_the_last_publisher() {
+    let mut world = cut_without_a_publisher(0);
+    let unreached = world.find(1, "tenantA", "x").unreached.unwrap();
+    assert_eq!((unreached.copies, unreached.known.len()), (1, 1));
+    assert!(world.find(1, "tenantA", "y").unreached.is_none());
+    let found = world.find(1, "tenantA", "x");
+    assert_eq!(found.routes.cuts().edge(BrokerIndex(2)), Some(&label("b-global")));
+
+    world.up(1);
+    world.pass(crate::limits::PUBLISHER_IDLE_MS);
+    assert_eq!(world.nodes[1].interest().remote_filters(world.key("tenantA")), 0, "no publisher needs them any more");
+}
+
+#[test]
+fn a_broker_whose_filters_were_never_asked_for_may_want_everything_but_replies() {
+    let world = cut_without_a_publisher(crate::limits::PUBLISHER_IDLE_MS);
+    for name in ["x", "y"] {
+        assert_eq!(world.find(1, "tenantA", name).unreached.unwrap().presumed, [BrokerIndex(2)]);
+    }
+    assert!(world.find(1, "tenantA", "_INBOX.x").unreached.is_none());
+    assert!(world.find_in(Class::Ctrl, 1, "tenantA", "advisory.connect").unreached.is_none());
 }

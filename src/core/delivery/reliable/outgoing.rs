@@ -266,6 +266,12 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.receipts.remove(&receipt.0).map(|waiting| Finished { to: waiting.to, targets: waiting.targets })
     }
 
+    /// Returns the publisher that waits for a receipt.
+    #[must_use]
+    pub fn waiter(&self, receipt: Receipt) -> Option<&R> {
+        self.receipts.get(&receipt.0).map(|waiting| &waiting.to)
+    }
+
     /// Adds `targets` to the targets of a receipt's message.
     pub fn reaches(&mut self, receipt: Receipt, targets: u32) {
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {

@@ -43,6 +43,8 @@ pub(crate) struct Pulled {
     next: u64,
     acked: u64,
     complete: bool,
+    /// True once a list was complete. It stays in use while it is doubted.
+    was_complete: bool,
     asked: Time,
     /// Time of the last message from the origin, or of the last renewal.
     since: Time,
@@ -144,6 +146,7 @@ impl Pulled {
         if let Some(sum) = update.complete {
             if list.sum() == sum {
                 self.complete = true;
+                self.was_complete = true;
                 self.retry_ms = 0;
                 if let Some(new) = self.staging.take() {
                     let old = std::mem::replace(&mut self.list, new);
@@ -212,6 +215,11 @@ impl Pulled {
     /// Returns true if the list is complete and current, as far as is known.
     pub(crate) const fn is_complete(&self) -> bool {
         self.complete
+    }
+
+    /// Returns true if the list was complete at some time, although changes may be missing.
+    pub(crate) const fn was_complete(&self) -> bool {
+        self.was_complete
     }
 
     /// Returns true if the list is complete and all messages are acknowledged.

@@ -2,23 +2,29 @@
 //!
 //! Other brokers may answer the first part of a message before the last part is sent. So both stay open until
 //! [`Awaited::close`], and the publisher gets no result that covers only some parts.
+//!
+//! The home gets its copy in a class of its own. If the publisher waits for that copy too, the message has a receipt in each class.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use glocal_core::delivery::reliable::outgoing::Receipt;
+use glocal_core::name::Class;
 
 use super::Publisher;
 use super::choose::TargetBroker;
 use crate::deliver::batch::Batch;
 use crate::deliver::reliable;
 use crate::message::Message;
-use crate::shared::flows::{Flow, Requester, Waiting};
+use crate::shared::flows::{Flow, Joint, Requester, Waiting};
 
 /// Acknowledgement and replies of one publish.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
-    receipt: Option<OpenReceipt>,
+    /// Receipts in `ctrl` and in `bulk`.
+    receipts: [Option<OpenReceipt>; 2],
+    /// Sum of the receipts, if the acknowledgement waits for more than the class of the publish.
+    joint: Option<Arc<Joint>>,
     /// State of the request, if the message is one.
     requester: Option<Requester>,
 }
@@ -28,6 +34,20 @@ pub(super) struct Awaited {
 struct OpenReceipt {
     flow: Arc<Flow>,
     receipt: Receipt,
+}
+
+impl OpenReceipt {
+    /// Adds the last `targets`. Returns true if all copies under this receipt are acknowledged already.
+    fn close(&mut self, targets: u32) -> bool {
+        // Taken, so that the drop does not release it again.
+        let receipt = std::mem::take(&mut self.receipt);
+        let mut outgoing = self.flow.outgoing.lock();
+        outgoing.reaches(receipt, targets);
+        let Some(finished) = outgoing.release(receipt) else { return false };
+        // The caller acknowledges the publish itself, so this only ends the receipt's part of a joint one.
+        let _ = finished.to.finish(finished.targets);
+        true
+    }
 }
 
 impl Drop for OpenReceipt {
@@ -63,18 +83,26 @@ impl Awaited {
         self.requester.as_ref()
     }
 
-    /// Returns the receipt of the message. Opens it if the client wants an acknowledgement.
+    /// Makes the acknowledgement wait for copies in any class. Must be called before the first receipt is opened.
+    pub(super) fn span_classes(&mut self) {
+        self.joint = Some(Arc::new(Joint::new()));
+    }
+
+    /// Returns the receipt of the message in the class of `flow`. Opens it if the client wants an acknowledgement.
     pub(super) fn receipt(&mut self, flow: &Arc<Flow>, publisher: &Publisher<'_>) -> Receipt {
-        if let Some(open) = &self.receipt {
+        let [ctrl, bulk] = &mut self.receipts;
+        let slot = if flow.class == Class::Ctrl { ctrl } else { bulk };
+        if let Some(open) = slot {
             return open.receipt;
         }
         let Some(number) = publisher.number else { return Receipt::default() };
 
         // Under a grant, the sender must not learn how many subscribers the other tenant has.
         let reported_targets = publisher.is_granted.then_some(1);
-        let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets };
+        let joint = self.joint.as_ref().map(Joint::add_part);
+        let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets, joint };
         let receipt = flow.outgoing.lock().receipt(waiting, 0);
-        self.receipt = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
+        *slot = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
         receipt
     }
 
@@ -89,11 +117,11 @@ impl Awaited {
             reliable::no_responders(&requester, message, batch);
         }
 
-        let Some(OpenReceipt { flow, receipt }) = self.receipt.as_mut() else { return false };
-        // Taken, so that the drop does not release it again.
-        let receipt = std::mem::take(receipt);
-        let mut outgoing = flow.outgoing.lock();
-        outgoing.reaches(receipt, u32::try_from(sessions).unwrap_or(u32::MAX));
-        outgoing.release(receipt).is_some()
+        let mut sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
+        let mut is_acknowledged = false;
+        for open in self.receipts.iter_mut().flatten() {
+            is_acknowledged = open.close(std::mem::take(&mut sessions));
+        }
+        self.joint.as_ref().map_or(is_acknowledged, |joint| joint.finish_part(0).is_some())
     }
 }

@@ -124,6 +124,12 @@ pub(super) fn reply_route(message: &Message<'_>, now: Time) -> Option<ReplyRoute
     message.tenant.replies().find(message.destination.raw().as_str(), now)
 }
 
+/// Returns true if `broker` is cut off, and no copy of `message` is kept for it.
+pub(super) fn is_lost(found: &Match, message: &Message<'_>, broker: BrokerIndex) -> bool {
+    let is_kept = message.destination.class().is_reliable() && found.routes.is_missed(broker);
+    !is_kept && found.routes.cuts().edge(broker).is_some()
+}
+
 /// Returns the receivers on this broker.
 pub(super) fn sessions<'s>(
     publisher: &Publisher<'s>,

@@ -22,6 +22,7 @@ use smallvec::SmallVec;
 use super::{acknowledge_publishes, refuse, relieve, way};
 use crate::deliver::batch::{Batch, Refused};
 use crate::deliver::forward::relay_to;
+use crate::deliver::unreached::Missed;
 use crate::message::{Message, TargetGroups, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
@@ -198,6 +199,7 @@ impl Retransmitter<'_> {
             flow.outgoing.lock().missed(receipt);
         };
         let mut lost_answers = 0;
+        let mut misses_home = false;
         if plain {
             lose();
             if counts {
@@ -209,6 +211,7 @@ impl Retransmitter<'_> {
             if HomeGroup::of(group).is_some() {
                 // The home may have stored the message, so the requester must not be told that there were no responders.
                 lose();
+                misses_home = true;
                 continue;
             }
             match self.choose_other_member(flow.class, 0, &stored, group) {
@@ -221,10 +224,28 @@ impl Retransmitter<'_> {
             }
         }
 
+        if reason == DropReason::TargetGone && (misses_home || lost_answers > 0) {
+            self.tell_given_up(flow, receipt, Missed::given_up(broker, misses_home));
+        }
         stored.lose_answers(tenant, flow.class, lost_answers, self.batch);
         // Released last, so that the publisher also waits for the replacements.
         let finished = flow.outgoing.lock().release(receipt);
         acknowledge_publishes(finished);
+    }
+
+    /// Tells the publisher that waits for `receipt` of a broker that will not get its message.
+    fn tell_given_up(&self, flow: &Flow, receipt: Receipt, missed: Missed) {
+        let outgoing = flow.outgoing.lock();
+        let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.hears_of_cuts()) else { return };
+        let is_granted = waiting.reported_targets.is_some();
+        if is_granted && !missed.is_stream {
+            return;
+        }
+        let missed = if is_granted { missed.anonymous() } else { missed };
+        let notice = missed.notice(self.shared, self.tenant.table().routes(), waiting.number);
+        let session = Arc::clone(&waiting.session);
+        drop(outgoing);
+        encoder::answer(&session, &notice.into());
     }
 
     /// Stores a copy for the member of `group` at another broker, and sends it if the window has room.

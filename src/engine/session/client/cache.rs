@@ -135,7 +135,7 @@ impl Resolution {
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
         let Match { sessions, groups, edges, unreached, observers, .. } = &self.found;
-        if self.class.is_reliable() || !groups.is_empty() || *unreached > 0 || self.home.is_some() {
+        if self.class.is_reliable() || !groups.is_empty() || unreached.is_some() || self.home.is_some() {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());

@@ -1,0 +1,104 @@
+//! Brokers that a tenant would reach if all its edges were up, each with the edge at which the path to it ends.
+
+use std::collections::BTreeMap;
+
+use super::BrokerIndex;
+use crate::limits::CUT_REMEMBERED_MS;
+use crate::name::Label;
+use crate::time::Time;
+
+/// Edge that may carry the tenants, whether it is up or not.
+pub(crate) type PlannedEdge<'e> = (&'e Label, [BrokerIndex; 2]);
+
+#[derive(Clone, Debug)]
+struct Cut {
+    /// Edge that is down between the reached brokers and this one.
+    edge: Label,
+    since: Option<Time>,
+    /// True until the cut has lasted for [`CUT_REMEMBERED_MS`].
+    is_remembered: bool,
+}
+
+impl Cut {
+    fn is_old(&self, now: Time) -> bool {
+        self.since.is_some_and(|since| now >= since.plus_millis(CUT_REMEMBERED_MS))
+    }
+}
+
+/// Brokers that are cut off.
+#[derive(Debug, Default)]
+pub struct Cuts(BTreeMap<BrokerIndex, Cut>);
+
+impl Cuts {
+    /// Finds the brokers behind the edges that lead away from the reached ones.
+    pub(crate) fn find<'e>(
+        edges: impl Iterator<Item = PlannedEdge<'e>>,
+        is_reached: impl Fn(BrokerIndex) -> bool,
+    ) -> Self {
+        let mut borders = Vec::new();
+        let mut neighbours: BTreeMap<BrokerIndex, Vec<BrokerIndex>> = BTreeMap::new();
+        for (name, [a, b]) in edges {
+            match (is_reached(a), is_reached(b)) {
+                (true, true) => {}
+                (true, false) => borders.push((name, b)),
+                (false, true) => borders.push((name, a)),
+                (false, false) => {
+                    neighbours.entry(a).or_default().push(b);
+                    neighbours.entry(b).or_default().push(a);
+                }
+            }
+        }
+
+        // The search is breadth first, so each broker gets the edge that is nearest to it.
+        let mut cuts = BTreeMap::new();
+        let mut next = std::collections::VecDeque::from(borders);
+        while let Some((edge, broker)) = next.pop_front() {
+            if cuts.contains_key(&broker) {
+                continue;
+            }
+            cuts.insert(broker, Cut { edge: edge.clone(), since: None, is_remembered: true });
+            next.extend(neighbours.get(&broker).into_iter().flatten().map(|behind| (edge, *behind)));
+        }
+        Self(cuts)
+    }
+
+    /// Takes over the times at which the cuts began. New cuts begin `now`.
+    pub(super) fn continue_from(&mut self, before: &Self, now: Time) {
+        for (broker, cut) in &mut self.0 {
+            let earlier = before.0.get(broker).and_then(|cut| cut.since);
+            cut.since = [cut.since, earlier, Some(now)].into_iter().flatten().min();
+            cut.is_remembered = !cut.is_old(now);
+        }
+    }
+
+    /// Returns true if no broker is cut off.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the edge that is down on the way to `broker`, if that broker is cut off.
+    #[must_use]
+    pub fn edge(&self, broker: BrokerIndex) -> Option<&Label> {
+        self.0.get(&broker).map(|cut| &cut.edge)
+    }
+
+    /// Returns true if `broker` is cut off, and its subscribers still count.
+    #[must_use]
+    pub fn remembers(&self, broker: BrokerIndex) -> bool {
+        self.0.get(&broker).is_some_and(|cut| cut.is_remembered)
+    }
+
+    /// Returns true if it is time to forget the subscribers of a broker.
+    pub(super) fn is_outdated(&self, now: Time) -> bool {
+        self.0.values().any(|cut| cut.is_remembered && cut.is_old(now))
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.visible().eq(other.visible())
+    }
+
+    fn visible(&self) -> impl Iterator<Item = (BrokerIndex, &Label, bool)> {
+        self.0.iter().map(|(broker, cut)| (*broker, &cut.edge, cut.is_remembered))
+    }
+}

@@ -1,0 +1,57 @@
+//! Publishers that wait for an acknowledgement.
+
+use std::sync::Arc;
+
+use glocal_core::queue::session::SessionHandle;
+use parking_lot::Mutex;
+
+/// A native session that waits for the acknowledgement of its publish.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) session: Arc<SessionHandle>,
+    /// Client's own number for the publish.
+    pub(crate) number: u64,
+    /// Number of targets in the acknowledgement, if the session must not learn the real one.
+    pub(crate) reported_targets: Option<u32>,
+    /// Set if the publish also waits for copies in another class.
+    pub(crate) joint: Option<Arc<Joint>>,
+}
+
+impl Waiting {
+    /// Notes that all copies in one class are done, and have reached `targets`. Returns the number for the acknowledgement if it
+    /// is due.
+    pub(crate) fn finish(&self, targets: u32) -> Option<u32> {
+        let targets = self.joint.as_ref().map_or(Some(targets), |joint| joint.finish_part(targets))?;
+        Some(self.reported_targets.unwrap_or(targets))
+    }
+}
+
+/// Acknowledgement that consists of several parts. The first part is the publish itself, until all its copies are queued.
+#[derive(Debug)]
+pub(crate) struct Joint(Mutex<Parts>);
+
+#[derive(Debug)]
+struct Parts {
+    open: u32,
+    targets: u32,
+}
+
+impl Joint {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Parts { open: 1, targets: 0 }))
+    }
+
+    /// Adds a part, and returns a handle for its owner.
+    pub(crate) fn add_part(joint: &Arc<Self>) -> Arc<Self> {
+        joint.0.lock().open += 1;
+        Arc::clone(joint)
+    }
+
+    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one.
+    pub(crate) fn finish_part(&self, targets: u32) -> Option<u32> {
+        let mut parts = self.0.lock();
+        parts.open = parts.open.saturating_sub(1);
+        parts.targets = parts.targets.saturating_add(targets);
+        (parts.open == 0).then_some(parts.targets)
+    }
+}
