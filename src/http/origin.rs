@@ -6,7 +6,8 @@ use hyper::header::{self, HeaderValue, ORIGIN};
 use crate::failure::Failure;
 
 /// Headers of answers that a page may read.
-const EXPOSED: &str = "ETag, Retry-After, Glocal-Header, Glocal-Unreachable, Accept-Ranges, Content-Range, Content-Encoding";
+const EXPOSED: &str =
+    "ETag, Retry-After, Glocal-Header, Glocal-Unreachable, Accept-Ranges, Content-Range, Content-Encoding";
 
 /// Returns the origin of a request, if it has one and `is_listed` accepts it.
 pub(crate) fn check(request: &HeaderMap, is_listed: impl Fn(&[u8]) -> bool) -> Result<Option<HeaderValue>, Failure> {

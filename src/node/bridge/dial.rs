@@ -11,8 +11,8 @@ use glocal_core::name::HostPort;
 use glocal_engine::bridge::redial::Redial;
 
 use super::ended::{Ended, failure_of, refusal};
-use super::{Candidate, Dialled, duplicate, note, run};
 use super::race::race;
+use super::{Candidate, Dialled, duplicate, note, run};
 use crate::context::Context;
 use crate::context::edge_status::{EdgeStatus, Failure};
 use crate::net::sockets::misfit;

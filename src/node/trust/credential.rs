@@ -291,7 +291,7 @@ fn certified_key(
     file: &str,
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, Flaw> {
-    CertifiedKey::from_der(chain, key, &super::tls::provider()).map_err(|error| match error {
+    CertifiedKey::from_der(chain, key, &super::provider::provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Flaw::KeyMismatch(file.to_owned()),
         error => Flaw::UnusableKey(error),
     })
