@@ -71,11 +71,11 @@ fn native_controls() -> Vec<(&'static str, Control)> {
         ("denied-read", Denied { access: 0, id: 0, retry_after_ms: None, ..denied }.into()),
         ("ack", Ack { seq: 9, targets: 3 }.into()),
         ("no-responders", NoResponders { seq: 0, subject: text("svc.x"), reply: text("_INBOX.x1.t.1") }.into()),
-        ("unreached", unreached().into()),
         ("ping", Ping { token: u64::MAX }.into()),
         ("pong", Pong { token: 1 }.into()),
         ("goodbye", Goodbye { code: text("shutting-down"), text: text("bye"), grace_ms: 2_000 }.into()),
         ("error", Error { code: text("protocol"), text: text("unknown kind") }.into()),
+        ("unreached", unreached().into()),
     ]
 }
 

@@ -20,10 +20,11 @@ temporary_hosts controller
 CLIENT_SECONDS_MAX=45
 RUN=$MESH_DIR/run
 FABRIC=$(state_of hq)/fabric
+ROOT_DIR=$FABRIC/root
 
 # flood NAME MODE CONNECTIONS METHOD PATH [OPTION…]: runs requests_flood.py until stop_subscribers.
 flood() {
-    python3 "$REPO/tests/insider/requests_flood.py" "${@:2}" --port "${ADDRESS##*:}" --root "$FABRIC/root/root.pem" >"$RUN/$1.out" 2>&1 &
+    python3 "$REPO/tests/insider/requests_flood.py" "${@:2}" --port "${ADDRESS##*:}" --root "$ROOT_DIR/root.pem" >"$RUN/$1.out" 2>&1 &
     say "$!" >"$RUN/$1.sub"
     disown
     must "$1 begins" eventually 20 grep -x ready "$RUN/$1.out"

@@ -56,6 +56,7 @@ const FRAMES: &[(u8, Place)] = &[
     (0x0a, Place::Client),
     (0x0b, Place::Told),
     (0x0c, Place::Told),
+    (0x0d, Place::Told),
     (0x10, Place::Stream),
     (0x11, Place::Stream),
     (0x12, Place::Stream),

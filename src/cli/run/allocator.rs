@@ -16,7 +16,7 @@ use std::process::Command;
 
 const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
 const RETURN_SOON: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
-    tcache_max:512,tcache_nslots_small_max:32";
+    tcache_max:20480,tcache_nslots_small_max:32,tcache_ncached_max:513-14336:0|14337-20480:4";
 
 const GLIBC: &str = "GLIBC_TUNABLES";
 const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";

@@ -16,28 +16,45 @@ pub struct PublicAddresses {
     pub(super) bridge: Option<HostPort>,
 }
 
-/// Reads the addresses of a broker whose ports and hosts are known.
-pub(super) fn read_public(table: &Reader<'_>, node: &NodePlan) -> PublicAddresses {
-    let mut tcp = BTreeMap::new();
-    for (key, port_key, port) in [
-        ("broker_address", "broker_port", Some(node.broker_port)),
-        ("nats_address", "nats_port", node.nats_port),
-        ("nats_ws_address", "nats_ws_port", node.nats_ws_port),
-        ("enroll_address", "enroll_port", node.enroll_port),
-    ] {
-        let Some(address) = read_address(table, key) else { continue };
-        let Some(port) = port.filter(|port| *port != 0) else {
-            table.at_key(key).report(format!("needs a {port_key} other than 0"));
-            continue;
-        };
-        let host = address.host();
-        if !node.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
-            table.at_key(key).report(format!("the broker's certificate must name '{host}'; add it to hosts"));
-        }
-        tcp.insert(port, address);
+/// Each key for a TCP port's address, with the key of that port.
+const TCP_KEYS: [(&str, &str); 4] = [
+    ("broker_address", "broker_port"),
+    ("nats_address", "nats_port"),
+    ("nats_ws_address", "nats_ws_port"),
+    ("enroll_address", "enroll_port"),
+];
+
+/// Addresses as the plan has them.
+pub(super) struct GivenAddresses {
+    /// Values of [`TCP_KEYS`].
+    tcp: [Option<HostPort>; 4],
+    bridge: Option<HostPort>,
+}
+
+impl GivenAddresses {
+    pub(super) fn read(table: &Reader<'_>) -> Self {
+        Self { tcp: TCP_KEYS.map(|(key, _)| read_address(table, key)), bridge: read_address(table, "bridge_address") }
     }
-    // Brokers know each other by name, so this host need not be in the certificate.
-    PublicAddresses { tcp, bridge: read_address(table, "bridge_address") }
+
+    /// Compares the addresses with the ports and hosts of their broker.
+    pub(super) fn check(self, table: &Reader<'_>, node: &NodePlan) -> PublicAddresses {
+        let ports = [Some(node.broker_port), node.nats_port, node.nats_ws_port, node.enroll_port];
+        let mut tcp = BTreeMap::new();
+        for (((key, port_key), address), port) in TCP_KEYS.into_iter().zip(self.tcp).zip(ports) {
+            let Some(address) = address else { continue };
+            let Some(port) = port.filter(|port| *port != 0) else {
+                table.at_key(key).report(format!("needs a {port_key} other than 0"));
+                continue;
+            };
+            let host = address.host();
+            if !node.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
+                table.at_key(key).report(format!("the broker's certificate must name '{host}'; add it to hosts"));
+            }
+            tcp.insert(port, address);
+        }
+        // Brokers know each other by name, so this host need not be in the certificate.
+        PublicAddresses { tcp, bridge: self.bridge }
+    }
 }
 
 fn read_address(table: &Reader<'_>, key: &'static str) -> Option<HostPort> {

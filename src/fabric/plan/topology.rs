@@ -10,7 +10,7 @@ use rustls_pki_types::ServerName;
 use super::homes::read_store;
 use super::names::{label_name, node_name};
 use super::parse::{distinct, each, is_new, listed, word};
-use super::public::{PublicAddresses, read_public};
+use super::public::{GivenAddresses, PublicAddresses};
 use super::read::{At, Reader};
 use super::{
     BRIDGE_PORT_DEFAULT, BROKER_PORT_DEFAULT, EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, QUIC_PORT_DEFAULT,
@@ -109,6 +109,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     });
     let port = |key| table.number(key, 0..=u16::MAX);
     let join = table.flag("join").unwrap_or(false);
+    let addresses = GivenAddresses::read(table);
     let mut node = NodePlan {
         // An invalid role is already reported. The default avoids further errors about this node's edges.
         role: role.unwrap_or(NodeRole::Region),
@@ -145,7 +146,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     if node.hosts.is_empty() {
         table.at.report_key("hosts", "missing; list the host names and addresses that clients dial");
     }
-    node.public = read_public(table, &node);
+    node.public = addresses.check(table, &node);
     Some((id?, node))
 }
 

@@ -47,10 +47,10 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
 }
 
 fn at_home<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
-    let sections = bundle.sections();
-    sections.filter_map(|section| {
-        section.streams.as_ref()?.home.is_served_by(&config.node, false).then(|| section.tenant.clone())
-    })
+    let here = bundle.sections().filter(|section| {
+        section.streams.as_ref().is_some_and(|streams| streams.home.is_served_by(&config.node, false))
+    });
+    here.map(|section| section.tenant.clone())
 }
 
 fn read(file: &Path) -> io::Result<BTreeSet<TenantId>> {

@@ -4,7 +4,7 @@
 //! that sends much, this layer reads more at once. It returns all buffered bytes before it reads the socket again.
 //!
 //! rustls takes up to 32 KiB for an incomplete record, and frees them only between two records. So for any other client, this
-//! layer keeps an incomplete record until its rest has arrived. It only uses memory while it holds bytes.
+//! layer keeps an incomplete record until its rest has arrived. It only uses memory while it holds bytes, or while its client sends much.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -23,6 +23,8 @@ pub(crate) const AHEAD_BYTES: usize = 64 * 1024;
 /// Number of bytes after which a small buffer pauses at the end of a record. TLS would otherwise read on until its caller's buffer
 /// is full, and keep the last record until the next read.
 const PAUSE_BYTES: usize = 4 * 1024;
+/// Number of bytes in one read from which a large buffer stays for the next read. No cache of the allocator has pieces of its size.
+const BUSY_BYTES: usize = 16 * 1024;
 
 /// Byte stream of a session.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
@@ -41,7 +43,7 @@ impl Transport for tokio::io::Join<quinn::RecvStream, quinn::SendStream> {}
 
 impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::TcpStream>>> {
     fn enlarge(&mut self, is_large: bool) {
-        self.get_mut().0.mode = if is_large { Mode::Large } else { Mode::Small };
+        self.get_mut().0.set_mode(if is_large { Mode::Large } else { Mode::Small });
     }
 
     fn limit_output(&mut self, bytes: usize) {
@@ -85,6 +87,8 @@ pub(crate) struct ReadAhead<S> {
     ahead: BytesMut,
     /// True while `ahead` is the beginning of a record that waits for its rest.
     is_incomplete: bool,
+    /// True if `ahead` keeps its memory when it is empty.
+    is_busy: bool,
     records: Records,
     /// Number of bytes that were returned since the last `Pending`.
     returned_bytes: usize,
@@ -98,18 +102,29 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
             mode: Mode::Direct,
             ahead: BytesMut::new(),
             is_incomplete: false,
+            is_busy: false,
             records: Records::default(),
             returned_bytes: 0,
+        }
+    }
+
+    fn set_mode(&mut self, mode: Mode) {
+        self.mode = mode;
+        self.is_busy = false;
+        self.release();
+    }
+
+    /// Frees an empty buffer, unless the next read will probably need it.
+    fn release(&mut self) {
+        if self.ahead.is_empty() && !self.is_busy {
+            self.ahead = BytesMut::new();
         }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
             if self.mode == Mode::Large && buf.remaining() < AHEAD_BYTES {
-                let mut ahead = BytesMut::with_capacity(AHEAD_BYTES);
-                ready!(pin!(self.stream.read_buf(&mut ahead)).poll(cx))?;
-                self.records.pass(&ahead);
-                self.ahead = ahead;
+                ready!(self.poll_ahead(cx))?;
             } else if ready!(self.poll_direct(cx, buf))? > 0 {
                 return Poll::Ready(Ok(()));
             }
@@ -118,10 +133,22 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         let taken = self.ahead.len().min(buf.remaining());
         buf.put_slice(self.ahead.get(..taken).unwrap_or_default());
         self.ahead.advance(taken);
-        if self.ahead.is_empty() {
-            self.ahead = BytesMut::new();
-        }
+        self.release();
         Poll::Ready(Ok(()))
+    }
+
+    /// Fills the empty buffer with up to [`AHEAD_BYTES`].
+    fn poll_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.ahead.try_reclaim(AHEAD_BYTES) {
+            self.ahead = BytesMut::with_capacity(AHEAD_BYTES);
+        }
+        let polled = pin!(self.stream.read_buf(&mut self.ahead)).poll(cx);
+        if polled.is_ready() {
+            self.is_busy = self.ahead.len() >= BUSY_BYTES;
+            self.records.pass(&self.ahead);
+        }
+        self.release();
+        polled.map_ok(drop)
     }
 
     /// Reads into the caller's buffer, and takes an incomplete record out again if the mode asks for it. Returns the number of
@@ -256,6 +283,21 @@ mod tests {
         assert_eq!(reader.ahead.capacity(), 0);
     }
 
+    #[test]
+    fn a_large_buffer_stays_after_a_large_read_until_the_mode_changes() {
+        let (mut near, far) = tokio::io::duplex(1 << 20);
+        let mut reader = ReadAhead { mode: Mode::Large, ..ReadAhead::new(far) };
+        let mut places = Vec::new();
+        for _ in 0..2 {
+            near.write_all(&record(16_384)).now_or_never().unwrap().unwrap();
+            read_all(&mut reader, &mut Vec::new());
+            places.push((reader.ahead.as_ptr(), reader.ahead.capacity()));
+        }
+        assert_eq!(places, [(places[0].0, AHEAD_BYTES); 2]);
+        reader.set_mode(Mode::Small);
+        assert_eq!(reader.ahead.capacity(), 0);
+    }
+
     fn record(size: u16) -> Vec<u8> {
         let body = (0..size).map(|at| u8::try_from(at % 251).unwrap());
         [23, 3, 3].into_iter().chain(size.to_be_bytes()).chain(body).collect()
@@ -315,7 +357,7 @@ mod tests {
                 let end = sent.len().min(written + piece);
                 near.write_all(&sent[written..end]).now_or_never().unwrap().unwrap();
                 written = end;
-                reader.mode = [Mode::Small, Mode::Small, Mode::Direct, Mode::Large][usize::try_from(mode).unwrap()];
+                reader.set_mode([Mode::Small, Mode::Small, Mode::Direct, Mode::Large][usize::try_from(mode).unwrap()]);
                 let before = got.len();
                 read_all(&mut reader, &mut got);
                 let whole = ends.iter().copied().filter(|end| *end <= written).max().unwrap_or(0);

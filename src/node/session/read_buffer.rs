@@ -29,6 +29,9 @@ pub(super) struct ReadBuffer {
     needs: usize,
     /// Number of bytes to read before processing.
     batch: usize,
+    /// True if the last read filled a record of a large batch. The next one will probably follow soon, so the memory stays. The
+    /// session has reserved it.
+    is_busy: bool,
 }
 
 /// Result of [`ReadBuffer::poll_fill`].
@@ -44,14 +47,18 @@ pub(super) struct Filled {
 
 impl Default for ReadBuffer {
     fn default() -> Self {
-        Self { bytes: BytesMut::new(), allocated: 0, needs: 0, batch: RECORD_BYTES }
+        Self { bytes: BytesMut::new(), allocated: 0, needs: 0, batch: RECORD_BYTES, is_busy: false }
     }
 }
 
 impl ReadBuffer {
     /// Switches between large and small batches.
-    pub(super) const fn enlarge(&mut self, is_large: bool) {
+    pub(super) fn enlarge(&mut self, is_large: bool) {
         self.batch = if is_large { LARGE_BATCH_BYTES } else { RECORD_BYTES };
+        if !is_large {
+            self.is_busy = false;
+            self.rest();
+        }
     }
 
     /// Returns the size of the buffer, unless one operation needs more. A batch can exceed its size by the data that the
@@ -107,8 +114,18 @@ impl ReadBuffer {
     }
 
     /// Reads until the stream has no more data, a batch is full, or a large first operation is complete. Data that
-    /// arrives together is therefore processed together. An empty buffer holds no memory while it waits.
+    /// arrives together is therefore processed together. An empty buffer holds no memory while it waits, unless its client sends much.
     pub(super) fn poll_fill<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {
+        let polled = self.poll_batch(cx, stream);
+        match &polled {
+            Poll::Ready(filled) => self.is_busy = self.batch == LARGE_BATCH_BYTES && filled.read >= RECORD_BYTES,
+            Poll::Pending if self.is_busy => {}
+            Poll::Pending => self.rest(),
+        }
+        polled
+    }
+
+    fn poll_batch<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {
         let before = self.bytes.len();
         loop {
             let read = self.bytes.len() - before;
@@ -125,10 +142,7 @@ impl ReadBuffer {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Filled { read, full: false, error: None }),
                 Poll::Ready(Err(error)) => return Poll::Ready(Filled { read, full: false, error: Some(error) }),
                 Poll::Pending if read > 0 => return Poll::Ready(Filled { read, full: false, error: None }),
-                Poll::Pending => {
-                    self.rest();
-                    return Poll::Pending;
-                }
+                Poll::Pending => return Poll::Pending,
             }
         }
     }
@@ -286,6 +300,24 @@ mod tests {
         near.write_all(&operation(1_000)[999..]).await.unwrap();
         poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
         assert_eq!(buffer.bytes(), operation(1_000));
+    }
+
+    #[tokio::test]
+    async fn a_large_buffer_stays_while_its_client_sends_much() {
+        let (mut near, mut far) = tokio::io::duplex(1 << 20);
+        let [_, mut buffer] = buffers();
+        let mut allocated_after = async |buffer: &mut ReadBuffer, bytes: usize| {
+            near.write_all(&vec![0; bytes]).await.unwrap();
+            poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
+            buffer.consume(bytes, 0);
+            assert!(poll_fn(|cx| Poll::Ready(buffer.poll_fill(cx, &mut far).is_pending())).await);
+            buffer.allocated
+        };
+        assert_eq!(allocated_after(&mut buffer, 30_000).await, 2 * LARGE_BATCH_BYTES);
+        assert_eq!(allocated_after(&mut buffer, 300).await, 0);
+        allocated_after(&mut buffer, 30_000).await;
+        buffer.enlarge(false);
+        assert_eq!(buffer.allocated, 0);
     }
 
     #[tokio::test]

@@ -301,7 +301,7 @@ impl StreamConfig {
             ("mirror_direct", self.mirror_direct),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
             // A time to live has whole seconds.
-            ("subject_delete_marker_ttl", self.subject_delete_marker_ttl.unsigned_abs() % TTL_NS_MIN != 0),
+            ("subject_delete_marker_ttl", !self.subject_delete_marker_ttl.unsigned_abs().is_multiple_of(TTL_NS_MIN)),
         ];
         settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }

@@ -99,7 +99,7 @@ impl Budget {
     pub(super) fn paid_at(&mut self, work: Work, to: Option<&Address>, amount: Amount, now: Time) -> Time {
         let mut micros = 0;
         self.each_bucket(work, to, amount, now, |bucket, _| {
-            micros = micros.max(bucket.take(0, now).err().unwrap_or(0))
+            micros = micros.max(bucket.take(0, now).err().unwrap_or(0));
         });
         now.plus_micros(micros)
     }

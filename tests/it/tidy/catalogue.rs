@@ -12,6 +12,7 @@ const LIMITS: &[&str] = &[
     "src/core/limits.rs",
     "src/core/limits/administration.rs",
     "src/core/limits/client.rs",
+    "src/core/limits/cuts.rs",
     "src/core/limits/enrolment.rs",
     "src/core/limits/home.rs",
     "src/core/limits/http.rs",

@@ -113,7 +113,7 @@ fn settings_that_are_lowered_raised_or_overridden_are_named() {
     assert_eq!(ignored(&home.ask("STREAM.CREATE.S", &config)), "consumer_limits, subject_delete_marker_ttl");
     consumer(&mut home, json!({}));
     assert_eq!(ignored(&consumer(&mut home, json!({ "pause_until": "2099-01-01T00:00:00Z" }))), "pause_until");
-    home.create("T", json!({}));
-    let sealed = json!({ "name": "T", "sealed": true, "max_age": 600 * SECOND_NS });
-    assert_eq!(ignored(&home.ask("STREAM.UPDATE.T", &sealed)), "max_age");
+    home.create("U", json!({}));
+    let sealed = json!({ "name": "U", "sealed": true, "max_age": 600 * SECOND_NS });
+    assert_eq!(ignored(&home.ask("STREAM.UPDATE.U", &sealed)), "max_age");
 }

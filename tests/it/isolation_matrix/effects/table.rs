@@ -108,6 +108,7 @@ const INERT: &[&str] = &[
     "Glocal-Merge: true",
     "Glocal-Tell: stale",
     "Glocal-Unanswered: true",
+    "Glocal-Unreachable: 1",
     "Glocal-Window: 1",
     "Glocal-Dead-Stream: forged",
     "Glocal-Dead-Consumer: forged",

@@ -7,7 +7,7 @@ use glocal_core::delivery::replies::Address;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
     HOME_COPIES_MAX, HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX,
-    HOME_TAKEN_BYTES_MAX, REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
+    HOME_TAKEN_BYTES_MAX, PUBLISHER_IDLE_MS, REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
 };
 use glocal_core::name::RawName;
 use glocal_core::quota::rate::RateLimits;
@@ -34,6 +34,18 @@ impl Line {
         line.store(B, &mut port, Some("x.>"));
         line.carry();
         (line, port)
+    }
+
+    /// Lets a little more than this time pass for the control state of all brokers.
+    pub(super) fn follow_for(&mut self, millis: u64) {
+        for _ in 0..=millis / 500 {
+            self.now = self.now.plus_millis(500);
+            for node in &mut self.nodes {
+                node.driver.follow(self.now);
+                node.driver.commit(self.now);
+            }
+            self.carry();
+        }
     }
 
     /// Changes the section of tenantA on all brokers.
@@ -172,6 +184,8 @@ fn a_delivery_that_is_lost_with_its_workers_broker_is_no_lost_publish() {
 #[test]
 fn a_broker_without_the_homes_interest_sends_it_everything() {
     let (mut line, _port) = Line::homed();
+    // After a change of the home's subjects, all brokers follow it for this time.
+    line.follow_for(PUBLISHER_IDLE_MS);
     let mut alice = line.client(A, "alice");
     for name in ["x.y", "other"] {
         alice.publish(&mut line.nodes[A], name, b"");

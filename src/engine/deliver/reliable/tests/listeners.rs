@@ -83,14 +83,7 @@ fn a_broker_without_publishers_follows_the_home_alone() {
     line.is_unanswered(A, &mut publisher, "nobody");
     assert_eq!((filters(&line), tenant.table().in_sync()), (2, true));
     line.nodes[A].driver.apply(Command::CloseSession { session: publisher.session.id() });
-    for _ in 0..=PUBLISHER_IDLE_MS / 500 {
-        line.now = line.now.plus_millis(500);
-        for node in &mut line.nodes {
-            node.driver.follow(line.now);
-            node.driver.commit(line.now);
-        }
-        line.carry();
-    }
+    line.follow_for(PUBLISHER_IDLE_MS);
     assert_eq!((filters(&line), tenant.table().in_sync()), (1, false));
     line.announce(&mut port, true);
     assert_eq!(line.notices(A, &mut alice), [LISTEN]);
@@ -176,36 +169,38 @@ fn subscriptions_above_the_limit_of_a_subject_are_counted() {
 fn notices_above_the_rate_of_their_tenant_wait() {
     let (mut line, mut port) = Line::homed();
     line.announce(&mut port, true);
-    let mut alice = line.listener(B);
     let tenant = line.nodes[B].tenant("tenantA");
     while tenant.commands().pay_notice(line.now) {}
+    let mut alice = line.listener(B);
     assert_eq!(line.notices(B, &mut alice), [""; 0]);
     line.now = line.now.plus_millis(RELIABLE_TICK_MS);
     assert_eq!(line.notices(B, &mut alice), [LISTEN]);
 }
 
 #[test]
-fn an_announcement_arrives_although_memory_was_full() {
+fn an_announcement_arrives_while_memory_is_full() {
     let (mut line, mut port) = Line::homed();
     let mut far = line.listener(A);
     let mut near = line.listener(B);
-    let accounts = [A, B].map(|at| Arc::clone(line.nodes[at].tenant("tenantA").memory()));
-    let reserved = accounts.each_ref().map(|account| {
-        let sizes = (0..40).rev().map(|bits| 1_usize << bits);
-        sizes.map(|bytes| bytes * std::iter::from_fn(|| account.reserve(bytes).then_some(())).count()).sum::<usize>()
-    });
-    line.announce(&mut port, true);
-    assert_eq!([line.notices(B, &mut near).len(), line.notices(A, &mut far).len()], [1, 0]);
-
-    accounts.iter().zip(reserved).for_each(|(account, bytes)| account.release(bytes));
-    for _ in 0..20 {
-        line.now = line.now.plus_millis(500);
-        for node in &mut line.nodes {
-            node.driver.follow(line.now);
-            node.driver.commit(line.now);
+    for node in &line.nodes {
+        let tenant = node.tenant("tenantA");
+        for bits in (0..40).rev() {
+            while tenant.memory().reserve(1 << bits) {}
         }
-        line.carry();
     }
+    line.announce(&mut port, true);
+    assert_eq!([line.notices(B, &mut near), line.notices(A, &mut far)], [[LISTEN]; 2]);
+}
+
+#[test]
+fn a_lost_announcement_is_repeated() {
+    let (mut line, mut port) = Line::homed();
+    let mut far = line.listener(A);
+    line.cut = true;
+    line.announce(&mut port, true);
+    line.cut = false;
+    assert_eq!(line.notices(A, &mut far), [""; 0]);
+    line.follow_for(5_000);
     assert_eq!(line.notices(A, &mut far), [LISTEN]);
 }
 

@@ -56,7 +56,7 @@ fn before_hello_everything_but_a_hello_ends_the_session() {
     for (name, frame) in samples("data-") {
         refused(&node, &mut node.connect("tenantA", "a", Role::Tenant), &frame, name);
     }
-    for kind in [0x00, 0x0d, 0x16, 0x1f, 0x20, 0x3f, 0x43, 0xff] {
+    for kind in [0x00, 0x0e, 0x16, 0x1f, 0x20, 0x3f, 0x43, 0xff] {
         let frame = [4, 0, 0, 0, kind, 0, 0, 0];
         refused(&node, &mut node.connect("tenantA", "a", Role::Tenant), &frame, &format!("kind {kind:#x}"));
     }
@@ -82,7 +82,7 @@ fn after_hello_only_a_clients_frames_are_taken() {
     let mut client = node.client("tenantA", "a");
     let skipped = client.send(&mut node, &[4, 0, 0, 0, 0x3e, 0, 0, 0]);
     assert!(skipped.is_empty(), "kinds of a later release are passed over");
-    for kind in [0x00, 0x0d, 0x16, 0x1e, 0x43, 0xff] {
+    for kind in [0x00, 0x0e, 0x16, 0x1e, 0x43, 0xff] {
         let mut client = node.client("tenantA", "a");
         let frame = [16, 0, 0, 0, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         refused(&node, &mut client, &frame, &format!("kind {kind:#x}"));
