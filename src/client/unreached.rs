@@ -75,7 +75,7 @@ impl Unreached {
         match &self.edge {
             Some(edge) => format!("{broker} is out of reach: the edge {edge} is down"),
             None if self.sent => format!("{broker} has not acknowledged it"),
-            None => format!("{broker} is out of reach, or is not active"),
+            None => format!("{broker} is out of reach, or does not serve the streams"),
         }
     }
 
@@ -96,6 +96,8 @@ impl fmt::Display for Unreached {
         }
         write!(f, ", because {}", self.cause())?;
         match (self.delivered, self.stream) {
+            // The holder of a grant learns nothing about the owner's subscribers.
+            _ if self.broker.is_none() => Ok(()),
             (true, _) => f.write_str("; subscribers in reach have it"),
             (false, false) => f.write_str("; no other subscriber has it"),
             (false, true) => Ok(()),

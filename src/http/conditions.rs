@@ -65,7 +65,8 @@ impl Conditions {
             (None, None) => Some(Condition::Always),
             (None, Some(Tags::Any)) => Some(Condition::Absent),
             (Some(Tags::List(tags)), None) => match tags.as_slice() {
-                [Tag { text, is_weak: false }] => text.parse().ok().map(Condition::Revision),
+                // The home takes revision 0 for a key without a value, which no tag matches.
+                [Tag { text, is_weak: false }] => text.parse().ok().filter(|tag| *tag > 0).map(Condition::Revision),
                 _ => None,
             },
             _ => None,
@@ -163,6 +164,7 @@ mod tests {
         assert_eq!(of(&[("If-Match", "\"7\"")]).of_key(), Some(Condition::Revision(7)));
         assert_eq!(of(&[("If-None-Match", "*")]).of_key(), Some(Condition::Absent));
         assert_eq!(of(&[("If-Match", "*")]).of_key(), None);
+        assert_eq!(of(&[("If-Match", "0")]).of_key(), None);
         assert_eq!(of(&[("If-Match", "1"), ("If-Match", "2")]).of_key(), None);
     }
 }

@@ -31,12 +31,18 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
         if name == CARRIER {
             let malformed = || Failure::invalid("the form is 'Glocal-Header: Name: value'");
             let (name, text) = text.split_once(':').ok_or_else(malformed)?;
-            headers.add(name, text).map_err(refusal)?;
+            headers.add(&effective(name), text).map_err(refusal)?;
         } else {
             headers.add(&spelling(name), text).map_err(refusal)?;
         }
     }
     Ok(headers)
+}
+
+/// Returns a name as the home reads it. The home compares letter case, and would ignore a condition that HTTP has put in lower case.
+fn effective(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    if lower.starts_with("nats-") || lower == "glocal-acks" { spelling(&lower) } else { name.to_owned() }
 }
 
 /// Returns the spelling of NATS for a name in lower case.
@@ -55,7 +61,7 @@ pub(crate) fn of_json(pairs: &BTreeMap<String, String>) -> Result<Headers, Failu
     }
     let mut headers = Headers::new();
     for (name, value) in pairs {
-        headers.add(name, value).map_err(refusal)?;
+        headers.add(&effective(name), value).map_err(refusal)?;
     }
     Ok(headers)
 }
@@ -151,6 +157,15 @@ mod tests {
         let reply = Headers::decode(b"NATS/1.0\r\nA: 1\rSet-Cookie: x\r\nA: 2\r\n\r\n");
         assert_eq!(carried(&reply).collect::<Vec<_>>(), ["A: 1 Set-Cookie: x", "A: 2"]);
         assert_eq!(to_json(&reply)["A"], "1\rSet-Cookie: x, 2");
+    }
+
+    #[test]
+    fn a_condition_counts_in_any_letter_case() {
+        let carried = of_request(&request(&[("Glocal-Header", "nats-expected-last-sequence: 9")])).unwrap();
+        let listed = of_json(&[("NATS-expected-last-sequence".to_owned(), "9".to_owned())].into()).unwrap();
+        for headers in [carried, listed] {
+            assert_eq!(headers.iter().collect::<Vec<_>>(), [("Nats-Expected-Last-Sequence", "9")]);
+        }
     }
 
     #[test]

@@ -10,9 +10,10 @@ use crate::head::{self, HeadError};
 use crate::route::{Route, Takes};
 
 /// Headers that no route supports, each with the way to the same effect.
-const UNSUPPORTED: [(&str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str); 6] = [
     ("content-md5", "send 'Content-Digest: sha-256=:BASE64:'"),
     ("idempotency-key", "POST /v1/publish/{subject} stores a message with the same 'Nats-Msg-Id' only once"),
+    ("kv-operation", "use DELETE, or send 'Glocal-Header: KV-Operation: DEL'"),
     ("x-http-method-override", "use the method itself"),
     ("x-http-method", "use the method itself"),
     ("x-method-override", "use the method itself"),
@@ -86,7 +87,14 @@ mod tests {
             assert_eq!(takers(name, "1"), ["publish", "send", "request"], "{name}");
         }
         assert_eq!(takers("Content-Encoding", "gzip"), ["publish", "put_key", "put_object", "send", "request"]);
-        for name in ["Content-MD5", "Idempotency-Key", "X-HTTP-Method-Override", "If-Unmodified-Since", "Expect"] {
+        for name in [
+            "Content-MD5",
+            "Idempotency-Key",
+            "KV-Operation",
+            "X-HTTP-Method-Override",
+            "If-Unmodified-Since",
+            "Expect",
+        ] {
             assert!(takers(name, "1").is_empty(), "{name}");
         }
         for (name, value) in [("Expect", "100-Continue"), ("Content-Type", "a/b"), ("Traceparent", "1")] {

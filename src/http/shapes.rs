@@ -201,6 +201,10 @@ pub(crate) struct Bucket {
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Revision {
     pub(crate) revision: u64,
+    /// Seconds for which the value lives, if the request has `ttl_s`. The settings of the bucket can raise or lower them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) ttl_s: Option<f64>,
 }
 
 /// Description of a stored object.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::support::fabric::Fabric;
-use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, metric, program};
+use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, metric, program};
 use crate::support::proxy::UdpProxy;
 use crate::support::{PATIENCE, eventually, message, soon};
 
@@ -37,8 +37,12 @@ struct Ran {
 
 impl Pair {
     async fn start() -> Self {
+        Self::with_home(GLOBAL).await
+    }
+
+    async fn with_home(home: &str) -> Self {
         let fabric = Fabric::new();
-        let home = format!("id = \"tenantA\"\nhome = \"{GLOBAL}\"");
+        let home = format!("id = \"tenantA\"\nhome = \"{home}\"");
         fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &home) + GRANT);
         let hub = Process::start_with(&fabric, GLOBAL, &PORTS, &[]);
         let link = UdpProxy::start(hub.at.bridge).await;
@@ -69,9 +73,13 @@ impl Pair {
         self.fabric.client(&at.at, "alice").await
     }
 
-    /// Creates a stream at the hub, without a publisher at the site. Waits until the site has its subjects on disk.
     async fn create_stream(&self) {
-        let streams = self.client(&self.hub).await.streams(PATIENCE);
+        self.create_stream_at(&self.hub).await;
+    }
+
+    /// Creates a stream without a publisher at the site. Waits until the site has its subjects on disk.
+    async fn create_stream_at(&self, home: &Process) {
+        let streams = self.client(home).await.streams(PATIENCE);
         streams.api("STREAM.CREATE.alarms", json!({ "name": "alarms", "subjects": ["alarms.>"] })).await.unwrap();
         let file = self.fabric.node_dir(REGION_A).join("state/stream-subjects");
         let has_subject = async || std::fs::read_to_string(&file).ok().filter(|text| text.contains("alarms.>"));
@@ -155,6 +163,34 @@ async fn a_message_for_a_stream_out_of_reach_fails_also_after_a_restart() {
     pair.mend().await;
     eventually("a publish to succeed", async || (pair.run("stream put alarms.x hot").await.code == 0).then_some(()))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_that_restarts_beside_a_relay_keeps_the_subjects_of_the_streams() {
+    let mut pair = Pair::with_home(REGION_B).await;
+    pair.fabric.point(REGION_B, pair.hub.at.bridge);
+    let mut home = Process::start(&pair.fabric, REGION_B);
+    pair.create_stream_at(&home).await;
+    home.kill();
+    let is_cut = async || (pair.hub.edge_state("global-region-b") != "up").then_some(());
+    eventually("the relay to lose the home", is_cut).await;
+    pair.site.kill();
+    pair.site = Process::start_with(&pair.fabric, REGION_A, &PORTS, &[]);
+    pair.await_edge(true).await;
+
+    // The relay sends the home's presence with its own, so the site has both when a message crosses the edge.
+    let far = pair.client(&pair.hub).await;
+    let mut heard = far.subscribe("news", None).await.unwrap();
+    let near = pair.client(&pair.site).await;
+    eventually("a message to cross the edge", async || {
+        let _ = near.publish("news", "").await;
+        heard.try_next()
+    })
+    .await;
+    let other = pair.run("pub news hi --class ctrl --ack").await;
+    assert_eq!(other.code, 0, "{other:?}");
+    let stored = pair.run("pub alarms.x hot --class ctrl --ack").await;
+    assert!(stored.code == 1 && stored.err.contains("has missed its stream"), "{stored:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

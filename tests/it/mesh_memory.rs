@@ -314,8 +314,12 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     let used = |tenant: &str| context.shared.tenant(tenant).unwrap().memory().used();
     let mut most = 0;
     let mut most_of_a = 0;
-    let until = Instant::now() + Duration::from_secs(12);
-    while Instant::now() < until {
+    let drops =
+        |tenant: &str, class| context.shared.tenant(tenant).unwrap().counters().class(class).drops(DropReason::Memory);
+    let has_overflowed = || [Class::Live, Class::Tele].into_iter().all(|class| drops("tenantA", class) > 0);
+    let began = Instant::now();
+    // A busy machine needs longer to fill the tenant's memory.
+    while began.elapsed() < Duration::from_secs(if has_overflowed() { 12 } else { 120 }) {
         most = most.max(pool.used());
         most_of_a = most_of_a.max(used("tenantA"));
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -333,8 +337,6 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     assert!(most_of_a <= NODE / 2 + slack, "{most_of_a}");
     assert!(most <= NODE, "{most}");
     check_undisturbed(count, longest);
-    let drops =
-        |tenant: &str, class| context.shared.tenant(tenant).unwrap().counters().class(class).drops(DropReason::Memory);
     for class in [Class::Live, Class::Tele] {
         assert!(drops("tenantA", class) > 0, "{class}");
         assert_eq!(drops("tenantB", class), 0, "{class}");

@@ -3,7 +3,8 @@
 //!
 //! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
 //!   others. Threads have caches of their own, so they seldom meet in an arena.
-//! - **Few and small pieces in these caches.** Each piece keeps its pages resident, also while its thread is idle.
+//! - **Few and small pieces in these caches,** and four TLS records in each direction. Each piece keeps its pages resident, also while
+//!   its thread is idle. But a busy session needs a record for every 16 KiB, and an arena takes several times as long for one.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
 //! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the

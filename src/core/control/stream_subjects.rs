@@ -24,6 +24,8 @@ struct Remembered {
     subjects: Subjects,
     /// True if the home may have other subjects.
     is_doubted: bool,
+    /// True if a presence record of the home has arrived while the home was out of reach.
+    is_postponed: bool,
     memory: Option<Reserved>,
 }
 
@@ -56,6 +58,16 @@ impl StreamSubjects {
     /// Returns true if the home may have changed its subjects since they were last listed.
     pub(super) fn is_doubted(&self, tenant: TenantKey) -> bool {
         self.tenants.get(&tenant).is_some_and(|remembered| remembered.is_doubted)
+    }
+
+    /// Notes that the subjects must be asked for when the home is in reach. Returns false if none are remembered.
+    pub(super) fn postpone(&mut self, tenant: TenantKey) -> bool {
+        self.tenants.get_mut(&tenant).map(|remembered| remembered.is_postponed = true).is_some()
+    }
+
+    /// Returns true once after [`Self::postpone`].
+    pub(super) fn take_postponed(&mut self, tenant: TenantKey) -> bool {
+        self.tenants.get_mut(&tenant).is_some_and(|remembered| std::mem::take(&mut remembered.is_postponed))
     }
 
     /// Notes that the home may have changed its subjects.

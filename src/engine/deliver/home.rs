@@ -95,7 +95,11 @@ impl HomeCopy {
             let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
             of_home.map(|(_, group)| *group).min()?
         };
-        let is_away = seat.is_vacant() && group == HomeGroup::Serves;
+        let is_away = match group {
+            HomeGroup::Serves => seat.is_vacant(),
+            // The home cannot read its streams, as before the import of a move. One of them has stored this name.
+            HomeGroup::Unknown => found.is_stored_far,
+        };
         Some(Self { is_away, ..Self::new(broker, group, Class::Bulk) })
     }
 }

@@ -257,6 +257,8 @@ fn tell_missed(
     let missed = if is_granted {
         Missed::under_grant(shared, message.tenant, &found.routes)
     } else {
+        // A home that cannot read its streams gets the requests, and answers with its reason.
+        let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty());
         let is_delivered = progress.reached.targets + progress.local.sessions > 0;
         Missed::at_origin(found, home, progress.lost_requester).map(|missed| Missed { is_delivered, ..missed })
     };
@@ -294,6 +296,7 @@ fn publish_to_home(
 ) -> Result<(), Full> {
     let is_request = !message.reply.is_empty();
     if !is_request && home.group != HomeGroup::Serves {
+        progress.has_missed_home = home.is_away;
         return Ok(());
     }
     let destination = Destination::of(message.tenant.id(), home.class, message.destination.raw());

@@ -54,7 +54,8 @@ pub(crate) async fn put_key(call: Call) -> Outcome {
     let bucket = open(&call).await?;
     let put = |condition| bucket.put_with_headers(call.name("key"), call.body.clone(), headers.clone(), condition, ttl);
     let revision = change(&call, &bucket, put).await?;
-    Ok(tagged(call.json(&Revision { revision })?, &revision.to_string()))
+    let ttl_s = ttl.map(|ttl| bucket.lifetime(ttl).as_secs_f64());
+    Ok(tagged(call.json(&Revision { revision, ttl_s })?, &revision.to_string()))
 }
 
 pub(crate) async fn delete_key(call: Call) -> Outcome {
@@ -65,7 +66,7 @@ pub(crate) async fn delete_key(call: Call) -> Outcome {
     } else {
         change(&call, &bucket, |condition| bucket.delete(key, condition)).await?
     };
-    call.json(&Revision { revision })
+    call.json(&Revision { revision, ttl_s: None })
 }
 
 /// Makes a change under the conditions of the request. Those that the home cannot check are tested on the current value, and

@@ -180,7 +180,11 @@ impl Consumer {
         let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
         let is_planned = is_delayed || !self.row.config.backoff.is_empty();
         let is_brief = self.retried_at.is_some_and(|at| end < at.plus_millis(QUEUE_STUCK_MS));
-        is_planned && !is_brief && self.pending() == 0 && self.phases.due.is_empty()
+        // Held messages, and those above `max_ack_pending`, wait for these tries.
+        let has_new = self.position.pending > 0 || !self.chosen.sequences.is_empty();
+        let has_room = (self.phases.waiting.len() as u64) < self.row.config.max_ack_pending.unsigned_abs();
+        let has_work = (has_new && has_room) || !self.phases.due.is_empty();
+        is_planned && !is_brief && !has_work
     }
 
     /// Returns the state if the consumer is not stuck.

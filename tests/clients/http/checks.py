@@ -365,7 +365,7 @@ def keys():
     anna.expect(412, "DELETE", key, None, {"If-Match": tag})
     anna.ok("DELETE", f"{key}?purge=true")
     anna.expect(404, "GET", key)
-    anna.ok("PUT", "kv/flags/brief?ttl_s=1", "1", {"If-None-Match": "*"})
+    assert anna.ok("PUT", "kv/flags/brief?ttl_s=1", "1", {"If-None-Match": "*"})["ttl_s"] == 1
     until("the key expires", lambda: anna.ask("GET", "kv/flags/brief").status == 404)
     many = [f"many.key-{n}" for n in range(1000)]
     anna.ok("POST", "publish", [{"subject": f"$KV.flags.{name}"} for name in many])

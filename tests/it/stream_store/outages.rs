@@ -44,7 +44,7 @@ async fn a_follower_waits_for_the_home_at_its_start_and_outlasts_its_own_broker(
     let mut notes = BufReader::new(follower.stderr.take().unwrap()).lines();
     assert_eq!(next(&mut notes).await, "note: the home of the streams does not answer; waiting for it");
     let cause = next(&mut notes).await;
-    assert!(cause.contains(&format!("the broker {REGION_B} is out of reach")), "{cause}");
+    assert!(cause.contains(&format!("the broker {GLOBAL} is out of reach")), "{cause}");
     let _home = start_home();
     assert_eq!(next(&mut jobs).await, "before");
     assert_eq!(next(&mut notes).await, "note: the home answers again");

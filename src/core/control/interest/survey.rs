@@ -18,6 +18,10 @@ impl Interests {
         if only_relays(mesh, tenant) {
             return;
         }
+        // A broker that restarts in a cut gets the home's old record from its neighbours. The stored subjects are as new as that.
+        if active_remote_home(mesh, tenant).is_none() && self.stream_subjects.postpone(tenant) {
+            return;
+        }
         let following =
             self.tenants.entry(tenant).or_default().following.get_or_insert_with(|| Following::of_home(mesh.now));
         following.idle = mesh.now;
@@ -33,7 +37,7 @@ impl Interests {
         if active_remote_home(mesh, tenant).is_none() {
             return;
         }
-        if self.stream_subjects.is_doubted(tenant) {
+        if self.stream_subjects.take_postponed(tenant) || self.stream_subjects.is_doubted(tenant) {
             self.begin_survey(mesh, tenant);
         } else if !self.stream_subjects.has(tenant) {
             // A home without streams sends no presence record. One with streams sends it next.

@@ -140,6 +140,20 @@ fn a_job_that_waits_for_a_later_try_is_not_stuck() {
 }
 
 #[test]
+fn jobs_that_must_follow_a_later_try_are_not_stuck() {
+    for config in [json!({ "max_ack_pending_per_subject": 1 }), json!({ "max_ack_pending": 1 })] {
+        let mut home = queue(config.clone());
+        home.publish("q", "later");
+        home.publish("q", "behind it");
+        let messages = home.pull("Q", "w", 2);
+        assert!(messages.len() == 1 && home.ack(&messages[0], "-NAK 1h"));
+        for millis in [0, 2 * QUEUE_STUCK_MS] {
+            assert_eq!(state_after(&mut home, millis), QueueState::Ok, "{config}");
+        }
+    }
+}
+
+#[test]
 fn tries_with_short_delays_are_failing() {
     let mut home = queue(json!({}));
     home.publish("q", "poison");

@@ -374,6 +374,18 @@ fn a_home_without_its_subjects_gets_only_requests_without_other_responders() {
 }
 
 #[test]
+fn a_message_for_a_known_stream_of_a_home_that_cannot_read_it_is_counted() {
+    let (mut line, mut port) = Line::homed();
+    line.store(B, &mut port, None);
+    line.carry();
+    let mut alice = line.client(A, "alice");
+    for name in ["x.y", "other"] {
+        alice.publish(&mut line.nodes[A], name, b"");
+    }
+    assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 1);
+}
+
+#[test]
 fn messages_of_the_broker_above_the_maximum_payload_reach_no_edge() {
     const TOO_LARGE: &[u8] = &[0; 64 * 1024 + 1];
     let (mut line, mut port) = Line::homed();
