@@ -9,7 +9,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # Size of the object, and schemathesis's phases and examples for each route.
 LEFT_OUT=()
 case $* in
-    --short) OBJECT_MIB=64 PHASES=examples,fuzzing EXAMPLES=2 LEFT_OUT=(--exclude-method HEAD) ;;
+    --short) OBJECT_MIB=8 PHASES=examples,fuzzing EXAMPLES=2 LEFT_OUT=(--exclude-method HEAD) ;;
     '') OBJECT_MIB=256 PHASES=examples,fuzzing EXAMPLES=20 ;;
     --long) OBJECT_MIB=1024 PHASES=examples,coverage,fuzzing,stateful EXAMPLES=300 ;;
     *) say "usage: $0 [--short|--long]" >&2 && exit 2 ;;

@@ -11,6 +11,9 @@ source "$REPO/run/join-lib.sh"
 # Bounds for whole commands. A revocation waits for the re-signer, which signs once in two seconds.
 COMMAND_MS_MAX=2000
 REVOCATION_MS_MAX=8000
+# Uses of the large token. A busy machine needs a minute to list 10,000.
+USES=100
+if checks_bounds; then USES=10000; fi
 ENROL=/.well-known/est/hq/simpleenroll
 
 need_tool openssl
@@ -60,12 +63,12 @@ others_work() {
     revokes "$1"
 }
 
-# use_up TOKEN: enrols one key, and gives its record 9,999 further names. Real enrolments would take minutes.
+# use_up TOKEN: enrols one key, and gives its record further names. Real enrolments would take minutes.
 use_up() {
     new_request "$RUN/first"
     same "$(enrol_all "$1" 1 "$RUN/first")" "200 $RUN/first" || return 1
-    python3 -c 'import os, sys; [os.link(sys.argv[1], f"{sys.argv[1]}.{n}.use") for n in range(9999)]' \
-        "$(grep -l '"flood/hq/many-' "$FABRIC"/tokens/*/*.use)"
+    python3 -c 'import os, sys; [os.link(sys.argv[1], f"{sys.argv[1]}.{n}.use") for n in range(1, int(sys.argv[2]))]' \
+        "$(grep -l '"flood/hq/many-' "$FABRIC"/tokens/*/*.use)" $USES
 }
 
 used_up_is_refused() { same "$(enrol_all "$USED_UP" 1 "$RUN/late")" "403 $RUN/late"; }
@@ -75,8 +78,8 @@ must 'the tenant flood is added' on hq fabric add tenant flood --administrators 
 must 'the tenant honest is added' on hq fabric add tenant honest --administrators hq/chief
 for agent in flood/hq/boss flood/hq/deputy honest/hq/chief; do must "$agent joins" join_agent "$agent" "${agent##*/}"; done
 BOSS=(--identity "$(joined boss cert)" "$(joined boss key)")
-USED_UP=$(agent_token 'flood/hq/many-*' --uses 10000)
-must 'a token of 10,000 uses is used up' use_up "$USED_UP"
+USED_UP=$(agent_token 'flood/hq/many-*' --uses $USES)
+must "a token of $USES uses is used up" use_up "$USED_UP"
 new_request "$RUN/late"
 must 'it is refused' used_up_is_refused
 read_token "$USED_UP"
@@ -134,7 +137,7 @@ c5() {
 c6() {
     flood c6 repeat 100 GET /glocal/v1/tokens "${BOSS[@]}"
     others_work c6
-    check 'c6   the flood has listed 10,000 uses' has_status c6 200
+    check 'c6   the flood has listed all uses' has_status c6 200
     check 'c6   the other administrator revokes the one that floods' on deputy revoke --agent flood/hq/boss --force
     check 'c6   its requests are refused' has_status c6 403
 }

@@ -76,12 +76,23 @@ class Http:
         for _, writer in self.idle:
             writer.close()
 
+    async def open(self):
+        """Returns a connection that the broker has answered. On a busy machine, this process can miss the time limit of a handshake."""
+        while True:
+            try:
+                reader, writer = await asyncio.open_connection("127.0.0.1", self.port, ssl=self.tls)
+                writer.write(b"HEAD /v1/openapi.json HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+                await reader.readuntil(b"\r\n\r\n")
+            except (BrokenPipeError, ConnectionResetError, asyncio.IncompleteReadError):
+                continue
+            return reader, writer
+
     async def exchange(self, request):
         """Returns the status, the headers and the body of one answer."""
         async with self.places:
             # The broker closes idle connections.
             self.idle = [(reader, writer) for reader, writer in self.idle if not reader.at_eof()]
-            reader, writer = self.idle.pop() if self.idle else await asyncio.open_connection("127.0.0.1", self.port, ssl=self.tls)
+            reader, writer = self.idle.pop() if self.idle else await self.open()
             writer.write(request)
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             headers = dict(line.lower().split(": ", 1) for line in lines)

@@ -39,6 +39,9 @@ fn listed_roots(text: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
     let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
     let mut listed = listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;
     listed.retain(|certificate| Roots::new(std::slice::from_ref(certificate)).is_ok());
+    // Joined lists repeat CAs, and a verification tries only a hundred of one name.
+    listed.sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
+    listed.dedup();
     // Without a usable CA, the strict reader names the flaw.
     let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now) };
     roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;

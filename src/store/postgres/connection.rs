@@ -190,6 +190,10 @@ fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             format!("; the server demands a client certificate: set {CERTIFICATE_KEYS}")
         }
+        // Only the server can compare the key with a certificate of X.509 version 1.
+        Some(rustls::Error::AlertReceived(AlertDescription::DecryptError)) if step == Step::Login => {
+            "; stream_store_client_key_file does not match the certificate, or its CA's signature is wrong".to_owned()
+        }
         // In TLS 1.3, the verdict on the client's certificate follows the handshake.
         Some(rustls::Error::AlertReceived(_)) if step == Step::Login => {
             "; the server has refused stream_store_client_certificate".to_owned()
