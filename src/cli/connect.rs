@@ -193,7 +193,8 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
         }
         Err(error) => error,
     };
-    let specific = advice_on_hosts(&options, &error).await.or_else(|| advice_on_chain(&options, &error));
+    let specific = advice_on_hosts(&options, &error).await;
+    let specific = specific.or_else(|| advice_on_names(&options, &error)).or_else(|| advice_on_chain(&options, &error));
     match specific.or_else(|| advice(&error).map(str::to_owned)) {
         Some(text) => Err(error).hint(text),
         None => Err(error.into()),
@@ -206,6 +207,18 @@ fn each_error(error: &ConnectError) -> &[ConnectError] {
         ConnectError::Exhausted(errors) => errors.as_slice(),
         one => std::slice::from_ref(one),
     }
+}
+
+/// Names the mistake in the names of a refused leaf. The broker's alert calls such a leaf of a tenant's own CA untrusted.
+fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
+    each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
+    let chain = options.identity.as_ref()?.chain().ok()?;
+    let reason = glocal_core::access::identity::leaf_name(chain.first()?).err()?;
+    Some(format!(
+        "no broker accepts this certificate, whoever has issued it: {} ({}); have it issued again",
+        reason.template(),
+        reason.code()
+    ))
 }
 
 /// Names the CA that a refused leaf lacks. A leaf of a tenant's own CA needs none.

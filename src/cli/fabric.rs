@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use glocal_core::access::bundle::Bundle;
 use glocal_core::name::TenantId;
-use glocal_fabric::apply::{Hit, now};
+use glocal_fabric::apply::{APPLIED_PLAN, Hit, now};
 use glocal_fabric::diff::join;
 use glocal_fabric::inspect::date;
 use glocal_fabric::plan::{NodePlan, tenant_name};
@@ -104,7 +104,7 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
-        /// Also removes tenants, brokers and edges of the running fabric that the plan lacks.
+        /// Also removes the parts of the running fabric that the plan lacks, such as tenants, brokers, edges and CAs.
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -239,13 +239,17 @@ fn read_plan(file: &Path) -> anyhow::Result<Plan> {
     let name = file.display().to_string();
     let text = super::input::read_plan_text(file)?;
     let plan = Plan::parse(&text, &name).map_err(|error| all_at_once(&error.to_string(), "nothing was written"))?;
-    for warning in &plan.warnings {
-        output::complain("warning", &warning.to_string());
+    for warning in warnings_of(&plan) {
+        output::complain("warning", &warning);
     }
     for (_, grant) in plan.grants.iter().filter(|(_, grant)| grant.has_expired(now())) {
         output::complain("warning", &format!("{name}: grant '{}' has expired", grant.name));
     }
     Ok(plan)
+}
+
+fn warnings_of(plan: &Plan) -> Vec<String> {
+    [texts(&plan.warnings), plan.gap_warnings()].concat()
 }
 
 /// Prints all lines except the last as errors. Returns the last one as the error.
@@ -274,6 +278,11 @@ fn plan(file: &Path, directory: Option<&Path>, options: Options, json: bool) -> 
     print_remarks(&applied);
     output::print(json, &document(&plan, &applied, &events), |out| {
         print_plan(out, &plan, &applied)?;
+        // The files of an empty directory say nothing about a fabric that runs.
+        if directory.is_none() && file.with_file_name(APPLIED_PLAN).exists() {
+            return out
+                .line("this is a controller's directory; 'glocal fabric apply' puts changes of its plan into force");
+        }
         out.lines(events.iter().map(would))?;
         out.lines(applied.revocations.iter().flat_map(|revocation| hit_lines("revoke", revocation)))?;
         out.line("")?;
@@ -388,7 +397,7 @@ fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
         .collect();
     let hit = |hit: &Hit| json!({"path": hit.path.display().to_string(), "owner": hit.owner, "serial": hit.serial});
     let revocation = |new: &NewRevocation| json!({"index": new.index, "what": new.what, "hits": new.hits.iter().map(hit).collect::<Vec<_>>()});
-    let warnings = [texts(&plan.warnings), applied.warnings.clone()].concat();
+    let warnings = [warnings_of(plan), applied.warnings.clone()].concat();
     let splits = plan.splits();
     let node = |node: &NodePlan| {
         json!({

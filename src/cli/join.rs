@@ -41,8 +41,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The token, a text that contains it, or '-' to read that from standard input.
-    #[arg(required = true)]
-    token: Vec<String>,
+    #[arg(allow_hyphen_values = true, value_parser = first_word)]
+    token: String,
+    /// Further words of the text. They cannot begin with a hyphen, because they would then include all later flags.
+    #[arg(hide = true)]
+    words: Vec<String>,
     /// Name of an agent's context; the agent's name by default.
     #[arg(long, value_name = "CONTEXT", value_parser = context::name)]
     name: Option<String>,
@@ -62,9 +65,16 @@ impl std::fmt::Debug for Args {
     }
 }
 
+/// Accepts a pasted item of a list, such as `- TOKEN`, but no misspelt flag.
+fn first_word(text: &str) -> Result<String, &'static str> {
+    let is_flag = text.starts_with('-') && text != "-" && !text.contains("glocal1");
+    if is_flag { Err("this is neither a flag nor a token") } else { Ok(text.to_owned()) }
+}
+
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let token = read_token(&args.token.join(" "))?;
+    let text = [std::slice::from_ref(&args.token), &args.words].concat().join(" ");
+    let token = read_token(&text)?;
     let id = token.secret.id();
     // A machine that has joined needs no controller to start again.
     if let Ok(site) = args.site.site()

@@ -17,6 +17,8 @@ pub(super) struct Reporter {
     wait: WaitArgs,
     /// Regions of the tenant.
     pub(super) regions: Vec<String>,
+    /// Revoked brokers of the tenant.
+    pub(super) revoked: Vec<String>,
 }
 
 impl Reporter {
@@ -24,8 +26,8 @@ impl Reporter {
     pub(super) async fn open(options: &ConnectOptions, wait: WaitArgs) -> anyhow::Result<Option<Self>> {
         let opened = async {
             let controller = Controller::of(options)?;
-            let Reach { regions, .. } = ask(&controller, 0).await?;
-            Ok::<_, EnrollError>(Self { controller, wait, regions })
+            let Reach { regions, revoked, .. } = ask(&controller, 0).await?;
+            Ok::<_, EnrollError>(Self { controller, wait, regions, revoked })
         };
         match opened.await {
             Ok(reporter) => Ok(Some(reporter)),

@@ -40,8 +40,7 @@ A revocation cannot be taken back, but the name can join again with a new token.
 Away from the controller's machine, or with --context, an administrator can revoke agents of its own tenant.";
 
 /// Reminder that stored work outlives its author.
-pub(super) const SCHEDULES_STAY: &str =
-    "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules' lists those of a tenant";
+pub(super) const SCHEDULES_STAY: &str = "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules' lists them, with a context of their tenant";
 
 /// Arguments of `glocal revoke`.
 #[derive(Debug, clap::Args)]
@@ -135,9 +134,18 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let enrolled = consequences(&tokens, &name, &place);
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
     let open = spread.lacking(&changed.plan, Some(&tenant));
-    let mut done = lines(&name, &enrolled);
+    let revoked_brokers = spread.revoked(&changed.plan, &tenant);
+    let mut done = lines(&name, &tenant, &enrolled);
     done.extend(still_connects(&name, &open));
-    spread.print(&changed, &done, json!({"revoked": name, "enrolled_by_it": enrolled, "still_connects_at": open}), json)
+    done.extend(may_connect(&name, &revoked_brokers));
+    let details = json!({
+        "revoked": name,
+        "enrolled_by_it": enrolled,
+        "still_connects_at": open,
+        "revoked_brokers": revoked_brokers,
+        "schedules_stay_in": tenant.as_str(),
+    });
+    spread.print(&changed, &done, details, json)
 }
 
 fn as_administrator(
@@ -171,9 +179,18 @@ fn as_administrator(
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
         None => None,
     };
-    let document = json!({"version": version, "revoked": agent, "enrolled_by_it": enrolled, "still_connects_at": open});
+    let revoked_brokers = reporter.map(|reporter| reporter.revoked);
+    let document = json!({
+        "version": version,
+        "revoked": agent,
+        "enrolled_by_it": enrolled,
+        "still_connects_at": open,
+        "revoked_brokers": revoked_brokers,
+        "schedules_stay_in": tenant.as_str(),
+    });
     let code = output::print(json, &document, |out| {
-        out.lines(lines(agent, &enrolled))?;
+        out.lines(lines(agent, &tenant, &enrolled))?;
+        out.lines(may_connect(agent, revoked_brokers.as_deref().unwrap_or_default()))?;
         out.line(&format!("bundle {version} is in force at the re-signer, which passes it on"))?;
         match &open {
             Some(open) => out.lines(still_connects(agent, open)),
@@ -187,6 +204,20 @@ fn as_administrator(
 fn still_connects(holder: &str, brokers: &[String]) -> Option<String> {
     let names = brokers.join(", ");
     (!brokers.is_empty()).then(|| format!("{holder} still connects at {names}, until the change arrives there"))
+}
+
+/// Returns the warning about revoked brokers, if there are any. No change arrives there, and nobody knows if they run.
+fn may_connect(holder: &str, brokers: &[String]) -> Option<String> {
+    let names = brokers.join(", ");
+    (!brokers.is_empty()).then(|| format!("{holder} may connect at revoked brokers, unless they are stopped: {names}"))
+}
+
+/// Works as [`SCHEDULES_STAY`], and names the tenant.
+fn schedules_stay(tenant: &TenantId) -> String {
+    format!(
+        "schedules of revoked agents stay, and keep publishing; 'glocal stream schedules --context NAME' lists them, \
+         with a context of tenant '{tenant}'"
+    )
 }
 
 /// Refuses an agent of another tenant. Asks an administrator at a terminal before it locks itself out.
@@ -244,7 +275,7 @@ fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String>
     names.into_iter().collect()
 }
 
-fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
+fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
     let mut lines = vec![format!("revoked {name}")];
     if !enrolled.is_empty() {
         lines.push(format!(
@@ -252,7 +283,7 @@ fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
             join(enrolled.iter())
         ));
     }
-    lines.push(SCHEDULES_STAY.to_owned());
+    lines.push(schedules_stay(tenant));
     lines
 }
 
@@ -304,8 +335,17 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let spread = control.spread(&changed)?;
         let open = spread.lacking(&changed.plan, Some(&tenant));
         let mut done = vec![format!("the CRL lists {}, {new} of them new", counted(count, "certificate"))];
-        done.push(SCHEDULES_STAY.to_owned());
+        done.push(schedules_stay(&tenant));
         done.extend(still_connects("each agent in the CRL", &open));
-        spread.print(&changed, &done, json!({"listed": count, "new": new, "still_connects_at": open}), json)
+        let revoked_brokers = spread.revoked(&changed.plan, &tenant);
+        done.extend(may_connect("each agent in the CRL", &revoked_brokers));
+        let details = json!({
+            "listed": count,
+            "new": new,
+            "still_connects_at": open,
+            "revoked_brokers": revoked_brokers,
+            "schedules_stay_in": tenant.as_str(),
+        });
+        spread.print(&changed, &done, details, json)
     })
 }

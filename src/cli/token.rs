@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use glocal_controller::edit::NewBroker;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, CreatedToken, NewToken, Purpose, TokenInfo};
-use glocal_enroll::{Chain, Controller, Token};
+use glocal_enroll::{Chain, Controller, EnrollError, Token};
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::{sections_of, tenants_of};
@@ -34,6 +35,10 @@ Examples:
 
 Run 'glocal join TOKEN' on the new machine. A token is a password: whoever has it first can join.
 On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.";
+
+const NO_CONTROLLER: &str = "\
+use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir. \
+An administrator from a tenant's own CA calls https://<controller>:<enroll_port>/glocal/v1/tokens with 'curl --cert'; see docs/JOIN.md";
 
 /// Arguments of `glocal token`.
 #[derive(Debug, clap::Args)]
@@ -156,13 +161,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Makes one call to the controller as an administrator.
 fn call<T>(
     options: &glocal_client::ConnectOptions,
-    call: impl AsyncFn(&Controller) -> Result<T, glocal_enroll::EnrollError>,
+    call: impl AsyncFn(&Controller) -> Result<T, EnrollError>,
 ) -> anyhow::Result<T> {
     block_on(async {
         super::renew::before_use(options).await;
-        let controller = Controller::of(options)
-            .map_err(|_| anyhow::anyhow!("this context's certificate names no controller"))
-            .hint("use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir")?;
+        let controller = match Controller::of(options) {
+            Err(EnrollError::NotRenewable(_)) => {
+                return Err(anyhow::anyhow!("this context's certificate names no controller")).hint(NO_CONTROLLER);
+            }
+            other => other?,
+        };
         when_ready(|| call(&controller)).await
     })
 }
@@ -225,11 +233,12 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         }
         Ok(draft.add_broker(&broker, &tenants, args.via.as_ref())?)
     })?;
-    let spread = control.spread(&changed)?;
+    let no_token = || format!("{id} is in the plan, but no token was made");
+    let spread = control.spread(&changed).with_context(no_token)?;
     for line in spread.lines() {
         note(&line);
     }
-    spread.require()?;
+    spread.require("then run the same command again, or run it now without --wait").with_context(no_token)?;
     tell_place(&before, &changed.plan, id);
     if has_joined {
         complain(
@@ -239,7 +248,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             ),
         );
     }
-    control.decide(|issuer| {
+    let created = control.decide(|issuer| {
         for open in issuer.tokens(None)?.iter().filter(|token| token.purpose == purpose && token.state == "open") {
             complain(
                 "warning",
@@ -247,7 +256,8 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
             );
         }
         Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), None)?)
-    })
+    });
+    created.with_context(no_token)
 }
 
 /// Tells the tenants of a broker, those that other brokers get because of it, and its dependence on the brokers that it dials.

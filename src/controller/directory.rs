@@ -27,7 +27,7 @@ use glocal_node::config::{ADDRESSES, Config, ConfigErrors};
 
 use self::removed::Removed;
 pub use self::restored::Missed;
-use crate::edit::{CaFile, Draft, EditError, cut_off};
+use crate::edit::{CaFile, Draft, EditError};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.
 pub const FABRIC: &str = "fabric";
@@ -289,6 +289,10 @@ impl Turn<'_> {
         // The plan comes first, so that no later change can undo a bundle that was signed before a crash.
         directory.write(UNFINISHED, "")?;
         removed.write(directory)?;
+        if is_repair {
+            // The plan may repeat brokers that were added, and have joined, after the backup.
+            reports::mark_unknown(directory, &plan)?;
+        }
         if new_text.is_some() {
             directory.write(PLAN, &text)?;
         }
@@ -296,8 +300,11 @@ impl Turn<'_> {
         let mut events = Vec::new();
         let mut applied =
             glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
-        applied.warnings.extend(old.iter().flat_map(|old| cut_off(old, &plan)));
-        directory.renew_stamp()?;
+        if new_text.is_some() {
+            applied.warnings.extend(plan.gap_warnings());
+        }
+        // A broker that this change adds cannot have joined yet.
+        directory.renew_stamp(old.as_ref().unwrap_or(&plan))?;
         self.write_own_addresses(&plan)?;
         for gone in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
             reports::forget(directory, &gone.id);

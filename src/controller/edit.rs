@@ -11,13 +11,11 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
-pub(crate) use self::reach::cut_off;
-pub use self::removals::removals;
+pub use self::removals::{dropped_cas, removals};
 use crate::names::edge_name;
 
 mod config;
 mod own_cas;
-mod reach;
 mod removals;
 mod sites;
 

@@ -128,6 +128,10 @@ async fn keep_fetching(context: &Context) {
             context.counters.duplicate_nodes.add(1);
             context.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
         }
+        if failure.is_some() {
+            // Without a tag, the controller answers at once. The warning would otherwise last until the end of a long poll.
+            fetched.tag.clear();
+        }
         context
             .enrolment
             .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));

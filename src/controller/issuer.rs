@@ -129,10 +129,20 @@ impl Issuer<'_> {
     /// Checks that the bundle would admit a new certificate of this holder.
     fn check(&self, holder: &Holder) -> Result<(), Refusal> {
         let request = self.request(holder)?;
+        let is_broker = matches!(holder, Holder::Broker(_));
+        let revoked = self.bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_broker);
+        if let Some(end) = revoked.filter(|end| *end > self.now) {
+            return Err(Refusal::Forbidden(format!(
+                "{}: a revocation covers all certificates of this name until {end}, and the controller's clock shows {}; \
+                 wait until then, or use another name. If the tenant was removed while a clock was ahead, use another tenant",
+                Deny::CertRevoked.code(),
+                self.now
+            )));
+        }
         let leaf = LeafName {
             not_before: start_of_validity(Some(self.bundle), &request, self.now),
             not_after: self.now,
-            node: matches!(holder, Holder::Broker(_)).then(|| holder.place().clone()),
+            node: is_broker.then(|| holder.place().clone()),
             serial: Vec::new(),
             agent: Some(request.agent),
             region: Some(request.region.clone()),

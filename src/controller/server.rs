@@ -82,8 +82,10 @@ struct KnownPlan {
 impl Controller {
     pub(crate) fn new(context: Context, directory: Directory, plan: Plan) -> Self {
         // A broker that has never joined cannot have a newer bundle.
-        let may_know_more =
-            |peer: &NodeId| plan.node(peer).is_some_and(|node| !node.join || reports::read(&directory, peer).is_some());
+        let may_know_more = |peer: &NodeId| {
+            let has_reported = reports::read(&directory, peer).is_some();
+            plan.node(peer).is_some_and(|node| has_reported || !node.join || reports::is_unknown(&directory, node))
+        };
         let has_neighbour = context.edges.list().iter().any(|status| may_know_more(status.edge().peer()));
         Self {
             context,

@@ -61,7 +61,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
         let now = context.clock.now();
         if context.enrolment.is_settling() && controller.is_settled() {
             // Commands fail with a clear error if the stamp cannot be written.
-            let _ = controller.decide(|issuer| Ok(issuer.directory.renew_stamp()?)).await;
+            let _ = controller.decide(|issuer| Ok(issuer.directory.renew_stamp(issuer.plan)?)).await;
             context.enrolment.set_settling(false);
         }
         if !needs_renewal(&controller) && !needs_tenant_keys(&controller).await {

@@ -28,6 +28,9 @@ pub struct Reach {
     pub regions: Vec<String>,
     /// Brokers of the tenant that have not confirmed the version.
     pub pending: Vec<String>,
+    /// Revoked brokers of the tenant. They get no version, but may still run.
+    #[serde(default)]
+    pub revoked: Vec<String>,
 }
 
 /// Answer of [`TOKEN`].

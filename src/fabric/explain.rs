@@ -158,10 +158,15 @@ fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, no
     }
     let has_issued = |cas: Roots| glocal_pki::verify(&cas, presented, Usage::Client, now) != Err(Deny::CertUntrusted);
     if let Some(section) = bundle.sections().find(|section| Roots::own_cas(section).is_some_and(has_issued)) {
-        return Some(format!(
-            "an own CA of tenant '{0}' has issued it, so its subject needs exactly one O={0}",
-            section.tenant
-        ));
+        let tenant = &section.tenant;
+        // Brokers find the CA by the tenant's name, so they call a leaf with any unreadable name untrusted.
+        let mistake = match name {
+            Ok(_) | Err(Deny::CertNoTenant | Deny::CertAmbiguousTenant | Deny::CertBadTenant) => {
+                format!("so its subject needs exactly one O={tenant}")
+            }
+            Err(reason) => format!("but brokers refuse its names: {} ({})", reason.template(), reason.code()),
+        };
+        return Some(format!("an own CA of tenant '{tenant}' has issued it, {mistake}"));
     }
     let section = bundle.section(name.ok()?.tenant.as_str()).filter(|section| !section.own_cas().is_empty())?;
     Some(format!(

@@ -16,6 +16,7 @@ use glocal_settings::{ConfigErrors, Problem};
 
 mod ca;
 mod controller;
+mod gaps;
 mod homes;
 mod names;
 mod omitted;

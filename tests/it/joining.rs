@@ -1,5 +1,6 @@
 //! Joining and renewal with the real commands, on machines that are directories.
 
+mod answers;
 mod clocks;
 mod est;
 mod machine;
@@ -50,6 +51,8 @@ fn a_token_is_found_in_pasted_words_and_in_a_mail() {
     let token = hub.machine.ok(&["token", "create", "--agent", "acme/hq/press"]);
     let device = Machine::new();
     device.ok(&["join", "glocal", "join", &format!("`{token}`.")]);
+    device.json(&["join", &format!("- {token}"), "--json"]);
+    assert_eq!(device.command(&["join", "--no-strat", &token]).output().unwrap().status.code(), Some(2));
     let mail = device.path("mail");
     let greeting = b"Gr\xfc\xdfe\r\n".repeat(1000);
     std::fs::write(&mail, [&greeting[..], b"> \x93", token.as_bytes(), b"\x94\r\n"].concat()).unwrap();

@@ -263,6 +263,7 @@ fn the_usual_mistakes_with_openssl_are_explained() {
     let cases = [
         ("ca", "/O=Acme-Inc/CN=carla", CLIENT, "needs exactly one O=tenantA"),
         ("ca", "/CN=carla", CLIENT, "needs exactly one O=tenantA"),
+        ("ca", "/O=tenantA/OU=region-a/OU=Machines/CN=carla", CLIENT, "more than one OU or CN (ambiguous-name)"),
         ("ca", "/O=tenantA/OU=Sales/CN=carla", CLIENT, "the OU in regions"),
         ("ca", CARLA, "basicConstraints=CA:TRUE", "needs one with basicConstraints=CA:FALSE"),
         ("ca", CARLA, broker, "cannot issue brokers"),
@@ -280,5 +281,23 @@ fn the_usual_mistakes_with_openssl_are_explained() {
         assert!(text.contains("X.509 version 1"), "{text}");
         let warning = acme.add_context(&fabric, &Process::start(&fabric, REGION_A), "agent");
         assert!(warning.contains("X.509 version 1"), "{warning}");
+    }
+}
+
+#[test]
+fn commands_name_the_next_step_for_a_leaf_of_an_own_ca() {
+    let acme = Organisation::new();
+    acme.make_ca("ca", P256);
+    let fabric = Fabric::new();
+    acme.register(&fabric, &["ca.pem"]);
+    let broker = Process::start(&fabric, REGION_A);
+    let flags = format!("--server {} --root {}", broker.at.native_tcp, fabric.path().join("root/root.pem").display());
+    for (subject, command, expected) in [
+        ("/O=tenantA/OU=region-a/CN=Computers/CN=carla", "whoami", "more than one OU or CN (ambiguous-name)"),
+        (CARLA, "token list", "/glocal/v1/tokens with 'curl --cert'"),
+    ] {
+        acme.issue("ca", "agent", P256, subject, CLIENT);
+        let text = acme.glocal(&format!("{command} {flags} --cert agent.pem --key agent.key")).unwrap_err();
+        assert!(text.contains(expected), "{text}");
     }
 }

@@ -4,7 +4,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{Changed, reports};
+use glocal_controller::directory::Changed;
+use glocal_controller::directory::reports::{self, Standing};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::api::TokenInfo;
@@ -25,10 +26,12 @@ pub(crate) struct Spread {
     confirmed: Vec<NodeId>,
     /// Brokers that fetch their bundle, and have not fetched this one.
     pending: Vec<NodeId>,
-    /// Brokers that have never fetched: they have not joined yet, or get their files by copy.
+    /// Brokers without a report, see [`Standing`].
     absent: Vec<NodeId>,
     /// Those of the pending and absent brokers that may run with an older bundle.
     lacking: Vec<NodeId>,
+    /// Those of the absent brokers that are revoked.
+    revoked: Vec<NodeId>,
     is_controller_running: bool,
     /// Tokens that have ended with the rights of their administrators.
     ended: Vec<TokenInfo>,
@@ -66,19 +69,22 @@ impl Control {
     fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {
         let mut spread = Spread { version, is_controller_running, wait: self.wait, ..Spread::default() };
         for node in &plan.nodes {
-            // A report may arrive between the two reads. Its broker is then confirmed, and no longer lacking.
-            let may_lack =
-                node.enroll_port.is_some() || reports::may_lack(&self.directory, plan, bundle, node, version);
-            let list = match reports::read(&self.directory, &node.id) {
-                _ if node.enroll_port.is_some() && is_controller_running => &mut spread.confirmed,
-                _ if node.enroll_port.is_some() => &mut spread.pending,
-                Some(report) if report.version >= version => &mut spread.confirmed,
-                Some(_) => &mut spread.pending,
-                None => &mut spread.absent,
+            let standing = match node.enroll_port {
+                Some(_) if is_controller_running => Standing::Reported(version),
+                Some(_) => Standing::Reported(0),
+                None => reports::standing(&self.directory, plan, bundle, node),
+            };
+            let list = match standing {
+                Standing::Reported(reported) if reported >= version => &mut spread.confirmed,
+                Standing::Reported(_) => &mut spread.pending,
+                Standing::Silent | Standing::Revoked | Standing::NotJoined => &mut spread.absent,
             };
             list.push(node.id.clone());
-            if may_lack && spread.confirmed.last() != Some(&node.id) {
+            if standing.may_lack(version) {
                 spread.lacking.push(node.id.clone());
+            }
+            if standing == Standing::Revoked {
+                spread.revoked.push(node.id.clone());
             }
         }
         spread
@@ -103,25 +109,29 @@ impl Spread {
             out.lines(done)?;
             out.lines(self.lines())
         })?;
-        self.require().map(|()| code)
+        self.require("'glocal fabric apply --wait' waits again").map(|()| code)
     }
 
     /// Fails if `--wait` is given, and a broker lacks the change.
-    pub(crate) fn require(&self) -> anyhow::Result<()> {
-        let hint =
-            "start or reconnect these brokers, or copy their bundles to them; 'glocal fabric apply --wait' waits again";
-        self.wait.require(self.version, &names(&self.lacking), hint)
+    /// `next` is the step after the repair of these brokers.
+    pub(crate) fn require(&self, next: &str) -> anyhow::Result<()> {
+        let hint = format!("start or reconnect these brokers, or copy their bundles to them; {next}");
+        self.wait.require(self.version, &names(&self.lacking), &hint)
     }
 
     /// Returns true if a broker may run with an older bundle. One that has not joined has no bundle, and a revoked one no edge.
     pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
-        self.pending.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
+        self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
     }
 
     /// Returns the brokers that may run with an older bundle: those of one tenant, or all.
     pub(crate) fn lacking(&self, plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
-        let serves = |node: &&NodeId| tenant.is_none_or(|tenant| sections_of(plan, node).contains(tenant));
-        self.lacking.iter().filter(serves).map(NodeId::to_string).collect()
+        serving(&self.lacking, plan, tenant)
+    }
+
+    /// Returns the revoked brokers of a tenant.
+    pub(crate) fn revoked(&self, plan: &Plan, tenant: &TenantId) -> Vec<String> {
+        serving(&self.revoked, plan, Some(tenant))
     }
 
     /// Leaves out the ended tokens of one agent, for a command that reports them itself.
@@ -146,11 +156,15 @@ impl Spread {
                 join(self.pending.iter())
             ));
         }
-        if !self.absent.is_empty() {
+        let (silent, idle): (Vec<_>, Vec<_>) = self.absent.iter().partition(|node| self.lacking.contains(node));
+        if !silent.is_empty() {
             lines.push(format!(
-                "not reached, because not joined, revoked, or with copied files: {}",
-                some(self.absent.iter())
+                "no report from {}: they may follow the old rules, with copied files, or after a join or a restore",
+                some(silent.iter())
             ));
+        }
+        if !idle.is_empty() {
+            lines.push(format!("not reached, because not joined or revoked: {}", some(idle.iter())));
         }
         lines
     }
@@ -168,6 +182,12 @@ impl Spread {
             "ended_tokens": self.ended,
         })
     }
+}
+
+/// Returns the names of those brokers that have a tenant's section, or all names.
+fn serving(nodes: &[NodeId], plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
+    let serves = |node: &&NodeId| tenant.is_none_or(|tenant| sections_of(plan, node).contains(tenant));
+    nodes.iter().filter(serves).map(NodeId::to_string).collect()
 }
 
 fn names(nodes: &[NodeId]) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_controller::directory::Change;
-use glocal_controller::edit::{CaFile, Draft, NewTenant, removals, with_own_cas};
+use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_cas, removals, with_own_cas};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
@@ -296,7 +296,13 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
         let new = directory.parse(&text).map_err(advised)?;
         // A controller that has just started may be about to learn of changes that the directory has missed.
         drop(control.turn()?);
-        let lost = removals(&directory.applied()?, &new);
+        let list_lost = || {
+            let mut lost = removals(&directory.applied()?, &new);
+            // The first apply may have ended before it signed a bundle.
+            lost.extend(directory.bundle().iter().flat_map(|bundle| dropped_cas(bundle, &new)));
+            anyhow::Ok(lost)
+        };
+        let lost = list_lost()?;
         let further = match &above {
             Above::Bundle(file) => Some(file.as_path()),
             Above::Version(_) => None,
@@ -310,10 +316,7 @@ pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &C
             confirm(&[lost.clone(), undone].concat())?;
         }
         let turn = control.turn()?;
-        anyhow::ensure!(
-            removals(&directory.applied()?, &new) == lost,
-            "another command has changed the fabric meanwhile"
-        );
+        anyhow::ensure!(list_lost()? == lost, "another command has changed the fabric meanwhile");
         let before = directory.bundle().ok();
         let change = Change { plan: Some(text), above: Some(above), rotate, ..control.change() };
         let changed = turn.apply(Change { is_repair: missed.is_some(), ..change }).map_err(advised)?;

@@ -1,7 +1,8 @@
 //! The last report of each broker that fetches its bundle, in `brokers/<region>/<name>.json`.
 //!
 //! Commands read these files to learn which brokers have a change, and which extensions of sections they know. `<name>.pem` beside
-//! a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants.
+//! a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants. The empty file
+//! `<name>.unknown` marks a broker that had no report when the directory was restored: it may have joined after the backup.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -40,12 +41,69 @@ pub fn read(directory: &Directory, node: &NodeId) -> Option<Report> {
     serde_json::from_slice(&std::fs::read(path(directory, node)).ok()?).ok()
 }
 
-/// Returns true if another broker than the controller may run with an older bundle than `version`. One with copied files that never
-/// reports may. One that has not joined has no bundle, and a revoked one will never get this one.
+/// State of a broker other than the controller, as far as the directory knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It has reported this version.
+    Reported(u64),
+    /// It has not reported, but may run: it has copied files, has joined, or may have joined after a backup.
+    Silent,
+    /// It gets no further bundle. If it still runs, it serves its own clients by its last one.
+    Revoked,
+    /// It has no bundle.
+    NotJoined,
+}
+
+impl Standing {
+    /// Returns true if the broker may run with an older bundle than `version`, and can still get this one.
+    pub const fn may_lack(self, version: u64) -> bool {
+        match self {
+            Self::Reported(reported) => reported < version,
+            Self::Silent => true,
+            Self::Revoked | Self::NotJoined => false,
+        }
+    }
+}
+
+/// Returns the state of a broker other than the controller.
 #[must_use]
-pub fn may_lack(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan, version: u64) -> bool {
-    let is_revoked = || bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true).is_some();
-    read(directory, &node.id).map_or_else(|| !node.join && !is_revoked(), |report| report.version < version)
+pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> Standing {
+    if let Some(report) = read(directory, &node.id) {
+        return Standing::Reported(report.version);
+    }
+    let revoked_before = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true);
+    // A join fetches the first bundle, and so shows its certificate. The first report follows only when the broker runs.
+    let has_joined = shown_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
+    if has_joined || is_unknown(directory, node) {
+        Standing::Silent
+    } else if revoked_before.is_some() {
+        Standing::Revoked
+    } else if node.join {
+        Standing::NotJoined
+    } else {
+        Standing::Silent
+    }
+}
+
+/// Returns the start of validity of the last certificate with which a broker has called.
+fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
+    let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;
+    Some(certificate_facts(chain.first()?).ok()?.not_before)
+}
+
+/// Returns true if a broker without a report may have joined after the backup from which the directory was restored.
+pub(crate) fn is_unknown(directory: &Directory, node: &NodePlan) -> bool {
+    node.join && (unknown_path(directory, &node.id).exists() || !directory.is_stamped())
+}
+
+/// Marks the brokers that may have joined after a backup.
+pub(super) fn mark_unknown(directory: &Directory, plan: &Plan) -> Result<(), FileError> {
+    let mut silent = plan.nodes.iter().filter(|node| node.join && read(directory, &node.id).is_none());
+    silent.try_for_each(|node| super::write(&unknown_path(directory, &node.id), &[]))
+}
+
+fn unknown_path(directory: &Directory, node: &NodeId) -> PathBuf {
+    directory.path(format!("brokers/{node}.unknown"))
 }
 
 /// Stores a report if it is news.
@@ -124,4 +182,5 @@ fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension) -> BTreeSet<Tenant
 pub fn forget(directory: &Directory, node: &NodeId) {
     // A report that stays only makes commands wait.
     let _ = std::fs::remove_file(path(directory, node));
+    let _ = std::fs::remove_file(unknown_path(directory, node));
 }

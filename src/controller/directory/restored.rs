@@ -27,16 +27,21 @@ pub struct Missed {
 impl Directory {
     /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers may know more.
     pub(super) fn is_copy(&self, plan: &Plan) -> bool {
-        let has_others = plan.nodes.iter().any(|node| reports::read(self, &node.id).is_some());
-        has_others && self.text(STAMP).ok() != self.stamp()
+        let has_others = plan.nodes.iter().any(|node| node.join || reports::read(self, &node.id).is_some());
+        has_others && !self.is_stamped()
     }
 
-    /// Notes that the directory is no unchecked copy.
-    pub(crate) fn renew_stamp(&self) -> Result<(), FileError> {
-        match self.stamp() {
-            Some(stamp) if self.text(STAMP).ok().as_ref() != Some(&stamp) => self.write(STAMP, &stamp),
-            _ => Ok(()),
-        }
+    /// Returns true if the directory was not copied since its last stamp.
+    pub(super) fn is_stamped(&self) -> bool {
+        self.text(STAMP).ok() == self.stamp()
+    }
+
+    /// Notes that the directory is no unchecked copy. If it was one, each broker of the plan may have joined meanwhile.
+    pub(crate) fn renew_stamp(&self, plan: &Plan) -> Result<(), FileError> {
+        let Some(stamp) = self.stamp().filter(|_| !self.is_stamped()) else { return Ok(()) };
+        // The marks come first, because the new stamp hides that the directory was copied.
+        reports::mark_unknown(self, plan)?;
+        self.write(STAMP, &stamp)
     }
 
     /// No program that copies files can set these values, and no apply replaces this file.

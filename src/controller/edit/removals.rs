@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_fabric::Plan;
+use glocal_core::access::bundle::Bundle;
+use glocal_core::access::identity::KeyId;
 use glocal_fabric::diff::some;
-use glocal_fabric::plan::TenantPlan;
+use glocal_fabric::issue::read_certificates;
+use glocal_fabric::plan::{CaPlan, TenantPlan};
+use glocal_fabric::{Plan, own_ca};
 
 /// Returns what the `old` plan has and the `new` one lacks, in words.
 #[must_use]
@@ -19,6 +22,12 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         };
         for region in tenant.regions.iter().filter(|region| !next.regions.contains(region)) {
             lost.push(format!("region {region} of tenant {id}"));
+        }
+        if tenant.has_region_cas() && !next.has_region_cas() {
+            lost.push(format!("the region CAs of tenant {id}, with their agents and all tokens"));
+        }
+        for administrator in tenant.administrators.iter().filter(|one| !next.administrators.contains(one)) {
+            lost.push(format!("administrator {administrator} of tenant {id}, with its tokens"));
         }
         if let Some(terms) = &tenant.streams
             && next.streams.as_ref().is_none_or(|next| !next.home.has_store_of(&terms.home))
@@ -64,4 +73,30 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         lost.push(format!("the controller's address {address}, at which all certificates renew"));
     }
     lost
+}
+
+/// Returns the own CAs that the `bundle` has and the `new` plan lacks, in words. It compares keys, because a CA's file can be renamed
+/// or overwritten.
+#[must_use]
+pub fn dropped_cas(bundle: &Bundle, new: &Plan) -> Vec<String> {
+    let mut lost = Vec::new();
+    for tenant in &new.tenants {
+        let id = &tenant.id;
+        let Some((section, keys)) = bundle.section(id.as_str()).zip(own_keys(tenant)) else { continue };
+        for ca in own_ca::certificates(section).iter().filter(|ca| !keys.contains(&ca.key_id)) {
+            lost.push(format!("own CA '{}' of tenant {id}, with its agents and their tokens", own_ca::subject(ca)));
+        }
+    }
+    lost
+}
+
+/// Returns the keys of a tenant's own CAs, or `None` if a file cannot be read. The apply then fails, and names the file.
+fn own_keys(tenant: &TenantPlan) -> Option<Vec<KeyId>> {
+    let mut keys = Vec::new();
+    for entry in &tenant.ca {
+        if let CaPlan::File(path) = entry {
+            keys.extend(read_certificates(path).ok()?.iter().filter_map(glocal_pki::key_of));
+        }
+    }
+    Some(keys)
 }

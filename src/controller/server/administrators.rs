@@ -109,15 +109,17 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
     let reach = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
         let tenant = issuer.plan.tenant(id.as_str());
         let tenant = tenant.ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
-        let is_pending = |node: &&NodePlan| {
-            node.enroll_port.is_none()
-                && issuer.plan.serves(node, tenant)
-                && reports::may_lack(issuer.directory, issuer.plan, issuer.bundle, node, version)
-        };
-        Ok(Reach {
-            regions: tenant.regions.iter().map(ToString::to_string).collect(),
-            pending: issuer.plan.nodes.iter().filter(is_pending).map(|node| node.id.to_string()).collect(),
-        })
+        let regions = tenant.regions.iter().map(ToString::to_string).collect();
+        let mut reach = Reach { regions, pending: Vec::new(), revoked: Vec::new() };
+        let is_site = |node: &&NodePlan| node.enroll_port.is_none() && issuer.plan.serves(node, tenant);
+        for node in issuer.plan.nodes.iter().filter(is_site) {
+            match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
+                reports::Standing::Revoked => reach.revoked.push(node.id.to_string()),
+                standing if standing.may_lack(version) => reach.pending.push(node.id.to_string()),
+                _ => {}
+            }
+        }
+        Ok(reach)
     });
     Ok(json(&reach.await?))
 }

@@ -1,7 +1,7 @@
 use glocal_fabric::pki::Ca;
 
 use super::*;
-use crate::directory::reports::{self, Report};
+use crate::directory::reports::{self, Report, Standing};
 use crate::edit::removals;
 
 fn add_plant(fabric: &Fabric) {
@@ -160,7 +160,7 @@ fn a_directory_from_a_backup_undoes_no_change_by_itself() {
     assert_refused(renew(true), "was copied or restored");
     // The controller starts, and a neighbour brings the newest bundle.
     std::fs::write(in_force, newest).unwrap();
-    fabric.directory.renew_stamp().unwrap();
+    fabric.directory.renew_stamp(&fabric.directory.applied().unwrap()).unwrap();
     assert_refused(renew(false), "+ tenant late");
     let missed = fabric.directory.missed(None).unwrap().unwrap();
     assert_eq!(missed.undone_by(&fabric.directory.applied().unwrap()), ["tenant late"]);
@@ -179,7 +179,7 @@ fn a_removal_names_the_brokers_that_it_cuts_off() {
     draft.remove_broker(&node("plant/b1")).unwrap();
     let warnings = turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings;
     assert!(
-        warnings.len() == 1 && warnings[0].starts_with("this cuts off lab/b2 from hq/broker for acme;"),
+        warnings.len() == 1 && warnings[0].starts_with("no path leads from lab/b2 to hq/broker for acme;"),
         "{warnings:?}"
     );
 }
@@ -218,4 +218,41 @@ fn a_tenant_is_not_sealed_while_one_of_its_brokers_is_too_old() {
     add_plant(&fabric);
     reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
     assert_refused(fabric.edit(|draft| draft.seal(&id("acme"), &[node("hq/broker")]).unwrap()), "a sealed tenant");
+}
+
+fn standing(fabric: &Fabric, name: &str) -> Standing {
+    fabric.after(0, |at| reports::standing(at.directory, at.plan, at.bundle, at.plan.node(&node(name)).unwrap()))
+}
+
+#[test]
+fn after_a_restore_a_broker_without_a_report_may_run() {
+    let fabric = Fabric::new();
+    add_plant(&fabric);
+    assert_eq!(standing(&fabric, "plant/b1"), Standing::NotJoined);
+    std::fs::write(fabric.directory.path("stamp"), "of another disk").unwrap();
+    assert_refused(fabric.edit(|_| {}), "was copied or restored");
+    assert_eq!(standing(&fabric, "plant/b1"), Standing::Silent);
+
+    fabric.directory.renew_stamp(&fabric.directory.applied().unwrap()).unwrap();
+    fabric.edit(|draft| draft.add_broker(&broker("plant/new", "new.example"), &[id("acme")], None).unwrap()).unwrap();
+    assert_eq!(["plant/b1", "plant/new"].map(|name| standing(&fabric, name)), [Standing::Silent, Standing::NotJoined]);
+    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 7, extensions: Vec::new() }).unwrap();
+    assert_eq!(standing(&fabric, "plant/b1"), Standing::Reported(7));
+
+    // The operator repeats a broker that was added after the backup.
+    let turn = fabric.directory.turn().unwrap();
+    let mut draft = turn.draft().unwrap();
+    draft.add_broker(&broker("plant/late", "late.example"), &[id("acme")], None).unwrap();
+    turn.apply(Change { plan: Some(draft.text()), is_repair: true, ..Change::default() }).unwrap();
+    assert_eq!(standing(&fabric, "plant/late"), Standing::Silent);
+}
+
+#[test]
+fn a_revocation_from_a_clock_that_was_ahead_is_named_with_its_date() {
+    let fabric = Fabric::new();
+    let end = UnixTime(now().0 + 70 * DAY);
+    fabric.revoke("press", end);
+    assert_refused(fabric.token_by(0, "acme/hq/press", 1, None), &format!("until {end}"));
+    fabric.token_by(0, "acme/hq/other", 1, None).unwrap();
+    fabric.token_by(70 * DAY, "acme/hq/press", 1, None).unwrap();
 }

@@ -4,6 +4,7 @@ use glocal_fabric::pki::Ca;
 
 use super::*;
 use crate::directory::tokens;
+use crate::edit::{dropped_cas, removals};
 
 /// Gives `acme` a CA of its own that was made at this time. Returns its administrator with a certificate of this CA.
 fn add_own_ca(fabric: &Fabric, made: UnixTime) -> Creator {
@@ -104,4 +105,20 @@ fn a_wrong_region_gets_the_existing_ones_and_an_administrator_only_those_of_its_
     assert!(refusal("secret", None).ends_with("--regions secret' adds it"));
     let [existing, missing] = ["secret", "other"].map(|region| refusal(region, Some(fabric.administrator("hq/admin"))));
     assert_eq!(existing.replace("secret", "other"), missing);
+}
+
+#[test]
+fn a_plan_that_drops_a_ca_or_an_administrator_lists_it() {
+    let fabric = Fabric::new();
+    add_own_ca(&fabric, now());
+    let directory = &fabric.directory;
+    std::fs::copy(directory.path("own.pem"), directory.path("renamed.pem")).unwrap();
+    let lost = |old: &str, new: &str| {
+        let plan = directory.parse(&directory.edited_text().unwrap().replace(old, new)).unwrap();
+        [removals(&directory.applied().unwrap(), &plan), dropped_cas(&directory.bundle().unwrap(), &plan)].concat()
+    };
+    assert_eq!(lost("own.pem", "renamed.pem"), [""; 0]);
+    assert!(lost(", \"own.pem\"", "").concat().starts_with("own CA '"));
+    assert!(lost("\"regions\", ", "").concat().starts_with("the region CAs of tenant acme"));
+    assert!(lost("hq/admin", "hq/other").concat().starts_with("administrator hq/admin of tenant acme"));
 }

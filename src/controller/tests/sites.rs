@@ -96,3 +96,30 @@ fn the_hub_splits_each_tenant_with_two_sites_until_an_edge_joins_them() {
     fabric.edit(|draft| draft.add_edge(&node("lab/b2"), &node("plant/x"), &[id("acme")]).unwrap()).unwrap();
     assert!(fabric.directory.applied().unwrap().splits().is_empty());
 }
+
+#[test]
+fn a_change_that_splits_a_tenant_names_the_edge_that_repairs_it() {
+    let fabric = shared_region();
+    let warnings = |edit: &dyn Fn(&mut Draft)| {
+        let turn = fabric.directory.turn().unwrap();
+        let mut draft = turn.draft().unwrap();
+        edit(&mut draft);
+        turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings
+    };
+    let [hub, via] = ["hq/broker", "plant/x"].map(node);
+    let both = [id("acme"), id("beta")];
+    assert_eq!(
+        warnings(&|draft| draft.add_broker(&broker("lab/l", "l.example"), &both, Some(&via)).unwrap()),
+        [
+            "no path leads from lab/l to hq/broker for beta; 'glocal fabric add edge plant/x hq/broker --tenants beta' adds one"
+        ]
+    );
+    assert_eq!(warnings(&|draft| draft.add_edge(&via, &hub, &[id("beta")]).unwrap()), [""; 0]);
+    // The broker between them must not get the tenant.
+    assert_eq!(
+        warnings(&|draft| draft.add_tenant(&tenant("gamma", &["hq", "lab"])).unwrap()),
+        [
+            "no path leads from lab/l to hq/broker for gamma; 'glocal fabric add edge lab/l hq/broker --tenants gamma' adds one"
+        ]
+    );
+}

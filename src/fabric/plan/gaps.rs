@@ -1,0 +1,99 @@
+//! Brokers of a tenant that have no path to its *centre*: its home, or otherwise its first broker.
+//!
+//! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::name::{NodeId, TenantId};
+
+use super::{EdgePlan, Plan, TenantPlan};
+use crate::diff::{join, some};
+
+/// Number of gaps that the warnings name. The last warning counts the rest.
+const NAMED: usize = 10;
+
+/// Brokers that reach each other, but not the centre.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Gap<'p> {
+    sites: Vec<&'p NodeId>,
+    centre: &'p NodeId,
+    /// Dialling and accepting end of an edge that would close the gap.
+    repair: [&'p NodeId; 2],
+}
+
+/// The edges that carry one tenant, as the neighbours of each broker.
+type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
+
+impl Plan {
+    /// Returns a warning with a repair for each group of brokers that has no path to the rest of a tenant.
+    pub fn gap_warnings(&self) -> Vec<String> {
+        let mut graphs: BTreeMap<&TenantId, Neighbours<'_>> = BTreeMap::new();
+        let mut edges_at: BTreeMap<&NodeId, Vec<&EdgePlan>> = BTreeMap::new();
+        for edge in &self.edges {
+            for (end, other) in [(&edge.dial, &edge.accept), (&edge.accept, &edge.dial)] {
+                edges_at.entry(end).or_default().push(edge);
+                for tenant in &edge.tenants {
+                    graphs.entry(tenant).or_default().entry(end).or_default().push(other);
+                }
+            }
+        }
+        let mut gaps: BTreeMap<Gap<'_>, Vec<&TenantId>> = BTreeMap::new();
+        for tenant in &self.tenants {
+            let neighbours = graphs.remove(&tenant.id).unwrap_or_default();
+            for gap in self.gaps_of(tenant, &neighbours, &edges_at) {
+                gaps.entry(gap).or_default().push(&tenant.id);
+            }
+        }
+        let named = gaps.iter().take(NAMED);
+        let mut warnings: Vec<_> = named.map(|(gap, tenants)| self.gap_warning(gap, tenants)).collect();
+        if gaps.len() > NAMED {
+            warnings.push(format!("further groups of brokers without a path: {}", gaps.len() - NAMED));
+        }
+        warnings
+    }
+
+    fn gaps_of<'p>(
+        &'p self,
+        tenant: &'p TenantPlan,
+        neighbours: &Neighbours<'p>,
+        edges_at: &BTreeMap<&'p NodeId, Vec<&'p EdgePlan>>,
+    ) -> Vec<Gap<'p>> {
+        let local = self.nodes.iter().filter(|node| node.is_site_of(tenant) && tenant.is_open_at(&node.id));
+        let mut in_order = tenant.home_brokers().iter().chain(local.map(|node| &node.id));
+        let Some(centre) = in_order.next() else { return Vec::new() };
+        let connected = reachable(centre, neighbours);
+        let mut lost: BTreeSet<_> = in_order.filter(|site| !connected.contains(site)).collect();
+        let mut gaps = Vec::new();
+        while let Some(&first) = lost.first() {
+            let group = reachable(first, neighbours);
+            let mut edges = group.iter().filter_map(|broker| edges_at.get(broker)).flatten();
+            let existing = edges.find(|edge| connected.contains(&edge.dial) || connected.contains(&edge.accept));
+            let repair = existing.map_or([first, centre], |edge| [&edge.dial, &edge.accept]);
+            let sites = group.into_iter().filter(|broker| lost.remove(broker)).collect();
+            gaps.push(Gap { sites, centre, repair });
+        }
+        gaps
+    }
+
+    fn gap_warning(&self, gap: &Gap<'_>, tenants: &[&TenantId]) -> String {
+        let Gap { sites, centre, repair: [dial, accept] } = gap;
+        let repair = if self.controller().is_some() {
+            let list = join(tenants.iter()).replace(' ', "");
+            format!("'glocal fabric add edge {dial} {accept} --tenants {list}' adds one")
+        } else {
+            format!("to add one, let an edge between {dial} and {accept} carry these tenants")
+        };
+        format!("no path leads from {} to {centre} for {}; {repair}", some(sites.iter()), some(tenants.iter()))
+    }
+}
+
+fn reachable<'p>(start: &'p NodeId, neighbours: &Neighbours<'p>) -> BTreeSet<&'p NodeId> {
+    let mut reached = BTreeSet::new();
+    let mut stack = vec![start];
+    while let Some(broker) = stack.pop() {
+        if reached.insert(broker) {
+            stack.extend(neighbours.get(broker).into_iter().flatten().copied());
+        }
+    }
+    reached
+}
