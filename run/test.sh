@@ -45,6 +45,8 @@ source run/machine-lib.sh
 source run/steps-lib.sh
 choose_lean_build
 export CHECK_BOUNDS=0 ALL_CLIENTS=0
+# The same cases in each run find little that is new. 'run/long.sh models' tries all of them, with a new seed.
+export PROPTEST_CASES=${PROPTEST_CASES:-24}
 BEGAN=$SECONDS
 STEPS=0
 LEFT_OUT=()
