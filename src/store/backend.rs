@@ -1,6 +1,6 @@
 //! The two databases below the encryption, behind one interface.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::limits::STORE_RESERVE_BYTES;
 use glocal_core::name::TenantId;
@@ -174,6 +174,14 @@ impl Snapshot<'_> {
         match self {
             Self::Embedded(files) => Ok(files.spaces()?.last().copied().unwrap_or(0)),
             Self::Postgres(cell) => Ok(cell.view.last_space),
+        }
+    }
+
+    /// Returns the spaces that are not in `named`, and have rows or had some at the last checkpoint.
+    pub(crate) fn spaces_except(&self, named: &BTreeSet<u64>) -> Result<BTreeSet<u64>, StoreError> {
+        match self {
+            Self::Embedded(files) => Ok(&files.spaces()? - named),
+            Self::Postgres(cell) => cell.spaces_except(named),
         }
     }
 

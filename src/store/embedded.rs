@@ -43,6 +43,10 @@ use crate::segment::Appender;
 use crate::snapshot::{Snapshot, Tables, View, damaged};
 use crate::stamp::Stamper;
 
+/// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it, so a store
+/// beside this file was put there by an operator.
+pub const NO_STORE_FILE: &str = "no-store";
+
 /// Contents of one commit.
 #[derive(Debug, Default)]
 struct Changes<'a> {
@@ -84,7 +88,12 @@ struct Files {
 impl Files {
     fn new_segment(&mut self, disk: &Disk) -> Result<Appender, StoreError> {
         let number = self.ledger.begin();
-        Appender::create(disk, number, self.stamper.begin_segment(number))
+        Appender::create(disk, number)?.stamped(self.stamper.last())
+    }
+
+    fn note_growth(&mut self, segment: u64, bytes: u64) {
+        self.ledger.set_length(segment, bytes);
+        self.stamper.note_segment(segment);
     }
 }
 
@@ -118,6 +127,8 @@ pub(crate) struct Embedded {
     compactor: Mutex<Compactor>,
     /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
     incomplete: Mutex<Vec<(u64, u64)>>,
+    /// Segments for which the database had no count at the last opening. They are never deleted.
+    unknown: Mutex<Vec<u64>>,
     had_files: AtomicBool,
     is_full: AtomicBool,
     signals: Arc<Signals>,
@@ -137,6 +148,7 @@ impl Embedded {
             fences: Mutex::default(),
             compactor: Mutex::default(),
             incomplete: Mutex::default(),
+            unknown: Mutex::default(),
             had_files: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             signals: Arc::default(),
@@ -158,6 +170,7 @@ impl Embedded {
     /// Returns true if the store certainly has no files.
     pub(crate) fn is_absent(&self) -> bool {
         [&self.path, &self.disk.log()].iter().all(|path| matches!(path.try_exists(), Ok(false)))
+            && matches!(self.has_segments(), Ok(false))
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -169,6 +182,13 @@ impl Embedded {
         let incomplete = self.incomplete.lock().clone();
         let is_back = |number, live| self.disk.segment(number).metadata().is_ok_and(|file| file.len() >= live);
         incomplete.into_iter().filter(|(number, live)| !is_back(*number, *live)).map(|(number, _)| number).collect()
+    }
+
+    /// Returns the segments that the database did not know when the store was opened, and that still exist.
+    pub(crate) fn unknown_segments(&self) -> Vec<u64> {
+        let mut unknown = self.unknown.lock().clone();
+        unknown.retain(|number| self.disk.segment(*number).exists());
+        unknown
     }
 
     /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it already.
@@ -280,7 +300,7 @@ impl Embedded {
             None => files.new_segment(&self.disk)?,
         };
         appender.append(&mut rows)?;
-        files.ledger.set_length(appender.number, appender.end);
+        files.note_growth(appender.number, appender.end);
         files.appender = (appender.end < self.limits.segment_bytes).then_some(appender);
         Ok(true)
     }

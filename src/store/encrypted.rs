@@ -7,12 +7,14 @@
 mod check;
 mod chores;
 mod handover;
+mod orphans;
 mod rotation;
 mod transfer;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
@@ -25,6 +27,7 @@ use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 pub use self::check::Inspection;
 use self::check::Space;
 use self::chores::Chore;
+use self::orphans::ORPHANS_HINT;
 use self::rotation::Rotation;
 use self::transfer::Backlog;
 pub use self::transfer::Import;
@@ -41,6 +44,7 @@ pub struct EncryptedStore {
     pub(crate) master: Master,
     tenants: Mutex<Tenants>,
     writer: FairMutex<Writer>,
+    has_orphans: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -128,7 +132,13 @@ struct Newcomers {
 
 impl EncryptedStore {
     pub(crate) fn new(tables: Backend, key_file: PathBuf) -> Self {
-        Self { tables, master: Master::new(key_file), tenants: Mutex::default(), writer: FairMutex::default() }
+        Self {
+            tables,
+            master: Master::new(key_file),
+            tenants: Mutex::default(),
+            writer: FairMutex::default(),
+            has_orphans: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn set_generation(&self, tenant: &TenantId, generation: u32) {
@@ -345,7 +355,11 @@ impl EncryptedStore {
         let mut named = writer.imports.clone();
         writer.chores.clear();
         writer.stalled.clear();
-        for (tenant, entry) in snapshot.entries()? {
+        let entries = snapshot.entries()?;
+        if !self.orphans_in(writer, &snapshot, &entries)?.is_empty() {
+            tracing::warn!("the store has rows whose head is missing; {ORPHANS_HINT}");
+        }
+        for (tenant, entry) in entries {
             self.tenants.lock().entry(&tenant).may_have_head = true;
             let Some(head) = entry.sound() else { continue };
             named.insert(head.space);

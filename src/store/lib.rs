@@ -43,6 +43,7 @@ mod stamp;
 mod tests;
 mod version;
 
+pub use embedded::NO_STORE_FILE;
 pub use encrypted::{EncryptedStore, Import, Inspection};
 pub use error::StoreError;
 pub use keys::Keys;

@@ -133,15 +133,9 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
-    /// Returns a line for the operator if segments are missing or cut off. It looks only at the files that were so at the start.
-    pub fn warning(&self) -> Option<String> {
-        let incomplete = self.encrypted.tables.embedded()?.incomplete_segments();
-        let first = incomplete.first()?;
-        let others = if incomplete.len() > 1 { format!(", like {} more", incomplete.len() - 1) } else { String::new() };
-        Some(format!(
-            "the segment {first} in streams.values is missing or cut off{others}; put the files back that belong to \
-             streams.redb; 'glocal stream check' names the messages"
-        ))
+    /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were suspect at the start.
+    pub fn warnings(&self) -> Vec<String> {
+        self.encrypted.warnings()
     }
 
     /// Checks the master key without opening the database. Returns the path of its file if the first commit must create it.

@@ -102,13 +102,18 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    /// Creates a segment, with its name on stable storage. Without a stamp, its first block has zeros.
-    pub(crate) fn create(disk: &Disk, number: u64, stamp: Option<Stamp>) -> Result<Self, StoreError> {
+    /// Creates an empty file, with its name on stable storage. Its first block is for [`Self::stamped`].
+    pub(crate) fn create(disk: &Disk, number: u64) -> Result<Self, StoreError> {
         let path = disk.segment(number);
         let file = disk.create(&path).map_err(|error| StoreError::file(&path, error))?;
-        let block = stamp.map_or_else(|| vec![0; BLOCK_BYTES], Stamp::encode);
-        file.write(0, &block).map_err(|error| StoreError::file(&path, error))?;
         Ok(Self { number, end: BLOCK_BYTES as u64, file, path })
+    }
+
+    /// Writes the first block. Without a stamp, it has zeros.
+    pub(crate) fn stamped(self, stamp: Option<Stamp>) -> Result<Self, StoreError> {
+        let block = stamp.map_or_else(|| vec![0; BLOCK_BYTES], Stamp::encode);
+        self.file.write(0, &block).map_err(|error| StoreError::file(&self.path, error))?;
+        Ok(self)
     }
 
     /// Returns a segment whose writes fail on a full disk, instead of taking the reserve.

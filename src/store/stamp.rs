@@ -10,6 +10,8 @@
 //! A stamp is written only after its checkpoint is on stable storage, so no crash leaves one that is ahead of the database. It needs
 //! no sync of its own, and a file without a sound stamp is accepted. Releases that know no stamps pass over these blocks.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, BufMut};
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
@@ -141,8 +143,8 @@ pub(crate) struct Stamper {
     run: u64,
     /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel shows.
     last: Option<Stamp>,
-    /// Segments that were created since.
-    new_segments: Vec<u64>,
+    /// Segments that have grown since.
+    grown_segments: BTreeSet<u64>,
 }
 
 impl Stamper {
@@ -153,7 +155,7 @@ impl Stamper {
             (_, Some(Stamp { store, count, .. })) => Lineage { store, run: 0, count, log_count: 0 },
             (_, None) => Lineage { store, run: 0, count: 0, log_count: 0 },
         };
-        Self { lineage, run, last: None, new_segments: Vec::new() }
+        Self { lineage, run, last: None, grown_segments: BTreeSet::new() }
     }
 
     /// Returns the stamp with the highest count.
@@ -162,9 +164,13 @@ impl Stamper {
     }
 
     /// Returns the first stamp of a new segment.
-    pub(crate) fn begin_segment(&mut self, number: u64) -> Option<Stamp> {
-        self.new_segments.push(number);
+    pub(crate) const fn last(&self) -> Option<Stamp> {
         self.last
+    }
+
+    /// Makes the next checkpoint stamp a segment, whose first stamp must have been written.
+    pub(crate) fn note_segment(&mut self, number: u64) {
+        self.grown_segments.insert(number);
     }
 
     /// Counts a checkpoint in its transaction.
@@ -176,11 +182,11 @@ impl Stamper {
     }
 
     /// Returns the stamp of the checkpoint that has been stored, and the segments that need it besides the log. Without it, the
-    /// database from before this checkpoint would take them for the remains of a crash.
-    pub(crate) fn on_checkpoint(&mut self) -> (Stamp, Vec<u64>) {
+    /// database from before this checkpoint would take their new entries for dead.
+    pub(crate) fn on_checkpoint(&mut self) -> (Stamp, BTreeSet<u64>) {
         let stamp = Stamp { store: self.lineage.store, run: self.run, count: self.lineage.count };
         self.last = Some(stamp);
-        (stamp, std::mem::take(&mut self.new_segments))
+        (stamp, std::mem::take(&mut self.grown_segments))
     }
 
     /// Notes that the log's stamp is on stable storage. From the next checkpoint on, no earlier log is accepted.

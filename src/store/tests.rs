@@ -8,6 +8,7 @@ mod fences;
 mod keys;
 mod lease;
 mod log;
+mod losses;
 mod memory;
 mod mixes;
 mod neighbours;

@@ -1,6 +1,7 @@
 //! Verification of stored rows, for an operator's check of a whole store.
 
 mod census;
+mod outline;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use glocal_core::time::Time;
 use serde::Serialize;
 
 pub use self::census::{Census, Doubt, Gap};
+pub use self::outline::Outline;
 use crate::clock::Clock;
 use crate::key::{Key, Kind};
 use crate::rows::{

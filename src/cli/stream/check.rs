@@ -76,6 +76,14 @@ fn describe(finding: &Value) -> String {
     let missing = number(finding, "/missing");
     let state = if missing > 0 { "missing" } else { "damaged" };
     let line = match (kind.as_str(), stream) {
+        ("head", _) if missing > 0 => {
+            return "the head of a tenant is missing, so nobody can read its rows; restore the database, or delete these rows \
+                    with 'glocal stream erase --orphans' and import a backup"
+                .to_owned();
+        }
+        ("message", None) if missing > 0 && sequence == 0 => {
+            format!("a whole stream or its state is lost, with {}; import a backup", counted(missing, "message"))
+        }
         ("message" | "subject", Some(stream)) if missing > 0 && sequence == 0 => {
             format!("stream {stream} lacks the rows of {}; import a backup", counted(missing, &kind))
         }

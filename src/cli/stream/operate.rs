@@ -63,12 +63,16 @@ pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<Ex
 #[command(after_help = "\
 Examples:
   glocal stream erase acme --state-dir state --yes
+  glocal stream erase --orphans --state-dir state --yes   deletes the rows whose head is missing
 
 Exports and old copies of the disk stay readable until you destroy their keys.")]
 pub(super) struct Erase {
     /// Tenant that loses all its streams at this broker.
-    #[arg(value_parser = TenantId::parse)]
-    tenant: TenantId,
+    #[arg(value_parser = TenantId::parse, required_unless_present = "orphans")]
+    tenant: Option<TenantId>,
+    /// Deletes the rows whose head is missing, as 'glocal stream check' reports them. No tenant can read them.
+    #[arg(long, conflicts_with = "tenant")]
+    orphans: bool,
     /// Confirms the erasure.
     #[arg(short, long)]
     yes: bool,
@@ -77,10 +81,15 @@ pub(super) struct Erase {
 }
 
 /// Runs `glocal stream erase`.
-pub(super) fn erase(Erase { tenant, yes, common }: Erase) -> anyhow::Result<ExitCode> {
+pub(super) fn erase(Erase { tenant, yes, common, .. }: Erase) -> anyhow::Result<ExitCode> {
     if !yes {
         return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
     }
+    let Some(tenant) = tenant else {
+        let answer = receive(send(common.broker, Action::DeleteOrphans, None, None)?, &mut io::sink(), |_| ())?;
+        let text = format!("erased the rows of {} without a head", counted(number(&answer, "/tenants"), "tenant"));
+        return output::print(common.json, &answer, |out| out.line(&text));
+    };
     let answer = receive(send(common.broker, Action::Erase, Some(&tenant), None)?, &mut io::sink(), |_| ())?;
     output::print(common.json, &answer, |out| out.line(&format!("erased the streams of {tenant}")))
 }
@@ -90,7 +99,9 @@ pub(super) fn erase(Erase { tenant, yes, common }: Erase) -> anyhow::Result<Exit
 #[command(after_help = "\
 Examples:
   glocal stream export acme acme.streams --state-dir state --key-file backup.key
-  glocal stream export acme acme.streams --state-dir state --key-file move.key --close")]
+  glocal stream export acme acme.streams --state-dir state --key-file move.key --close
+
+Damaged and missing messages cause only warnings. Run 'glocal stream check' before a move.")]
 pub(super) struct Export {
     /// Tenant to export.
     #[arg(value_parser = TenantId::parse)]

@@ -3,6 +3,8 @@
 //! Such a home serves an empty store, and nothing else would tell the operator. There are two signs: the broker is a controller whose
 //! fabric is older than its `state_dir`, or the master key is still in `state_dir`. The file `missing-streams` then lists the tenants,
 //! one in each line, until the operator has imported, erased or confirmed each one. An empty file says that no streams are missing.
+//!
+//! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home has created.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -11,6 +13,7 @@ use std::path::{Path, PathBuf};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::format;
 use glocal_core::name::TenantId;
+use glocal_store::NO_STORE_FILE;
 use parking_lot::Mutex;
 
 use crate::config::Config;
@@ -32,7 +35,18 @@ pub fn note_new_fabric(state_dir: &Path) -> io::Result<()> {
 pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has = |name| config.state_dir.join(name).exists();
     let file = config.state_dir.join(FILE);
-    let has_store = has(STORE_FILE) || has("streams.log") || config.stream_store.is_some();
+    let note = config.state_dir.join(NO_STORE_FILE);
+    if has(NO_STORE_FILE) && has(STORE_FILE) {
+        if has(FILE) {
+            std::fs::remove_file(file)?;
+        }
+        return std::fs::remove_file(note);
+    }
+    // A store that lacks only some of its files refuses all tenants, and says why.
+    let has_segments = config.state_dir.join("streams.values").read_dir().is_ok_and(|mut files| {
+        files.any(|file| file.is_ok_and(|file| file.file_name().to_string_lossy().parse::<u64>().is_ok()))
+    });
+    let has_store = has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some();
     let has_orphaned_key = !has_store && has("stream-key");
     if has(FILE) {
         // An empty list stays only while it answers a sign that would come back.
@@ -43,7 +57,8 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     if !is_restored && !has_orphaned_key {
         return Ok(());
     }
-    write(&file, &at_home(config, bundle).collect())
+    write(&file, &at_home(config, bundle).collect())?;
+    write_atomically(&note, b"")
 }
 
 fn at_home<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {

@@ -86,7 +86,8 @@ impl Streams {
             terms.is_some_and(|terms| terms.home.contains(trust.node()))
         };
         let of_tenants = self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_at_home(tenant));
-        of_tenants.into_iter().chain(self.store.warning().filter(|_| only.is_none())).collect()
+        let of_store = if only.is_none() { self.store.warnings() } else { Vec::new() };
+        of_tenants.into_iter().chain(of_store).collect()
     }
 
     /// Returns true if the store is the database of a cell.

@@ -106,7 +106,7 @@ impl Embedded {
         Ok(memtable)
     }
 
-    /// Starts the log again after the checkpoint with this id, and stamps it and the new segments.
+    /// Starts the log again after the checkpoint with this id, and stamps it and the segments that have grown.
     fn stamp(&self, files: &mut Files, id: u64) -> Result<(), StoreError> {
         let (stamp, segments) = files.stamper.on_checkpoint();
         files.log.restart(id, stamp)?;

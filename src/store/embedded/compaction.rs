@@ -132,7 +132,7 @@ impl Embedded {
         if grown.is_some() || next.is_none() {
             let _guard = writer()?;
             if let Some((number, bytes)) = grown {
-                self.with_files(|files| files.ledger.set_length(number, bytes))?;
+                self.with_files(|files| files.note_growth(number, bytes))?;
             }
             // A commit may have deleted or replaced a row during the copy.
             let snapshot = self.snapshot()?;
@@ -189,8 +189,12 @@ impl Embedded {
         let mut survivors = match compactor.survivors.take() {
             Some(survivors) => survivors,
             None => {
-                let _guard = writer()?;
-                self.with_files(|files| files.new_segment(&self.disk))??.without_reserve()
+                // The file is created in the turn, so that no opening can give its number away.
+                let guard = writer()?;
+                let (number, stamp) = self.with_files(|files| (files.ledger.begin(), files.stamper.last()))?;
+                let empty = Appender::create(&self.disk, number)?;
+                drop(guard);
+                empty.without_reserve().stamped(stamp)?
             }
         };
         survivors.append(&mut Vec::from_iter(entries.iter_mut().map(|entry| (entry.space, &mut entry.row))))?;

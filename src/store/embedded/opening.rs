@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
 
 use super::checkpoint::{Stored, new_id};
-use super::{Changes, Embedded, Files, Logged};
+use super::{Changes, Embedded, Files, Logged, NO_STORE_FILE};
 use crate::disk::{self, Backend};
 use crate::ledger::Ledger;
 use crate::limits::START_COMPACTION_BYTES_MAX;
@@ -53,7 +54,7 @@ impl Embedded {
         })?;
         if has_database {
             *self.files.lock() = Some(self.open_files()?);
-        } else if !self.is_absent() || self.has_segments()? {
+        } else if self.has_segments()? || !self.is_absent() {
             let path = self.path.display();
             return Err(StoreError::Corrupted(format!(
                 "{path} is missing beside the other files of the store; put it back, or {UNUSABLE_HINT}"
@@ -64,6 +65,11 @@ impl Embedded {
 
     /// Creates an empty database of the first version, and upgrades it. So there is never a log without its database.
     pub(super) fn create(&self) -> Result<Files, StoreError> {
+        let note = self.path.with_file_name(NO_STORE_FILE);
+        match std::fs::remove_file(&note).and_then(|()| disk::sync_name(&note)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(StoreError::file(&note, error)),
+            _ => {}
+        }
         self.attempt(|| {
             self.disk.reserve.fill()?;
             disk::create_whole(&self.path, |file| {
@@ -132,6 +138,7 @@ impl Embedded {
         }
         let incomplete = ledger.segments().filter(|(_, segment)| segment.live > segment.bytes);
         *self.incomplete.lock() = incomplete.map(|(number, segment)| (number, segment.live)).collect();
+        *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
 
         let database = slot.take().ok_or(StoreError::NotOpen)?;
         let (sizes, stamper) = (stored.sizes, found.stamper);
@@ -195,7 +202,7 @@ impl Embedded {
         Ok(())
     }
 
-    fn has_segments(&self) -> Result<bool, StoreError> {
+    pub(super) fn has_segments(&self) -> Result<bool, StoreError> {
         Ok(segment::list(&self.disk)?.is_some_and(|lengths| !lengths.is_empty()))
     }
 

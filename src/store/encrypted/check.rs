@@ -8,7 +8,7 @@ use glocal_stream::check::{Census, Checker, Doubt, Finding, Gap};
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Rows};
 
-use super::{EncryptedStore, associated_data, open_row};
+use super::{EncryptedStore, ORPHANS_HINT, associated_data, open_row};
 use crate::backend::Snapshot;
 use crate::heads::{Entry, TenantHead};
 use crate::segment::Pointer;
@@ -24,7 +24,7 @@ pub struct Inspection {
     pub rows: u64,
     /// Number of damaged places.
     pub damaged: u64,
-    /// The first of them, each with the stored name of its tenant.
+    /// The first of them, each with the stored name of its tenant. The name is empty for a missing head.
     pub findings: Vec<(String, Finding)>,
 }
 
@@ -56,13 +56,19 @@ impl EncryptedStore {
         let mut entries = self.snapshot()?.named_entries()?;
         self.master.check(&self.tables)?;
         entries.retain(|name, entry| only.is_none_or(|tenant| tenant.as_str() == name) && entry.may_have_rows());
+        // Rows without a head may be those of any tenant.
+        let orphans = self.orphans(&*self.writer()?)?;
         if let Some(tenant) = only
             && entries.is_empty()
+            && orphans.is_empty()
         {
             return Err(super::not_stored(tenant));
         }
 
         let mut inspection = Inspection::default();
+        for _ in orphans {
+            inspection.note("", Finding { kind: "head", stream: None, sequence: None, missing: 1 });
+        }
         for (name, entry) in entries {
             inspection.tenants += 1;
             match (TenantId::parse_namespace(&name), entry) {
@@ -73,6 +79,35 @@ impl EncryptedStore {
             }
         }
         Ok(inspection)
+    }
+
+    /// See [`crate::Local::warnings`].
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.has_orphans() {
+            lines.push(format!(
+                "the store has rows whose head is missing, so a tenant lacks its streams; {ORPHANS_HINT}"
+            ));
+        }
+        let Some(files) = self.tables.embedded() else { return lines };
+        let like =
+            |others: &[u64]| if others.is_empty() { String::new() } else { format!(", like {} more", others.len()) };
+        if let [first, others @ ..] = files.incomplete_segments().as_slice() {
+            lines.push(format!(
+                "the segment {first} in streams.values is missing or cut off{}; put the files back that belong to \
+                 streams.redb; 'glocal stream check' names the messages",
+                like(others)
+            ));
+        }
+        if let [first, others @ ..] = files.unknown_segments().as_slice() {
+            lines.push(format!(
+                "streams.redb does not know the segment {first} in streams.values{}, so it may be older than the other files; \
+                 if messages are missing, restore the whole store or import a backup; otherwise move the segment away, and \
+                 put it back if 'glocal stream check' then finds damage",
+                like(others)
+            ));
+        }
+        lines
     }
 
     fn check_tenant(
@@ -220,7 +255,7 @@ impl Space<'_> {
 
     /// Reads the rows that decide a doubt, and returns the missing ones.
     pub(super) fn settle(&self, snapshot: &Snapshot<'_>, doubt: &Doubt) -> Result<Vec<Gap>, StoreError> {
-        let mut ranges: Vec<_> = doubt.keys().into_iter().map(|key| KeyRange::new(key, key.next())).collect();
+        let mut ranges = doubt.ranges();
         let mut found = BTreeMap::new();
         while !ranges.is_empty() {
             let Rows { rows, rest } = self.scan(snapshot, &ranges, STORE_STEP_BYTES)?.rows;

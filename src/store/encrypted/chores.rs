@@ -7,7 +7,7 @@ use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Rows};
 
 use super::rotation::{Rotation, stalled};
-use super::{EncryptedStore, with_keys};
+use super::{EncryptedStore, ORPHANS_HINT, with_keys};
 use crate::StoreError;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
@@ -58,17 +58,22 @@ impl EncryptedStore {
     /// Encrypts the data keys of all tenants with the last key of the key file, in one commit. Returns the number of tenants.
     ///
     /// # Errors
-    /// The file has no new key or lacks the key of a tenant, a head is damaged, or the database is not usable.
+    /// The file has no new key or lacks the key of a tenant, a head is damaged or missing, or the database is not usable.
     pub fn rotate_master(&self) -> Result<usize, StoreError> {
-        let _writer = self.writer()?;
+        let writer = self.writer()?;
         let master = self.master.newest(&self.tables)?;
         if !master.has_old() {
             return Err(self.master.refused("has only one key; append the output of 'openssl rand -hex 32' to it"));
         }
+        // The operator deletes the old master key afterwards, and a restored or repaired head would need it.
+        if !self.orphans(&writer)?.is_empty() {
+            return Err(StoreError::Command(format!(
+                "the master key stays, because the store has rows whose head is missing; first {ORPHANS_HINT}"
+            )));
+        }
         let entries = self.tables.snapshot()?.entries()?;
         let mut heads = Vec::new();
         for (tenant, entry) in entries {
-            // The operator deletes the old master key afterwards, and a repaired head would need it.
             if entry == Entry::Damaged {
                 return Err(StoreError::Command(format!(
                     "the master key stays, because the head of '{tenant}' is damaged; first run 'glocal stream import \
@@ -96,7 +101,7 @@ impl EncryptedStore {
     pub fn erase(&self, tenant: &TenantId, generation: Option<u32>) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
         let entry = self.tables.snapshot()?.entry(tenant)?;
-        // The space of a damaged head is unknown, so its rows stay. They are unreadable without its keys.
+        // The space of a damaged head is unknown, so its rows stay as orphans. They are unreadable without its keys.
         let old = match generation {
             None if entry != Entry::Damaged => self.stored(tenant)?,
             _ => entry.sound().unwrap_or_default(),

@@ -10,7 +10,7 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use glocal_core::limits::{EXPORT_BACKLOG_BYTES_MAX, STORE_STEP_BYTES};
 use glocal_core::name::TenantId;
-use glocal_stream::check::{Checker, UNREADABLE};
+use glocal_stream::check::{Checker, Outline, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, TenantChanges};
 
 use super::{Chore, EncryptedStore, Inspection, Space, Writer, admit, open_row, seal_rows, with_keys};
@@ -115,7 +115,7 @@ impl EncryptedStore {
     /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged and missing rows.
     ///
     /// # Errors
-    /// As for [`Self::close`]; the catalog is damaged; `out` fails or is too slow. No import accepts the bytes written so far.
+    /// As for [`Self::close`]; the catalog is damaged or incomplete; `out` fails or is too slow. No import accepts the bytes written so far.
     pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<Inspection, StoreError> {
         let mut writer = self.writer()?;
         let head = self.stored(tenant)?;
@@ -141,6 +141,7 @@ impl EncryptedStore {
     ) -> Result<Inspection, StoreError> {
         let overtaken = |reason| StoreError::Command(format!("the export of '{tenant}' {reason}; repeat it"));
         let mut reading = Reading { rest: Some(KeyRange::ALL), ..Reading::default() };
+        let mut outline = Outline::default();
         while reading.rest.is_some() {
             let snapshot = self.tables.snapshot()?;
             let head = snapshot.head(tenant)?.filter(|head| head.space == space);
@@ -152,6 +153,7 @@ impl EncryptedStore {
             // The backlog is taken after the read, so it has every commit that the rows lack.
             let backlog = self.writer()?.exports.insert(space, Backlog::default()).filter(|backlog| !backlog.has_gap);
             let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the store failed"))?;
+            outline.apply(&[], &rows);
             let mut step = Edit::default();
             let mut bytes = 0;
             for row in rows {
@@ -164,8 +166,14 @@ impl EncryptedStore {
             }
             archive.write(&step)?;
             for edit in backlog.edits {
+                outline.apply(&edit.deleted, &edit.written);
                 archive.write(&edit)?;
             }
+        }
+        if let Some(key) = outline.missing() {
+            return Err(StoreError::Command(format!(
+                "the row {key} of '{tenant}' is missing, so no home could open an export; put the row back, or import a backup"
+            )));
         }
         self.note_gaps(tenant, space, &mut reading.checker, &mut reading.inspection)?;
         archive.finish()?;
@@ -226,6 +234,7 @@ impl EncryptedStore {
 
     fn copy_in(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Read>) -> Result<Keys, StoreError> {
         let keys = Keys::random()?;
+        let mut outline = Outline::default();
         loop {
             let mut edits = Vec::new();
             let mut bytes = 0;
@@ -233,6 +242,7 @@ impl EncryptedStore {
                 && let Some(edit) = archive.read()?
             {
                 bytes += size(&edit);
+                outline.apply(&edit.deleted, &edit.written);
                 edits.push((space, Edit { written: seal_rows(&keys, tenant, &edit.written)?, ..edit }));
             }
 
@@ -247,9 +257,17 @@ impl EncryptedStore {
             // The space is garbage until a head names it.
             self.tables.write_marked(space, edits, true)?;
             if bytes < STORE_STEP_BYTES {
-                return Ok(keys);
+                break;
             }
         }
+        // Earlier releases have exported such tenants.
+        if let Some(key) = outline.missing() {
+            return Err(StoreError::Command(format!(
+                "the export lacks the row {key}, so the home could not open '{tenant}'; nothing was replaced; import an \
+                 earlier export"
+            )));
+        }
+        Ok(keys)
     }
 }
 

@@ -3,7 +3,8 @@
 //! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some moment of the read.
 //! No such row has a key that the snapshot's head lacks, because the change of a head waits for the older snapshots.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row, Rows};
@@ -75,6 +76,38 @@ impl Snapshot<'_> {
             }
         }
         Ok(Rows { rows, rest: unread.into() })
+    }
+
+    /// Returns the spaces with rows that are not in `named`. It reads only between the named ones, so most stores need one statement.
+    pub(crate) fn spaces_except(&self, named: &BTreeSet<u64>) -> Result<BTreeSet<u64>, StoreError> {
+        let mut found: BTreeSet<_> = self.view.memtable.spaces().filter(|space| !named.contains(space)).collect();
+        // Space 0 has the catalog.
+        let starts = [1].into_iter().chain(named.iter().map(|space| space.saturating_add(1)));
+        let ends = named.iter().copied().chain([u64::MAX]);
+        let mut gaps: VecDeque<_> =
+            starts.zip(ends).filter(|(start, end)| start < end).map(|(start, end)| start..end).collect();
+        let bounds = |gap: &Range<u64>| Bounds {
+            start: gap.start.to_be_bytes().into(),
+            end: gap.end.to_be_bytes().into(),
+            is_backward: false,
+        };
+        while !gaps.is_empty() {
+            let asked: Vec<_> = gaps.iter().take(PAGE_RANGES_MAX).map(bounds).collect();
+            let page = self.store.read_page(self.view.fence, &asked, 1)?;
+            let Some((part, key, _)) = page.rows.first() else {
+                gaps.drain(..asked.len());
+                continue;
+            };
+            gaps.drain(..asked.len().min(*part));
+            let Some(gap) = gaps.pop_front() else { break };
+            // A key that is too short has no space.
+            let space = key.first_chunk().copied().map(u64::from_be_bytes).filter(|space| gap.contains(space));
+            if let Some(space) = space {
+                found.insert(space);
+                gaps.push_front(space + 1..gap.end);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the first ranges, each with its stored rows that the memtable does not hide. The last range may be shortened.

@@ -38,7 +38,7 @@ fn first() -> Image {
 fn assert_refused(mixed: &Image, reason: &str) {
     let site = mixed.site(SMALL);
     refused(site.store.own(&tenant("a")), reason);
-    site.settle();
+    assert!(!site.store.tend());
     assert!(mix(&site.stop(), mixed, &["streams.redb"]) == *mixed, "a file has changed");
 }
 
@@ -123,4 +123,11 @@ fn stores_without_stamps_open_and_their_segments_are_not_taken_for_dead() {
     let site = crashed.site(SMALL);
     site.settle();
     assert!(site.rows("a") == rows && site.segments().contains_key(&9));
+
+    // It may also be the only sign of an older database, so the warning lasts as long as the file.
+    let site = site.restart();
+    site.settle();
+    assert!(site.store.warnings()[0].contains("does not know the segment 9"));
+    std::fs::remove_file(site.path("streams.values/9")).unwrap();
+    assert!(site.store.warnings().is_empty());
 }

@@ -13,7 +13,8 @@ fn store(messages: [u64; 3]) -> (Image, [Model; 3]) {
     let site = Site::with(SMALL);
     let mut random = Random(1);
     let models = [0, 1, 2].map(|number| {
-        let catalog = (1..=4).map(|stream| Key::new(Kind::Stream, stream, 0, 0));
+        let catalog = [(Kind::Tenant, 0), (Kind::Stream, 1), (Kind::State, 1), (Kind::Ids, 1)];
+        let catalog = catalog.into_iter().map(|(kind, stream)| Key::new(kind, stream, 0, 0));
         let keys = catalog.chain((1..=messages[number]).map(key));
         let length = |key: Key| if key.a + 2 > messages[number] { 600 } else { 8 };
         let rows: Vec<_> = keys.map(|key| Row { key, value: random.bytes(length(key)).into() }).collect();

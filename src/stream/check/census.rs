@@ -1,26 +1,28 @@
 //! Search for rows that are missing.
 //!
 //! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the messages, and
-//! the state counts messages and subjects. The home goes on while the rows are read, so a difference is only a [`Doubt`]. A second
-//! look at its few rows, all at one moment, settles it.
+//! the state counts messages and subjects. The tenant counts the messages of all its streams. The home goes on while the rows are
+//! read, so a difference is only a [`Doubt`]. A second look at its few rows, all at one moment, settles it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::outline::{TENANT_KEY, is_outlined, needed_by};
 use crate::key::{Key, Kind};
-use crate::rows::{INDEX_BLOCK, StateRow, decode_block};
+use crate::rows::{INDEX_BLOCK, StateRow, TenantRow, decode_block};
+use crate::store::KeyRange;
 
 /// Rows that are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gap {
     /// The row with this key.
     Row(Key),
-    /// Rows that only the state of their stream has counted.
+    /// Rows that only the state of their stream, or their tenant, has counted.
     Count {
         /// Kind of the rows.
         kind: Kind,
-        /// Number of the stream.
+        /// Number of the stream, or 0 if all its rows are missing.
         stream: u32,
         /// Number of the rows.
         rows: u64,
@@ -43,6 +45,8 @@ pub struct Census {
     /// Keys of the rows that come in pairs.
     catalog: BTreeSet<Key>,
     streams: BTreeMap<u32, Tally>,
+    /// True if the row of the tenant is sound.
+    has_usage: bool,
 }
 
 #[derive(Debug, Default)]
@@ -58,15 +62,18 @@ struct Tally {
 }
 
 impl Census {
-    /// Returns true if [`Self::note`] looks at the values of this kind.
+    /// Returns true if [`Self::note`] and [`Doubt::settle`] look at the values of this kind.
     pub const fn reads(kind: Kind) -> bool {
-        matches!(kind, Kind::State | Kind::Index)
+        matches!(kind, Kind::Tenant | Kind::State | Kind::Index)
     }
 
     /// Counts a row. `value` is `None` if it does not decrypt.
     pub fn note(&mut self, key: Key, value: Option<&Bytes>) {
-        if matches!(key.kind, Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position) {
+        if is_outlined(key.kind) {
             self.catalog.insert(key);
+        }
+        if key == TENANT_KEY {
+            self.has_usage = value.is_some_and(|value| TenantRow::decode(value).is_some());
         }
         if !matches!(key.kind, Kind::State | Kind::Index | Kind::Subject | Kind::Message) {
             return;
@@ -90,21 +97,12 @@ impl Census {
 
     /// Returns the doubts after the last row.
     pub fn doubts(self) -> Vec<Doubt> {
-        let tenant = Key::new(Kind::Tenant, 0, 0, 0);
         // One witness is enough for each missing row.
         let mut witnesses = BTreeMap::new();
         for present in &self.catalog {
-            let partner = |kind| Key { kind, ..*present };
-            let wanted = match present.kind {
-                Kind::Stream => vec![tenant, partner(Kind::State)],
-                Kind::State => vec![partner(Kind::Stream)],
-                Kind::Consumer => vec![partner(Kind::Position)],
-                Kind::Position => vec![partner(Kind::Consumer)],
-                _ => Vec::new(),
-            };
-            witnesses.extend(wanted.into_iter().map(|wanted| (wanted, *present)));
+            witnesses.extend(needed_by(*present).into_iter().map(|wanted| (wanted, *present)));
         }
-        if self.catalog.contains(&tenant) {
+        if self.catalog.contains(&TENANT_KEY) {
             let firsts = self.streams.values().filter_map(|tally| tally.first);
             witnesses.extend(firsts.map(|first| (Key::new(Kind::Stream, first.stream, 0, 0), first)));
         }
@@ -115,6 +113,8 @@ impl Census {
         for (stream, tally) in &self.streams {
             doubts.extend(tally.questions(*stream));
         }
+        // Publishes between the reads of the tenant and of the states can hide a difference, so the second look is always taken.
+        doubts.extend(self.has_usage.then_some(Question::Usage));
         doubts.into_iter().map(Doubt).collect()
     }
 }
@@ -169,22 +169,26 @@ enum Question {
     Block { stream: u32, block: u64, mask: u64 },
     /// A count is too high. That is certain only if the stream has not changed meanwhile.
     Count { stream: u32, state: Box<StateRow>, gap: Gap },
+    /// The tenant may count more messages than its streams.
+    Usage,
 }
 
 impl Doubt {
-    /// Returns the keys of the rows that settle it, in their order.
-    pub fn keys(&self) -> Vec<Key> {
-        match self.0 {
+    /// Returns the ranges of the rows that settle it, in their order.
+    pub fn ranges(&self) -> Vec<KeyRange> {
+        let keys = match self.0 {
+            Question::Usage => return [Kind::Tenant, Kind::Stream, Kind::State].map(all_of).into(),
             Question::Pair { present, wanted } => vec![present.min(wanted), present.max(wanted)],
             Question::Count { stream, .. } => vec![state_key(stream)],
             Question::Block { stream, block, mask } => {
                 let first = [state_key(stream), Key::new(Kind::Index, stream, block, 0)];
                 first.into_iter().chain(messages(stream, block, mask)).collect()
             }
-        }
+        };
+        keys.into_iter().map(|key| KeyRange::new(key, key.next())).collect()
     }
 
-    /// Returns the gaps. `rows` has those of [`Self::keys`] that exist, with `None` for a value that does not decrypt.
+    /// Returns the gaps. `rows` has those of [`Self::ranges`] that exist, with `None` for a value that does not decrypt.
     pub fn settle(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
         let state_of = |stream| StateRow::decode(rows.get(&state_key(stream))?.as_ref()?);
         match &self.0 {
@@ -196,9 +200,24 @@ impl Doubt {
                 let live = state_of(*stream).map_or(0, |state| live_mask(&state, *block));
                 gaps_in_block(rows, Key::new(Kind::Index, *stream, *block, 0), mask & live)
             }
+            Question::Usage => Vec::from_iter(lost_streams(rows)),
             Question::Pair { .. } | Question::Count { .. } => Vec::new(),
         }
     }
+}
+
+/// Returns the messages that the tenant counts, and that no stream has. A damaged or missing state is a finding of its own.
+fn lost_streams(rows: &BTreeMap<Key, Option<Bytes>>) -> Option<Gap> {
+    let mut lost = TenantRow::decode(rows.get(&TENANT_KEY)?.as_ref()?)?.messages;
+    let streams: BTreeSet<_> = rows.keys().filter(|key| key.kind != Kind::Tenant).map(|key| key.stream).collect();
+    for stream in streams {
+        lost = lost.saturating_sub(StateRow::decode(rows.get(&state_key(stream))?.as_ref()?)?.messages);
+    }
+    (lost > 0).then_some(Gap::Count { kind: Kind::Message, stream: 0, rows: lost })
+}
+
+const fn all_of(kind: Kind) -> KeyRange {
+    KeyRange::new(Key::new(kind, 0, 0, 0), Key::new(kind, u32::MAX, 0, 0))
 }
 
 fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> Vec<Gap> {
@@ -278,7 +297,7 @@ mod tests {
         let others =
             [(Kind::Stream, 0), (Kind::Consumer, 2), (Kind::Position, 2), (Kind::Subject, 7), (Kind::Subject, 8)];
         let mut rows: Rows = others.into_iter().map(|(kind, a)| (Key::new(kind, 1, a, 0), None)).collect();
-        rows.insert(Key::new(Kind::Tenant, 0, 0, 0), None);
+        rows.insert(TENANT_KEY, Some(TenantRow { messages: state.messages, ..TenantRow::default() }.encode().into()));
         rows.insert(state_key(1), Some(state.encode().into()));
         let entries: Vec<_> = (first..=1000).map(|seq| Entry { seq, ..Entry::default() }).collect();
         for block in entries.chunk_by(|a, b| a.seq / INDEX_BLOCK == b.seq / INDEX_BLOCK) {
@@ -295,7 +314,8 @@ mod tests {
             census.note(*key, value.as_ref());
         }
         let settle = |doubt: Doubt| {
-            doubt.settle(&doubt.keys().into_iter().filter_map(|key| Some((key, later.get(&key)?.clone()))).collect())
+            let found = doubt.ranges().into_iter().flat_map(|range| later.range(range.start..range.end));
+            doubt.settle(&found.map(|(key, value)| (*key, value.clone())).collect())
         };
         census.doubts().into_iter().flat_map(settle).collect()
     }
@@ -314,6 +334,14 @@ mod tests {
         let mut rows = whole;
         rows.retain(|key, _| !(message(128)..message(192)).contains(key) && *key != Key::new(Kind::Index, 1, 2, 0));
         assert_eq!(gaps(&rows, &rows), [Gap::Count { kind: Kind::Message, stream: 1, rows: 64 }]);
+    }
+
+    #[test]
+    fn the_count_of_the_tenant_shows_a_stream_without_any_row() {
+        let mut rows = stream(1);
+        rows.retain(|key, _| key.stream == 0);
+        assert_eq!(gaps(&rows, &rows), [Gap::Count { kind: Kind::Message, stream: 0, rows: 1000 }]);
+        assert_eq!(gaps(&rows, &stream(1)), [], "the stream was created meanwhile");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! - A damaged message becomes a dead message of each consumer that reaches it. The consumer continues.
 //! - A damaged row of the index is rebuilt from its messages.
 //! - A damaged summary counts as a missing one, see [`super::spans`].
+//! - A damaged or missing row of the catalog keeps the tenant from opening, see [`super::persist`].
 //! - The readers of any other damaged row get an error.
 
 use std::collections::VecDeque;

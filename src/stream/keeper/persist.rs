@@ -29,12 +29,24 @@ pub(super) struct Opening {
     /// Pulls that have waited since before a failed commit.
     pulls: BTreeMap<ConsumerId, Pulls>,
     revisions: Revisions,
+    /// Rows of states and positions that must still come.
+    awaited: BTreeSet<Key>,
+}
+
+impl Opening {
+    fn note(&mut self, key: Key) {
+        match key.kind {
+            Kind::Stream => self.awaited.insert(Key { kind: Kind::State, ..key }),
+            Kind::Consumer => self.awaited.insert(Key { kind: Kind::Position, ..key }),
+            _ => self.awaited.remove(&key),
+        };
+    }
 }
 
 impl Default for Opening {
     fn default() -> Self {
         let rest = KeyRange::new(TENANT_KEY, Key::new(Kind::Index, 0, 0, 0));
-        Self { rest, pulls: BTreeMap::new(), revisions: Revisions::default() }
+        Self { rest, pulls: BTreeMap::new(), revisions: Revisions::default(), awaited: BTreeSet::new() }
     }
 }
 
@@ -74,6 +86,15 @@ impl Keeper {
         for row in &rows {
             self.load(row).ok_or(ReadError::Damaged(row.key))?;
         }
+        if let Some(opening) = &mut self.opening {
+            for row in &rows {
+                opening.note(row.key);
+            }
+            // Without its state a stream would use its sequences again, and without its position a consumer would start over.
+            if let Some(missing) = opening.awaited.first().filter(|_| rest.is_empty()) {
+                return Err(ReadError::Damaged(*missing));
+            }
+        }
         match (&mut self.opening, rest.first()) {
             (Some(opening), Some(rest)) => opening.rest = *rest,
             (Some(opening), None) if asked.end != PENDING_ROWS.end && !self.catalog.consumers.is_empty() => {
@@ -110,7 +131,7 @@ impl Keeper {
                 // The state may have unfinished work, and the stream has no entry in the agenda yet.
                 self.agenda.unsettle(stream, 0);
             }
-            Kind::Consumer => {
+            Kind::Consumer if self.catalog.streams.contains_key(&stream) => {
                 let row: ConsumerRow = serde_json::from_slice(value).ok()?;
                 let filters = row.config.filters().ok()?;
                 let id = ConsumerId::of(*key)?;

@@ -82,3 +82,33 @@ async fn a_home_without_its_store_warns_until_each_tenant_is_imported_or_confirm
     );
     assert!(!printed(&fabric, STATUS).await.contains("missing"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_is_put_back_ends_the_warning_and_segments_alone_name_the_cause() {
+    let fabric = single();
+    let state = state_dir(&fabric);
+    let node = start(&fabric);
+    Queue::create(&fabric, &node, "alice").await.put_all(0..4).await;
+    stop(node);
+    let away = |name: &str| std::fs::rename(state.join(name), state.join(format!("away-{name}"))).unwrap();
+    let back = |name: &str| std::fs::rename(state.join(format!("away-{name}")), state.join(name)).unwrap();
+
+    away("streams.redb");
+    away("streams.log");
+    let node = start(&fabric);
+    let status = printed(&fabric, STATUS).await;
+    assert!(status.contains("streams.redb is missing") && !status.contains("without its store"), "{status}");
+    stop(node);
+
+    away("streams.values");
+    let node = start(&fabric);
+    assert!(printed(&fabric, STATUS).await.contains("without its store"));
+    stop(node);
+
+    for name in ["streams.redb", "streams.log", "streams.values"] {
+        back(name);
+    }
+    let _node = start(&fabric);
+    assert!(!printed(&fabric, STATUS).await.contains("missing"));
+    assert!(printed(&fabric, "stream erase --orphans --yes --state-dir state").await.contains("rows of 0 tenants"));
+}

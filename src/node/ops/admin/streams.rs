@@ -57,6 +57,8 @@ pub enum Action {
     Handover,
     /// Go on without the streams of a lost store.
     Confirm,
+    /// Delete the rows whose head is missing.
+    DeleteOrphans,
 }
 
 /// Carries out a request, however long it takes, and answers it.
@@ -87,6 +89,11 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
         let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
         return Ok(describe(context, &inspection));
     }
+    if action == Action::DeleteOrphans {
+        let tenants = store.run(EncryptedStore::delete_orphans).await?;
+        tracing::info!(tenants, "an operator has given up the rows whose head is missing");
+        return Ok(json!({ "tenants": tenants }));
+    }
     if action == Action::Confirm {
         return confirm(context, tenant.as_deref());
     }
@@ -106,7 +113,9 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
-        Action::Handover | Action::Confirm => return Err(refused("this request concerns all tenants")),
+        Action::Handover | Action::Confirm | Action::DeleteOrphans => {
+            return Err(refused("this request concerns all tenants"));
+        }
         Action::Erase => subject.depose(move |store, tenant| store.erase(tenant, generation)).await?,
         Action::Export | Action::Close => {
             if action == Action::Close {

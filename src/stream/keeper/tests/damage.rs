@@ -76,3 +76,29 @@ fn a_damaged_schedule_does_not_hold_up_the_next_one() {
     home.pass(3500);
     assert_eq!(home.count("S"), 3);
 }
+
+/// Reads the catalog, and returns the row that keeps the tenant from opening.
+fn obstacle(home: &mut Home) -> Option<Key> {
+    while let Some(range) = home.keeper.opening.as_ref().map(|opening| opening.rest) {
+        let result = home.rows_in(&[range]);
+        if let Err(ReadError::Damaged(key)) = home.keeper.give(range, result) {
+            return Some(key);
+        }
+    }
+    None
+}
+
+#[test]
+fn a_missing_state_or_position_counts_like_a_damaged_one() {
+    for kind in [Kind::State, Kind::Position] {
+        for (harm, read_bytes) in HARMS.into_iter().flat_map(|harm| [(harm, 1), (harm, usize::MAX)]) {
+            let mut home = Home { read_bytes, ..three_jobs() };
+            let key = *home.rows.keys().find(|key| key.kind == kind).unwrap();
+            assert_eq!(obstacle(&mut home), None);
+            home.restart();
+            harm(&mut home, key);
+            assert_eq!(obstacle(&mut home), Some(key));
+            assert!(!home.keeper.is_open() && !home.keeper.has_changes());
+        }
+    }
+}

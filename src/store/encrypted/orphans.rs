@@ -1,0 +1,72 @@
+//! *Orphans*: spaces with rows that no head, no running import and no entry of the garbage names.
+//!
+//! Their head is missing, and only a head tells the tenant. It may come back from a backup of the database, so the rows and the master
+//! key stay until an operator gives them up.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use glocal_core::name::TenantId;
+use glocal_stream::store::KeyRange;
+
+use super::{Chore, EncryptedStore, Writer};
+use crate::StoreError;
+use crate::backend::Snapshot;
+use crate::heads::Entry;
+
+/// Next steps of an operator.
+pub(super) const ORPHANS_HINT: &str =
+    "restore the database, or run 'glocal stream erase --orphans' and import a backup of their tenant";
+
+impl EncryptedStore {
+    /// Deletes the rows without a head, in the background. Returns the number of tenants that they belonged to.
+    ///
+    /// # Errors
+    /// The database is not usable.
+    pub fn delete_orphans(&self) -> Result<usize, StoreError> {
+        let mut writer = self.writer()?;
+        let orphans = self.orphans(&writer)?;
+        for space in &orphans {
+            self.tables.write_marked(*space, Vec::new(), true)?;
+            writer.chores.push_back(Chore::Sweep(*space));
+        }
+        self.has_orphans.store(false, Ordering::Relaxed);
+        Ok(orphans.len())
+    }
+
+    /// Returns true if the last search has found orphans, without I/O. Each opening and each check searches.
+    pub(super) fn has_orphans(&self) -> bool {
+        self.has_orphans.load(Ordering::Relaxed) && !self.stands_by()
+    }
+
+    pub(super) fn orphans(&self, writer: &Writer) -> Result<Vec<u64>, StoreError> {
+        let snapshot = self.tables.snapshot()?;
+        self.orphans_in(writer, &snapshot, &snapshot.entries()?)
+    }
+
+    /// Same as [`Self::orphans`], for a caller that has read the entries.
+    pub(super) fn orphans_in(
+        &self,
+        writer: &Writer,
+        snapshot: &Snapshot<'_>,
+        entries: &[(TenantId, Entry)],
+    ) -> Result<Vec<u64>, StoreError> {
+        // A damaged head may name any space, and is reported by itself.
+        let heads: Option<BTreeSet<_>> = entries.iter().map(|(_, entry)| Some(entry.clone().sound()?.space)).collect();
+        let mut orphans = Vec::new();
+        if let Some(mut named) = heads {
+            named.extend(&writer.imports);
+            named.extend(snapshot.garbage()?);
+            for space in snapshot.spaces_except(&named)? {
+                match snapshot.stored_rows(space, &[KeyRange::ALL], 1) {
+                    Ok(first) if !first.rows.is_empty() => orphans.push(space),
+                    // A damaged key of another space can look like a space of its own.
+                    Ok(_) | Err(StoreError::Corrupted(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        self.has_orphans.store(!orphans.is_empty(), Ordering::Relaxed);
+        Ok(orphans)
+    }
+}

@@ -1,0 +1,47 @@
+//! Rows of a catalog that need each other. A home cannot open a tenant that lacks one of them.
+
+use std::collections::BTreeSet;
+
+use crate::key::{Key, Kind};
+use crate::store::{KeyRange, Row};
+
+pub(super) const TENANT_KEY: Key = Key::new(Kind::Tenant, 0, 0, 0);
+
+/// Keys of a tenant's catalog after a series of changes, such as those of an export.
+#[derive(Debug, Default)]
+pub struct Outline(BTreeSet<Key>);
+
+impl Outline {
+    /// Deletes ranges, and then adds rows.
+    pub fn apply(&mut self, deleted: &[KeyRange], written: &[Row]) {
+        for range in deleted.iter().filter(|range| range.start < range.end) {
+            while let Some(&key) = self.0.range(range.start..range.end).next() {
+                self.0.remove(&key);
+            }
+        }
+        self.0.extend(written.iter().map(|row| row.key).filter(|key| is_outlined(key.kind)));
+    }
+
+    /// Returns a row that another one needs, and that is missing.
+    pub fn missing(&self) -> Option<Key> {
+        self.0.iter().flat_map(|key| needed_by(*key)).find(|needed| !self.0.contains(needed))
+    }
+}
+
+/// Returns true if rows of this kind need others, or are needed.
+pub(super) const fn is_outlined(kind: Kind) -> bool {
+    matches!(kind, Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position | Kind::Open)
+}
+
+/// Returns the rows that exist whenever this one does.
+pub(super) fn needed_by(key: Key) -> Vec<Key> {
+    let of_stream = |kind| Key::new(kind, key.stream, 0, 0);
+    let of_consumer = |kind| Key::new(kind, key.stream, key.a, 0);
+    match key.kind {
+        Kind::Stream => vec![TENANT_KEY, of_stream(Kind::State)],
+        Kind::State => vec![of_stream(Kind::Stream)],
+        Kind::Consumer => vec![of_stream(Kind::Stream), of_consumer(Kind::Position)],
+        Kind::Position | Kind::Open => vec![of_consumer(Kind::Consumer)],
+        _ => Vec::new(),
+    }
+}
