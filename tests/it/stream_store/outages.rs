@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader, Lines};
 
 use super::{Queue, STREAM, SUBJECT, as_alice};
 use crate::support::fabric::Fabric;
-use crate::support::node::{GLOBAL, Process, REGION_A, REGION_B};
+use crate::support::node::{GLOBAL, Process, REGION_A};
 use crate::support::{eventually, reserved_address, soon};
 
 async fn next(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> String {
