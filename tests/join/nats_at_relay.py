@@ -41,7 +41,7 @@ async def main(server, root, certificate, key):
     await asyncio.wait_for(until(lambda: all(map(has_left, clients))), TIMEOUT_S)
     errors = [client.last_error for client in clients if client.is_closed]
     assert not errors, f"{len(errors)} of {CLIENTS} clients gave up: {errors[0]}"
-    for client, subscription in zip(clients, subscriptions):
+    for client, subscription in zip(clients, subscriptions, strict=True):
         await client.publish(subscription.subject, b"here")
         assert (await subscription.next_msg(TIMEOUT_S)).data == b"here"
         await client.close()

@@ -119,21 +119,20 @@ def names_of_joined(binary):
     def shown(title, *arguments):
         return fields_of_output(title, joined.run(binary, *title.split(), *arguments, "--json").stdout)
 
-    with tempfile.TemporaryDirectory(prefix="glocal-names.") as directory:
-        with Joined(directory, free_broker_ports()) as joined:
-            joined.grow(binary)
-            yield from fields(joined.init(binary), "json init $")
-            token = joined.token(binary, "--agent", "acme/plant/lathe")
-            yield from fields(token, "json token create $")
-            yield from fields(joined.join_agent(binary, token, "lathe"), "json join $")
-            yield from routes_of_controller(joined, binary)
-            yield from shown("token list")
-            yield from shown("renew", "press", "--force")
-            yield from shown("revoke", "--agent", "acme/plant/lathe")
-            yield from shown("fabric add tenant", "gamma", "--regions", "hq,plant")
-            yield from shown("fabric tenants")
-            yield from shown("fabric seal", "gamma", "--at", "hq/broker,plant/b1")
-            yield from shown("fabric remove tenant", "gamma", "--yes")
-            for broker in [HQ, B1]:
-                yield from fields(joined.status(binary, broker), "json status $")
-            yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
+    with tempfile.TemporaryDirectory(prefix="glocal-names.") as directory, Joined(directory, free_broker_ports()) as joined:
+        joined.grow(binary)
+        yield from fields(joined.init(binary), "json init $")
+        token = joined.token(binary, "--agent", "acme/plant/lathe")
+        yield from fields(token, "json token create $")
+        yield from fields(joined.join_agent(binary, token, "lathe"), "json join $")
+        yield from routes_of_controller(joined, binary)
+        yield from shown("token list")
+        yield from shown("renew", "press", "--force")
+        yield from shown("revoke", "--agent", "acme/plant/lathe")
+        yield from shown("fabric add tenant", "gamma", "--regions", "hq,plant")
+        yield from shown("fabric tenants")
+        yield from shown("fabric seal", "gamma", "--at", "hq/broker,plant/b1")
+        yield from shown("fabric remove tenant", "gamma", "--yes")
+        for broker in [HQ, B1]:
+            yield from fields(joined.status(binary, broker), "json status $")
+        yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
