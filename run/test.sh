@@ -157,30 +157,31 @@ tests() {
 # Options and needs of the scripts that have any.
 # 'run/long.sh release' runs each script in full.
 declare -A OPTIONS=(
-    [insider_test]=--short [memory_limit_test]=--short [streams_soak]='--short --cell' [federation_failover_test]=--short
-    [enrolment_test]=--short [lifetimes_test]=--short [on_call_test]=--short
+    [insider_test]=--short [federation_failover_test]=--short
+    [enrolment_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
-    [dedicated_bridge_test]=python [insider_test]='python openssl curl jq' [memory_limit_test]=python [streams_soak]='python openssl postgres'
-    [examples_test]='python node' [nats_matrix_test]='python node' [nats_streams_test]='python node openssl'
+    [insider_test]='python openssl curl jq'
+    [examples_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
     [streams_differential_test]='python openssl' [nats_workers_test]='python node openssl'
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [cell_commands_test]='openssl curl jq postgres'
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
-    [lifetimes_test]='openssl jq faketime' [nats_programs_test]='python openssl' [on_call_test]='python jq'
+    [on_call_test]='python jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_test]='python jq'
     [http_test]='python curl jq' [released_names_test]='python openssl'
 )
 
 # Scripts that repeat other tests; tests/README.md names these. 'run/long.sh' runs the scripts in its parts 'release' and 'clients'.
-REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test)
+REPEATS=(isolation_matrix_test federation_ring_test dedicated_bridge_test edge_tenants_test nats_matrix_test nats_programs_test
+    memory_limit_test lifetimes_test streams_soak)
 # The longest scripts start first, so that the run does not end with one of them alone.
-LONGEST=(page_test enrolment_test lifetimes_test http_test nats_streams_test nats_workers_test streams_soak cell_test)
+LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test migration_test cell_test)
 
 # start_script NAME
 start_script() {

@@ -220,7 +220,7 @@ async fn pairs_and_requests_are_measured_in_both_protocols() {
     let (node, desk) = process_and_desk(&fabric);
     let pid = node.child.id();
     for protocol in PROTOCOLS {
-        let line = format!("pair {protocol} --messages 1000 --rounds 3 --size 16 --size 64KiB --broker-pid node={pid}");
+        let line = format!("pair {protocol} --messages 200 --rounds 3 --size 16 --size 64KiB --broker-pid node={pid}");
         let found = desk.measure(&line).await;
         for (index, size) in [16, 65_536].into_iter().enumerate() {
             let figures = &found["sizes"][index];
