@@ -261,7 +261,7 @@ impl Draft {
         if let Some((home, first)) = homes.iter().find(|home| !members.contains(home)).zip(members.first()) {
             return Err(EditError(format!(
                 "{home} stores the streams of '{tenant}', so it must be a member; add it to --at, or first move the home to \
-                 a member such as {first} (docs/STREAMS.md, 'Move a home')"
+                 a member such as {first} (docs/STORAGE.md, 'Move a home')"
             )));
         }
         let Some(table) = self.find("tenant", "id", tenant.as_str()) else { return Ok(()) };

@@ -1,4 +1,4 @@
-"""Deliberate differences. Each one names its row in the table "Differences from nats-server" of docs/STREAMS.md.
+"""Deliberate differences. Each one names its row in the table "Differences from nats-server" of docs/JETSTREAM.md.
 
 A difference in an answer is accepted by `explains`. A difference that would leave the servers in different states cannot be
 run past, so an `avoid_…` function leaves out the step. These functions look at the steps and at nats-server, never at Glocal.
@@ -9,7 +9,7 @@ import functools
 import pathlib
 import re
 
-DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "STREAMS.md"
+DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "JETSTREAM.md"
 # Number of uses of each row.
 USES = collections.Counter()
 SUCCESS = ("", "+ACK", "+OK", "+NXT")
