@@ -8,6 +8,25 @@
 //!
 //! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its position in a
 //! `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant continue, see `aside`.
+//!
+//! # Map of the folder
+//!
+//! The methods of [`Keeper`] are in the files of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
+//! `operation`, `publish`, `messages`, `pull`, `deliver` and `acknowledge`, in this order.
+//!
+//! | topic | files |
+//! | --- | --- |
+//! | input and output | `operation`, `api`, `answers`, `headers`, `advisory` |
+//! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
+//! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption` |
+//! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
+//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects` |
+//! | delivering it | `routes`, `pending`, `pull`, `deliver`, `push`, `listeners`, `flow` |
+//! | finishing it | `acknowledge`, `dead`, `retention` |
+//! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
+//! | searches | `walk`, `search`, `count`, `spans` |
+//! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
+//! | rights, limits and figures | `reach`, `budget`, `usage`, `survey` |
 
 use std::collections::{BTreeMap, VecDeque};
 
