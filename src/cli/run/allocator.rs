@@ -1,10 +1,17 @@
 //! Settings of jemalloc and of the GNU C library. Both read them from the environment at the start of a process, so the broker
-//! restarts itself in the same process. `docs/PERFORMANCE.md` compares allocators.
+//! restarts itself in the same process.
+//!
+//! The allocator is jemalloc because it keeps least of the memory that earlier floods have freed. With 16 threads and 48 MiB of queued
+//! messages, a broker grew by 79 MiB with jemalloc, by 151 MiB with mimalloc and by 164 MiB with glibc, which both keep freed memory for
+//! each thread. With one heap of glibc it grew by 98 MiB, but that heap is one lock for all threads, and a stored message took 10 µs of
+//! CPU time instead of 6 µs. Two arenas are not measured on more than two cores.
 //!
 //! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
 //!   others. Threads have caches of their own, so they seldom meet in an arena.
 //! - **Few and small pieces in these caches,** and four TLS records in each direction. Each piece keeps its pages resident, also while
-//!   its thread is idle. But a busy session needs a record for every 16 KiB, and an arena takes several times as long for one.
+//!   its thread is idle: with all sizes in their caches, 16 threads keep up to 15 MiB after a flood.
+//!   But a busy session needs a record for every 16 KiB, and an arena takes several times as long for one. jemalloc caches nothing
+//!   above 32 KiB, so a busy session keeps its two large buffers.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
 //! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
