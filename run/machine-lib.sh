@@ -9,7 +9,15 @@ declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
+    [readelf]=binutils [dpkg-deb]=dpkg [crun]=crun [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base
+    [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
+    [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
 )
+# Versions on conda-forge of the commands that Debian 12 lacks. They are installed below TOOLS_DIR, which needs no root.
+declare -A CONDA_VERSIONS=([actionlint]=1.7.12 [cargo-deny]=0.19.0 [docker-compose]=5.5.1 [mdbook]=0.5.2)
+# Rust on conda-forge that has a standard library for both processors.
+CROSS_RUST_VERSION=1.94.0
+TOOLS_DIR=$(realpath -m "$TARGET_DIR/tools")
 # Advice for the needs that a package may not meet.
 declare -A ADVICE=(
     [cargo]='install Rust: https://rustup.rs'
@@ -22,6 +30,10 @@ declare -A ADVICE=(
     [nats_server]='apt-get update, or install nats-server 2.9'
     [promtool]='apt-get update, or install Prometheus'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
+    [actionlint]='install it, or micromamba'
+    [cargo-deny]='cargo install --locked cargo-deny, or install micromamba'
+    [docker-compose]='install version 2 or newer under this name, or micromamba'
+    [mdbook]='cargo install --locked mdbook, or install micromamba'
 )
 # Needs that this machine does not meet, after set_up_machine.
 MISSING=()
@@ -60,6 +72,34 @@ install_packages() {
         tail -n 5 <<<"$printed" >&2
 }
 
+# from_conda NAME PACKAGE…: installs packages of conda-forge in TOOLS_DIR/NAME, and puts their commands first in the path. They use the
+# machine's own compiler and libraries.
+from_conda() {
+    local prefix=$TOOLS_DIR/$1
+    shift
+    if [ "$(cat "$prefix/installed" 2>/dev/null)" != "$*" ]; then
+        has micromamba || return 1
+        say "micromamba create $*"
+        rm -rf "$prefix"
+        micromamba create --quiet --yes --no-deps --prefix "$prefix" --override-channels --channel conda-forge "$@" || return 1
+        say "$*" >"$prefix/installed"
+    fi
+    PATH=$prefix/bin:$PATH
+}
+
+# use_rust_for TARGET: puts a Rust with the standard library for this target into the path.
+use_rust_for() {
+    [ ! -d "$(rustc --print target-libdir --target "$1")" ] || return 0
+    from_conda rust-cross "rust=$CROSS_RUST_VERSION" rust-std-{x86_64,aarch64}-unknown-linux-gnu="$CROSS_RUST_VERSION" ||
+        rustup target add "$1"
+}
+
+# use_rust VERSION: puts this version of Rust into the path.
+use_rust() {
+    from_conda "rust-$1" "rust=$1" "rust-std-$(uname -m)-unknown-linux-gnu=$1" && return 0
+    rustup toolchain install --profile minimal --no-self-update "$1" && PATH=$(dirname "$(rustup which --toolchain "$1" cargo)"):$PATH
+}
+
 # set_up_machine NEED…: installs what it can, and sets MISSING to the rest.
 set_up_machine() {
     local need
@@ -67,6 +107,7 @@ set_up_machine() {
     MISSING=()
     for need in "$@"; do
         if [[ $need =~ ^(rustfmt|clippy)$ ]] && ! has "$need" && has rustup; then rustup component add "$need" || true; fi
+        if [ -n "${CONDA_VERSIONS[$need]:-}" ] && ! has "$need"; then from_conda "$need" "$need=${CONDA_VERSIONS[$need]}" || true; fi
         has "$need" || MISSING+=("$need")
     done
 }
