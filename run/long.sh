@@ -6,9 +6,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 usage() {
     cat <<'END'
-usage: run/long.sh [PART…]
+usage: run/long.sh [--list] [PART…]
 
 Runs the named parts, or all of them, and ends with a line for each. The exit code is the number of parts that failed.
+--list only prints the names of the parts.
 
   release    all bounds on latency, speed and memory hold, and the mesh scripts pass in full with the release build
              (run/tests/*.sh, the demo, run/bench/{hop,smoke,release}.sh, and the workspace's tests with bounds;
@@ -49,15 +50,25 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   differential
              random sequences of stream operations show no undocumented difference from nats-server
              (run/tests/streams_differential_test.sh; as many seeds as fit 20 min, and 10 min on a cell)
+  package    builds the packages for amd64 and arm64, and tests them: the Debian package, the image with the commands of the Compose
+             file and of the Kubernetes manifest, and the demo under qemu (run/package.sh, tests/package/run.sh; two release builds,
+             needs root). PACKAGES_DIR names packages to test instead
+  manual     the manual builds with mdBook (run/manual.sh)
+  rustdoc    the documentation of all crates builds without a warning
+  deny       the dependencies keep to the licences, bans and sources in .deny.toml, and have no advisory. Advisories are left out
+             if their database cannot be fetched, unless NEEDS_ADVISORIES=1
+  workflow   actionlint finds nothing in .github/workflows
+  msrv       the workspace compiles with the oldest Rust that Cargo.toml allows, from conda-forge or rustup
 
-'release', 'clients', 'join', 'cost', 'cell', 'http' and 'differential' build target/release/glocal and its example 'hop'. MESH_BIN and HOP_BIN name
-binaries to use instead.
+Parts that need target/release/glocal build it, and its example 'hop'. MESH_BIN and HOP_BIN name binaries to use instead. Tools that Debian
+lacks come from conda-forge into target/tools, if micromamba is installed.
 
 Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repeats the cases of that run.
 END
 }
 
-PARTS=(release clients upgrade failover cuts join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential)
+PARTS=(release clients upgrade failover cuts join turns power flips cost kills cell timing modes matrix models http soak cellsoak differential
+    package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -149,6 +160,7 @@ part_upgrade() { require_machine python openssl postgres && tests/upgrade/run.sh
 # shellcheck disable=SC2329
 part_failover() {
     local load failed=0
+    prepare ip namespaces || return 1
     for load in 50 500 5000; do
         run/tests/federation_failover_test.sh --cycles 20 --load "$load" || failed=1
     done
@@ -207,6 +219,7 @@ part_timing() {
 # shellcheck disable=SC2329
 part_modes() {
     local setting skipped name failed=0
+    require_machine prlimit kill openssl python systemd-analyze curl jq faketime postgres || return 1
     # These tests choose a mode themselves, or compare the whole list of changes after a reload.
     skipped=(mesh_cresco a_dialogue_is_polled_for the_largest_tenant_gives_way a_configuration_is_taken_as_a_whole
         a_certificate_that_is_not_the_brokers_own)
@@ -218,10 +231,11 @@ part_modes() {
 }
 
 # shellcheck disable=SC2329
-part_matrix() { run/tests/isolation_matrix_test.sh --cells all; }
+part_matrix() { prepare python openssl && run/tests/isolation_matrix_test.sh --cells all; }
 
 # shellcheck disable=SC2329
 part_models() {
+    require_machine openssl postgres pgbouncer || return 1
     GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers \
         bundles_change tests::cell:: tests::sealed:: &&
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
@@ -236,10 +250,10 @@ part_models() {
 part_http() { prepare python curl jq && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/http_test.sh --long; }
 
 # shellcheck disable=SC2329
-part_soak() { run/tests/streams_soak.sh --minutes 60; }
+part_soak() { prepare python openssl && run/tests/streams_soak.sh --minutes 60; }
 
 # shellcheck disable=SC2329
-part_cellsoak() { run/tests/streams_soak.sh --minutes 60 --cell; }
+part_cellsoak() { prepare python openssl postgres && run/tests/streams_soak.sh --minutes 60 --cell; }
 
 # shellcheck disable=SC2329
 part_differential() {
@@ -248,10 +262,47 @@ part_differential() {
         MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds "$seeds" --minutes 10
 }
 
+# shellcheck disable=SC2329
+part_package() {
+    [ -n "${PACKAGES_DIR:-}" ] || run/package.sh --arch amd64 --arch arm64 || return 1
+    tests/package/run.sh "${PACKAGES_DIR:-$TARGET_DIR/dist}"
+}
+
+# shellcheck disable=SC2329
+part_manual() { require_machine mdbook && run/manual.sh; }
+
+# shellcheck disable=SC2329
+part_rustdoc() { require_machine && RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --keep-going --quiet; }
+
+# shellcheck disable=SC2329
+part_deny() {
+    require_machine git cargo-deny || return 1
+    cargo-deny --workspace --locked check --hide-inclusion-graph licenses bans sources || return 1
+    if cargo-deny fetch db; then
+        cargo-deny --workspace --locked check advisories
+    else
+        note_time '  advisories' 0 'LEFT OUT: their database cannot be fetched'
+        [ "${NEEDS_ADVISORIES:-0}" != 1 ]
+    fi
+}
+
+# shellcheck disable=SC2329
+part_workflow() { require_machine shellcheck actionlint && actionlint .github/workflows/*.yml; }
+
+# The subshell keeps the old Rust from later parts.
+# shellcheck disable=SC2329
+part_msrv() (
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    require_machine && use_rust "$version" || return 1
+    rustc --version | grep -F "rustc $version." || return 1
+    cargo check --workspace --all-targets --locked --quiet --target-dir "$TARGET_DIR/msrv"
+)
+
 WANTED=()
 for argument in "$@"; do
     case $argument in
         -h | --help) usage && exit 0 ;;
+        --list) printf '%s\n' "${PARTS[@]}" && exit 0 ;;
         *)
             declare -F "part_$argument" >/dev/null || { usage >&2 && exit 2; }
             WANTED+=("$argument")
