@@ -178,7 +178,7 @@ if wanted h1; then
     beside h1 'a stolen broker key announces senders without end' "${THIEF[@]}" h1
 fi
 
-# The operator does what docs/OPERATIONS.md says of a stolen key, and starts no other broker again.
+# The operator does what docs/COPIED-FILES.md says of a stolen key, and starts no other broker again.
 replace_key() {
     local home=$MESH_DIR/nodes/$A serial
     serial=$("$MESH_BIN" pki show "$home/node.pem" | awk '$1 == "serial" { print $2; exit }')
