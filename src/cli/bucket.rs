@@ -4,15 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, StreamError};
+use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind};
 use serde_json::{Value, json};
 
 use super::failure::{usage, with_hint};
 use super::output::{self, counted};
 use super::status::text;
-use super::stream::{
-    Home, STREAM_FULL, TOO_LARGE, advice, confirm, duration, print_list, show_duration, show_size, show_time,
-};
+use super::stream::{Home, advice, confirm, duration, print_list, show_duration, show_size, show_time};
 use super::units::size;
 
 /// Arguments of `create` for both kinds of buckets.
@@ -170,16 +168,20 @@ impl Buckets<'_> {
                 format!("'{command} list {bucket}' shows its objects")
             }
             BucketError::Damaged { .. } => "put the object again, or delete it".to_owned(),
-            BucketError::Stream(StreamError::Refused { err_code, .. }) => match *err_code {
-                STREAM_FULL => format!(
+            BucketError::Stream(error) => match error.kind()? {
+                ErrorKind::StreamFull => format!(
                     "each deletion leaves a marker that takes room, and '{command} compact {bucket}' removes the markers; \
                      or raise the limit: {command} create {bucket} --update --max-bytes SIZE"
                 ),
-                TOO_LARGE => format!("'{command} info {bucket}' shows its limits; 'glocal object' stores large files"),
-                10052 => "--ttl needs at least 100ms, and --marker-ttl at least 1s".to_owned(),
-                10058 | 10065 => "another stream has its name or its subjects; see 'glocal stream list'".to_owned(),
-                10109 => "the bucket is sealed; use another one".to_owned(),
-                10166 => {
+                ErrorKind::MessageTooLarge => {
+                    format!("'{command} info {bucket}' shows its limits; 'glocal object' stores large files")
+                }
+                ErrorKind::InvalidStreamConfig => "--ttl needs at least 100ms, and --marker-ttl at least 1s".to_owned(),
+                ErrorKind::StreamExists | ErrorKind::SubjectsOverlap => {
+                    "another stream has its name or its subjects; see 'glocal stream list'".to_owned()
+                }
+                ErrorKind::SealedStream => "the bucket is sealed; use another one".to_owned(),
+                ErrorKind::NoTtl => {
                     "the bucket's stream needs the setting allow_msg_ttl, which 'glocal kv create' gives it".to_owned()
                 }
                 _ => return None,

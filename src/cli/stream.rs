@@ -27,7 +27,7 @@ mod worker;
 
 // Buckets are streams, so their commands share these parts.
 pub(super) use delete::confirm;
-pub(super) use home::{Home, Remote, STREAM_FULL, TOO_LARGE, advice};
+pub(super) use home::{Home, Remote, advice};
 pub(super) use paced::Paced;
 pub(super) use report::print_list;
 pub(super) use units::{duration, show_duration, show_size, show_time};

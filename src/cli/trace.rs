@@ -12,7 +12,6 @@ use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
 use serde::Serialize;
-use serde_json::json;
 
 use super::connect::block_on;
 use super::inquire::{Common, Desk, Mesh, Prefer, Silent, Way, warn_of};
@@ -174,9 +173,7 @@ fn receives(step: &Step) -> bool {
 
 /// Returns the stream that stores a subject. The home checks the asker's rights.
 async fn stream_of(mesh: &Mesh, subject: &str) -> Option<String> {
-    let streams = mesh.client.streams(STREAM_TIMEOUT);
-    let names = streams.api("STREAM.NAMES", json!({ "subject": subject })).await.ok()?;
-    names.pointer("/streams/0")?.as_str().map(str::to_owned)
+    mesh.client.streams(STREAM_TIMEOUT).stream_of(subject).await.ok()?
 }
 
 fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> anyhow::Result<()> {

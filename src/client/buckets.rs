@@ -13,11 +13,11 @@ mod objects;
 mod patience;
 mod reader;
 
+use glocal_core::jetstream::ErrorKind;
 use serde_json::{Value, json};
 
 pub use config::{BucketConfig, BucketInfo, BucketKind};
 pub use error::BucketError;
-use error::NO_STREAM;
 pub use key_value::{Change, Condition, Entry, KeyValue, Watch, Watched};
 pub use names::Names;
 pub use objects::{Download, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, Part, Upload};
@@ -26,7 +26,7 @@ pub use reader::WatchFrom;
 
 use crate::error::StreamError;
 use crate::message::Publish;
-use crate::stored::{NO_MESSAGE, StoredMessage};
+use crate::stored::StoredMessage;
 use crate::streams::Streams;
 
 impl Streams {
@@ -53,7 +53,7 @@ impl Streams {
     /// Creates a bucket. Changes nothing if it exists with exactly these settings.
     ///
     /// # Errors
-    /// [`BucketError::Invalid`], or the home's refusal: 10058 if the bucket exists with other settings.
+    /// [`BucketError::Invalid`], or the home's refusal: [`ErrorKind::StreamExists`] if the bucket exists with other settings.
     pub async fn create_bucket(
         &self,
         kind: BucketKind,
@@ -153,7 +153,7 @@ impl Bucket {
     async fn message(&self, which: Value) -> Result<Option<StoredMessage>, BucketError> {
         match self.streams.message(&self.stream, which).await {
             Ok(message) => Ok(Some(message)),
-            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => Ok(None),
+            Err(error) if error.kind() == Some(ErrorKind::NoMessage) => Ok(None),
             Err(error) => Err(self.named(error)),
         }
     }
@@ -162,7 +162,7 @@ impl Bucket {
     async fn locate(&self, which: Value) -> Result<Option<(u64, std::time::SystemTime)>, BucketError> {
         match self.streams.locate(&self.stream, which).await {
             Ok(found) => Ok(Some(found)),
-            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => Ok(None),
+            Err(error) if error.kind() == Some(ErrorKind::NoMessage) => Ok(None),
             Err(error) => Err(self.named(error)),
         }
     }
@@ -174,9 +174,9 @@ impl Bucket {
 
     /// Speaks of the bucket where the home speaks of its stream.
     fn named(&self, error: StreamError) -> BucketError {
-        match error {
-            StreamError::Refused { err_code: NO_STREAM, .. } => BucketError::NoBucket(self.name.clone()),
-            error => error.into(),
+        match error.kind() {
+            Some(ErrorKind::StreamNotFound) => BucketError::NoBucket(self.name.clone()),
+            _ => error.into(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::jetstream::StatusLine;
 
 use crate::options::Address;
 
@@ -305,7 +306,7 @@ pub enum StreamError {
     /// The request has no answer. Without responders, the home is down, or no stream stores the subject.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The home refused the request or the message.
+    /// The home refused the request or the message. [`Self::kind`] tells why.
     #[error("{description} ({err_code})")]
     Refused {
         /// Number of the error in the JetStream API.
@@ -313,7 +314,7 @@ pub enum StreamError {
         /// Text of the error.
         description: String,
     },
-    /// The home answered with a status.
+    /// The home answered with a status. [`Self::status_line`] tells its meaning.
     #[error("{text} (status {code})")]
     Status {
         /// Number of the status, as in HTTP.
@@ -339,8 +340,7 @@ impl StreamError {
                 matches!(error, PublishError::Disconnected | PublishError::Timeout)
             }
             Self::Request(RequestError::Subscribe(error)) => matches!(error, SubscribeError::Timeout),
-            Self::Status { code: 409, text } => text == "Leadership Change",
-            _ => false,
+            _ => self.status_line() == Some(StatusLine::LeadershipChange),
         }
     }
 }

@@ -76,6 +76,7 @@ pub use error::{
     ConnectError, Denied, FlushError, PublishError, RequestError, ServerError, StreamError, SubscribeError,
 };
 pub use glocal_core::headers::{HeaderError, Headers};
+pub use glocal_core::jetstream::{ErrorKind, StatusLine};
 pub use glocal_core::name::Class;
 pub use message::{Message, Publish, Published};
 pub use options::{
@@ -88,7 +89,10 @@ pub use request::Replies;
 pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};
 pub use stored::StoredMessage;
-pub use streams::{Acknowledgement, Pull, Pulled, Stored, Storing, Streams};
+pub use streams::{
+    AckPolicy, Acknowledgement, ConsumerConfig, ConsumerInfo, DeliverPolicy, Discard, Paused, Pull, Pulled, Purge,
+    Purged, Retention, SequencePair, Stored, Storing, StreamConfig, StreamInfo, StreamState, Streams,
+};
 pub use subscription::{Subscribe, Subscription};
 pub use unreached::{Unreached, UnreachedTotals};
 

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use glocal_core::headers::Headers;
+use glocal_core::jetstream::ErrorKind;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -13,9 +14,6 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::error::{RequestError, StreamError};
 use crate::streams::Streams;
-
-/// Error number of the JetStream API for a message that does not exist.
-pub(crate) const NO_MESSAGE: u64 = 10037;
 
 /// A message in a stream.
 #[derive(Clone)]
@@ -50,15 +48,18 @@ impl Streams {
     /// `{"last_by_subj": "a.b"}`.
     ///
     /// # Errors
-    /// [`StreamError::Refused`] with the number 10037 if there is no such message.
+    /// [`ErrorKind::NoMessage`] if there is no such message.
     pub async fn message(&self, stream: &str, which: Value) -> Result<StoredMessage, StreamError> {
         let began = Instant::now();
         loop {
             let first = self.part(stream, which.clone(), 0).await?;
             match self.complete(stream, first).await {
                 // The message was deleted between two parts, so `which` selects another one, or none.
-                Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) if began.elapsed() < self.timeout => {}
-                Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => return Err(RequestError::Timeout.into()),
+                Err(error) if error.kind() == Some(ErrorKind::NoMessage) => {
+                    if began.elapsed() >= self.timeout {
+                        return Err(RequestError::Timeout.into());
+                    }
+                }
                 result => return result,
             }
         }

@@ -1,31 +1,11 @@
 //! Durable streams, through the JetStream API of the tenant's home. `docs/STREAMS.md` describes the guarantees.
 //!
 //! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
-//!
-//! ```no_run
-//! # async fn example(client: glocal_client::Client) -> Result<(), glocal_client::StreamError> {
-//! use glocal_client::{Acknowledgement, Publish};
-//! use serde_json::json;
-//! use std::time::Duration;
-//!
-//! let streams = client.streams(Duration::from_secs(5));
-//! streams.api("STREAM.CREATE.jobs", json!({"name": "jobs", "retention": "workqueue"})).await?;
-//! let config = json!({"durable_name": "workers", "ack_policy": "explicit"});
-//! streams.api("CONSUMER.CREATE.jobs.workers", json!({"stream_name": "jobs", "config": config})).await?;
-//! streams.publish(Publish::new("jobs", "one coffee")).await?;
-//!
-//! let mut pull = streams.pull("jobs", "workers", 10, Duration::from_secs(1)).await?;
-//! while let Some(job) = pull.next().await? {
-//!     streams.acknowledge(&job, Acknowledgement::Done).await?;
-//! }
-//! # Ok(())
-//! # }
-//! ```
 
 use std::time::Duration;
 
-use glocal_core::headers::HeaderError;
 use glocal_core::home::ACKS_HEADER;
+use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::name::Class;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -33,7 +13,56 @@ use serde_json::{Value, json};
 use crate::error::StreamError;
 use crate::{Client, Message, Publish, Replies};
 
+/// Defines methods that set the fields of the same names, for a builder.
+macro_rules! setters {
+    ($($field:ident: $type:ty,)*) => {$(
+        #[doc = concat!("Sets `", stringify!($field), "`.")]
+        #[must_use]
+        pub fn $field(mut self, value: $type) -> Self {
+            self.$field = value.into();
+            self
+        }
+    )*};
+}
+
+mod consumer_config;
+mod info;
+mod json;
+mod manage;
+mod refusal;
+mod stream_config;
+
+pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy};
+pub use info::{ConsumerInfo, Paused, Purged, SequencePair, StreamInfo, StreamState};
+pub use manage::Purge;
+use manage::bad_request;
+pub use stream_config::{Discard, Retention, StreamConfig};
+
 /// Access to the streams of the client's tenant.
+///
+/// Where a method names an [`crate::ErrorKind`] as its error, [`StreamError::kind`] returns it.
+///
+/// ```no_run
+/// # async fn example(client: glocal_client::Client) -> Result<(), glocal_client::StreamError> {
+/// use glocal_client::{Acknowledgement, ConsumerConfig, Publish, Retention, StreamConfig};
+/// use std::time::Duration;
+///
+/// let streams = client.streams(Duration::from_secs(5));
+/// streams.create_stream(&StreamConfig::new("jobs").subjects(["jobs.>"]).retention(Retention::WorkQueue)).await?;
+/// streams.create_consumer("jobs", &ConsumerConfig::durable("workers").max_deliver(5)).await?;
+/// streams.publish(Publish::new("jobs.new", "one coffee")).await?;
+///
+/// let mut pull = streams.pull("jobs", "workers", 10, Duration::from_secs(1)).await?;
+/// while let Some(job) = pull.next().await? {
+///     streams.acknowledge(&job, Acknowledgement::Done).await?;
+/// }
+///
+/// let info = streams.stream_info("jobs").await?;
+/// println!("{} jobs are left", info.state.messages);
+/// streams.update_stream(&info.config.max_age(Duration::from_secs(3600))).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Streams {
     pub(crate) client: Client,
@@ -98,7 +127,8 @@ impl Client {
 }
 
 impl Streams {
-    /// Sends a request and returns its answer. `request` is the subject after `$JS.API.`, such as `STREAM.INFO.jobs`.
+    /// Sends any request of the JetStream API, and returns its answer. `request` is the subject after `$JS.API.`, such as
+    /// `USAGE` or `STREAM.INFO.jobs`.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -153,9 +183,8 @@ impl Streams {
     pub async fn publish_result(&self, jobs: &[Pulled], mut result: Publish) -> Result<Stored, StreamError> {
         for job in jobs {
             let subject = job.message.reply().ok_or(StreamError::Malformed)?;
-            // The home refuses too many acknowledgements with the same number.
-            let refused = |error: HeaderError| StreamError::Refused { err_code: 10003, description: error.to_string() };
-            result.headers.add(ACKS_HEADER, subject).map_err(refused)?;
+            // The home refuses too many acknowledgements with the same kind.
+            result.headers.add(ACKS_HEADER, subject).map_err(|error| bad_request(error.to_string()))?;
         }
         self.publish(result).await
     }
@@ -254,11 +283,12 @@ impl Pull {
         }
         self.remaining = 0;
         self.is_unanswered = message.headers().value("Glocal-Unanswered").is_some();
-        match message.status().ok_or(StreamError::Malformed)? {
+        let (code, text) = message.status().ok_or(StreamError::Malformed)?;
+        match (code, StatusLine::of(code, text)) {
             (404 | 408, _) => Ok(None),
             // Before the first message this status is an error: the next message would never fit a pull.
-            (409, "Message Size Exceeds MaxBytes" | "Batch Completed") if self.is_served => Ok(None),
-            (code, text) => Err(StreamError::Status { code, text: text.to_owned() }),
+            (_, Some(StatusLine::MaxBytes | StatusLine::BatchCompleted)) if self.is_served => Ok(None),
+            _ => Err(StreamError::Status { code, text: text.to_owned() }),
         }
     }
 }
@@ -276,12 +306,9 @@ fn parse(message: &Message) -> Result<Value, StreamError> {
     let answer: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
     let Some(error) = answer.get("error") else { return Ok(answer) };
     let err_code = error.get("err_code").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
-    // A failed expectation has the same number, but the code 400.
-    if err_code == 10071 && error.get("code").and_then(Value::as_u64) == Some(412) {
-        return Err(StreamError::Stale);
-    }
+    let code = error.get("code").and_then(Value::as_u64).and_then(|code| code.try_into().ok()).unwrap_or(0);
     let description = error.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
-    Err(StreamError::Refused { err_code, description })
+    Err(StreamError::refused(ApiError { code, err_code, description }))
 }
 
 /// Numbers in the reply subject of a delivery.

@@ -12,7 +12,7 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`] | constants, and values without dependencies |
-//! | [`name`], [`headers`], [`home`], [`inquiry`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`name`], [`headers`], [`home`], [`inquiry`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
@@ -36,6 +36,7 @@ pub mod hash;
 pub mod headers;
 pub mod home;
 pub mod inquiry;
+pub mod jetstream;
 pub mod keys;
 pub mod limits;
 pub mod mesh;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use glocal_client::{
-    BucketError, Client, ConnectError, Denied, PublishError, RequestError, StreamError, SubscribeError,
+    BucketError, Client, ConnectError, Denied, ErrorKind, PublishError, RequestError, StatusLine, StreamError,
+    SubscribeError,
 };
 use glocal_core::deny::Deny;
 use serde::Serialize;
@@ -13,14 +14,6 @@ use crate::head::HeadError;
 
 /// Pause that a client is asked to make after status 503, in milliseconds.
 const RETRY_MS: u64 = 1_000;
-
-// Numbers of the JetStream API.
-const BAD_REQUEST: u64 = 10003;
-const UNAVAILABLE: u64 = 10008;
-pub(crate) const NO_MESSAGE: u64 = 10037;
-const TOO_LARGE: u64 = 10054;
-const NO_STREAM: u64 = 10059;
-const WRONG_REVISION: u64 = 10071;
 
 /// Error in the form of the JetStream API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema, thiserror::Error)]
@@ -40,14 +33,19 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn new(code: u16, description: impl Into<String>) -> Self {
         let err_code = match code {
-            400 => BAD_REQUEST,
-            412 => WRONG_REVISION,
-            413 => TOO_LARGE,
-            503 => UNAVAILABLE,
+            400 => ErrorKind::BadRequest.number(),
+            412 => ErrorKind::WrongLastSequence.number(),
+            413 => ErrorKind::MessageTooLarge.number(),
+            503 => ErrorKind::Unavailable.number(),
             _ => 0,
         };
         let retry_after_ms = matches!(code, 429 | 503).then_some(RETRY_MS);
         Self { code, err_code, description: description.into(), retry_after_ms }
+    }
+
+    /// Returns a failure with the number and the status of an error of the JetStream API.
+    pub(crate) fn of_kind(kind: ErrorKind, description: impl Into<String>) -> Self {
+        Self { err_code: kind.number(), ..Self::new(status_of(kind), description) }
     }
 
     pub(crate) fn invalid(description: impl Into<String>) -> Self {
@@ -64,7 +62,7 @@ impl Failure {
 
     pub(crate) fn no_stream() -> Self {
         let text = "no stream stores this subject; create one with PUT /v1/streams/{stream}";
-        Self { err_code: NO_STREAM, ..Self::new(404, text) }
+        Self::of_kind(ErrorKind::StreamNotFound, text)
     }
 
     /// Names the cut that has left the client's last request without responders, if there was one.
@@ -77,24 +75,12 @@ impl Failure {
         }
     }
 
-    /// Translates a refusal of the home. The JetStream API has code 500 for many mistakes of the client.
-    fn refused(err_code: u64, mut description: String) -> Self {
-        let code = match err_code {
-            BAD_REQUEST if description.starts_with("permission denied") => 403,
-            10014 | NO_MESSAGE | 10043 | NO_STREAM | 10149 => 404,
-            10058 | 10148 => {
-                description.push_str("; PATCH changes its settings");
-                409
-            }
-            10060 | 10070 | WRONG_REVISION | 10185 => 412,
-            TOO_LARGE => 413,
-            10167 => 429,
-            UNAVAILABLE if description.contains("damaged") => 500,
-            UNAVAILABLE => 503,
-            10002 | 10026 | 10027 | 10028 | 10047 | 10077 => 507,
-            _ => 400,
-        };
-        Self { err_code, ..Self::new(code, description) }
+    /// Translates a refusal of the home. `kind` is `None` for a number of a later release.
+    fn refused(kind: Option<ErrorKind>, err_code: u64, mut description: String) -> Self {
+        if matches!(kind, Some(ErrorKind::StreamExists | ErrorKind::ConsumerExists)) {
+            description.push_str("; PATCH changes its settings");
+        }
+        Self { err_code, ..Self::new(kind.map_or(400, status_of), description) }
     }
 
     /// Translates a refusal of the session's own broker. `reason` is a code of the catalogue.
@@ -120,6 +106,23 @@ impl Failure {
 
     fn not_sent() -> Self {
         Self::new(503, "the session has ended or is congested, and nothing was sent; repeat the request")
+    }
+}
+
+/// Returns the HTTP status for a refusal of the home. The JetStream API has code 500 for many mistakes of the client.
+const fn status_of(kind: ErrorKind) -> u16 {
+    use ErrorKind as K;
+    match kind {
+        K::NotPermitted => 403,
+        K::StreamNotFound | K::ConsumerNotFound | K::ConsumerMissing | K::NoMessage | K::SequenceNotFound => 404,
+        K::StreamExists | K::ConsumerExists => 409,
+        K::OtherStream | K::WrongLastId | K::WrongLastSequence | K::StaleDelivery | K::ApiLevel => 412,
+        K::MessageTooLarge => 413,
+        K::AboveRate => 429,
+        K::Damaged => 500,
+        K::Unavailable => 503,
+        K::ResourceLimits | K::TooManyConsumers | K::TooManyStreams | K::NoMemory | K::NoStorage | K::StreamFull => 507,
+        _ => 400,
     }
 }
 
@@ -181,13 +184,14 @@ impl From<RequestError> for Failure {
 
 impl From<StreamError> for Failure {
     fn from(error: StreamError) -> Self {
+        let kind = error.kind();
         match error {
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Status { code: 503, .. } => {
                 Self::new(503, "the home of the tenant's streams is out of reach, or the plan names no 'home'")
             }
             StreamError::Request(error) => error.into(),
-            StreamError::Refused { err_code, description } => Self::refused(err_code, description),
-            StreamError::Status { text, .. } if text == "Exceeded MaxWaiting" => {
+            StreamError::Refused { err_code, description } => Self::refused(kind, err_code, description),
+            StreamError::Status { .. } if error.status_line() == Some(StatusLine::MaxWaiting) => {
                 Self::new(429, "too many pulls wait at this consumer; raise its 'max_waiting'")
             }
             StreamError::Status { code: code @ (400 | 403 | 409 | 412 | 413), text } => Self::new(code, text),
@@ -201,16 +205,14 @@ impl From<BucketError> for Failure {
     fn from(error: BucketError) -> Self {
         let text = error.to_string();
         match error {
-            BucketError::Stream(StreamError::Refused { err_code: err_code @ 10058, .. }) => {
-                Self { err_code, ..Self::new(409, "the bucket exists with other settings") }
+            BucketError::Stream(error) if error.kind() == Some(ErrorKind::StreamExists) => {
+                Self::of_kind(ErrorKind::StreamExists, "the bucket exists with other settings")
             }
             BucketError::Stream(error) => error.into(),
             BucketError::NotStored(cause) => (*cause).into(),
             BucketError::Invalid(_) => Self::invalid(text),
-            BucketError::NoBucket(_) => Self { err_code: NO_STREAM, ..Self::new(404, text) },
-            BucketError::NoObject(_) | BucketError::Link { .. } => {
-                Self { err_code: NO_MESSAGE, ..Self::new(404, text) }
-            }
+            BucketError::NoBucket(_) => Self::of_kind(ErrorKind::StreamNotFound, text),
+            BucketError::NoObject(_) | BucketError::Link { .. } => Self::of_kind(ErrorKind::NoMessage, text),
             BucketError::Changed(_) | BucketError::Replaced(_) => Self::new(409, text),
             BucketError::Conflict(_) | BucketError::Unexpected(_) => Self::new(412, text),
             _ => Self::new(500, text),
@@ -239,7 +241,7 @@ mod tests {
             (10058, "", 409),
             (10071, "", 412),
             (10054, "", 413),
-            (10008, "a stored value is damaged", 500),
+            (10008, ErrorKind::Damaged.description(), 500),
             (10008, "JetStream system temporarily unavailable", 503),
             (10077, "", 507),
         ] {

@@ -12,14 +12,11 @@ pub(crate) use ignored::{name_ignored, unknown_settings};
 pub(crate) use stream::limit;
 pub use stream::{Discard, Retention, StreamConfig};
 
-use glocal_core::limits::{
-    CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX, STREAM_NAME_BYTES_MAX, STREAM_REQUEST_BYTES_MAX,
-};
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX, STREAM_REQUEST_BYTES_MAX};
 use glocal_core::name::{RawFilter, RawName};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use crate::error::ApiError;
 
 /// Value of a limit in a configuration that means "none".
 const UNLIMITED: i64 = -1;
@@ -30,24 +27,20 @@ const UNLIMITED: i64 = -1;
 /// The place and kind of the first mistake.
 pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     if body.len() > STREAM_REQUEST_BYTES_MAX {
-        return Err(ApiError::new(400, 10003, format!("the request is larger than {STREAM_REQUEST_BYTES_MAX} bytes")));
+        return Err(ApiError::request_too_large());
     }
     let value = match body.trim_ascii() {
         b"" | b"null" | b"[]" => Value::Object(serde_json::Map::new()),
-        body => serde_json::from_slice(body).map_err(|error| invalid_json(&error))?,
+        body => serde_json::from_slice(body).map_err(|error| ApiError::invalid_json(&error))?,
     };
     // Some clients send null for a setting that they leave at its default.
-    T::deserialize(without_nulls(value)).map_err(|error| invalid_json(&error))
+    T::deserialize(without_nulls(value)).map_err(|error| ApiError::invalid_json(&error))
 }
 
 /// Same as [`read_json`] for a frequent request whose fields are no objects. A body without nulls needs no tree of values.
 pub(crate) fn read_flat_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let direct = if body.len() <= STREAM_REQUEST_BYTES_MAX { serde_json::from_slice(body).ok() } else { None };
     direct.map_or_else(|| read_json(body), Ok)
-}
-
-fn invalid_json(error: &serde_json::Error) -> ApiError {
-    ApiError::new(400, 10025, format!("invalid JSON: {error}"))
 }
 
 fn without_nulls(value: Value) -> Value {
@@ -63,12 +56,6 @@ fn without_nulls(value: Value) -> Value {
 /// Returns true for the default value of a type. Such values are left out of answers.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-/// Returns true if a stream or consumer may have this name: one token of a subject, without wildcards and slashes.
-pub(crate) fn is_name(text: &str) -> bool {
-    let is_odd = |c: char| c.is_whitespace() || c.is_control() || ".*>/\\".contains(c);
-    !text.is_empty() && text.len() <= STREAM_NAME_BYTES_MAX && !text.contains(is_odd)
 }
 
 /// Parses the subject of a stored message. Returns `None` if it has a wildcard: rights could not be checked for it.

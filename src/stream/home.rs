@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX, COMMIT_LATE_TENANTS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES,
@@ -25,7 +26,6 @@ use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
-use crate::error::ApiError;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};

@@ -30,13 +30,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use crate::Now;
 use crate::clock::{Clock, earliest};
-use crate::error::ApiError;
 use crate::key::Key;
 use crate::store::KeyRange;
 

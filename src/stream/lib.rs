@@ -6,7 +6,6 @@ pub mod check;
 mod clock;
 mod codec;
 pub mod config;
-pub mod error;
 pub mod home;
 pub mod keeper;
 pub mod key;

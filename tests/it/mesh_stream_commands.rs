@@ -77,6 +77,7 @@ async fn errors_name_the_next_step() {
     let mut shell = Shell::start().await;
     shell.ok("create jobs --queue --max-messages 2").await;
     shell.ok("create log").await;
+    assert_eq!(shell.ok("create log --max-messages 0").await, "stream log exists\n");
     for (line, error, hint) in [
         ("put nosuch.a x", "no stream stores the subject 'nosuch.a'", "stream create nosuch"),
         ("put jobs x --in 1h --schedule other", "does not store the subject 'other'", "--schedule"),

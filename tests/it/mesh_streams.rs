@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use glocal_client::{Acknowledgement, Client, Publish, Pulled, RequestError, Scheme, StreamError, Streams};
+use glocal_client::{Acknowledgement, Client, ErrorKind, Publish, Pulled, RequestError, Scheme, StreamError, Streams};
 use glocal_core::limits::HOME_OPENING_MAX;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
@@ -15,6 +15,7 @@ use crate::support::peer::{Heard, NATIVE, Peer, tls_of};
 use crate::support::{PATIENCE, arrived, eventually, message};
 
 mod push;
+mod typed;
 
 const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.jobs.workers";
 
@@ -123,7 +124,7 @@ async fn no_agent_reads_through_a_stream_what_it_may_not_subscribe_to() {
     put(&alice, "jobs.secret", "secret").await.unwrap();
     put(&alice, "jobs.open", "open").await.unwrap();
     assert!(matches!(pull(&andy, "workers").await, Err(StreamError::Status { code: 403, .. })));
-    assert!(matches!(consumer(&andy, "wide", "jobs.*").await, Err(StreamError::Refused { .. })));
+    assert_eq!(consumer(&andy, "wide", "jobs.*").await.unwrap_err().kind(), Some(ErrorKind::NotPermitted));
     assert!(matches!(andy.api("STREAM.MSG.GET.jobs", json!({ "seq": 1 })).await, Err(StreamError::Refused { .. })));
     assert_eq!(mesh.b.metric("glocal_denied_total", &["reason=\"deny-list\""]).await, 3);
     consumer(&andy, "narrow", "jobs.open").await.unwrap();

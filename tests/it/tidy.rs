@@ -6,6 +6,7 @@
 mod cases;
 mod catalogue;
 mod circles;
+mod errors;
 mod layers;
 mod links;
 mod repository;

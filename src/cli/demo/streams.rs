@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use glocal_client::{Acknowledgement, Publish, Pulled, Scheme, Streams};
-use serde_json::{Value, json};
+use glocal_client::{
+    AckPolicy, Acknowledgement, ConsumerConfig, Publish, Pulled, Retention, Scheme, StreamConfig, Streams,
+};
 
 use super::cast::{Cast, connect};
 use super::mesh::{Mesh, PATIENCE};
@@ -40,18 +41,12 @@ pub(super) async fn run(story: &mut Story, mesh: &Mesh, fabric: &Fabric, cast: &
 }
 
 async fn create(streams: &Streams) -> anyhow::Result<()> {
-    let workers = json!({
-        "durable_name": "workers", "ack_policy": "explicit", "ack_wait": LEASE.as_nanos(), "max_deliver": DELIVERIES,
-        "metadata": { "glocal.dead_letter": "invoices-dead" },
-    });
-    for (request, body) in [
-        ("STREAM.CREATE.invoices", json!({ "name": "invoices", "subjects": [SUBJECT], "retention": "workqueue" })),
-        ("STREAM.CREATE.invoices-dead", json!({ "name": "invoices-dead" })),
-        ("CONSUMER.CREATE.invoices.workers", json!({ "config": workers })),
-        ("CONSUMER.CREATE.invoices-dead.reader", json!({ "config": { "durable_name": "reader" } })),
-    ] {
-        streams.api(request, body).await.context(request)?;
-    }
+    streams.create_stream(&StreamConfig::new("invoices").subjects([SUBJECT]).retention(Retention::WorkQueue)).await?;
+    streams.create_stream(&StreamConfig::new("invoices-dead")).await?;
+    let workers =
+        ConsumerConfig::durable("workers").ack_wait(LEASE).max_deliver(DELIVERIES.into()).dead_letter("invoices-dead");
+    streams.create_consumer("invoices", &workers).await?;
+    streams.create_consumer("invoices-dead", &ConsumerConfig::durable("reader").ack_policy(AckPolicy::None)).await?;
     Ok(())
 }
 
@@ -66,8 +61,8 @@ async fn put(streams: &Streams) -> anyhow::Result<String> {
 async fn nothing(streams: &Streams) -> anyhow::Result<String> {
     let job = streams.pull("invoices", "workers", 1, Duration::ZERO).await?.next().await?;
     // An empty pull alone could mean that the jobs are leased. The last sequence shows that there never were any.
-    let info = streams.api("STREAM.INFO.invoices", Value::Null).await?;
-    ensure!(job.is_none() && info.pointer("/state/last_seq") == Some(&json!(0)), "SAW the jobs of tenantA");
+    let info = streams.stream_info("invoices").await?;
+    ensure!(job.is_none() && info.state.last_seq == 0, "SAW the jobs of tenantA");
     Ok("received nothing: its own queue is empty".to_owned())
 }
 

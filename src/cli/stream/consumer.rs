@@ -1,13 +1,15 @@
 //! Choice of a consumer, and the commands `glocal stream seek` and `pause`.
 
 use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
+use glocal_client::ConsumerInfo;
 use glocal_core::text::shell_word;
 use serde_json::{Value, json};
 
-use super::home::{Home, name, number};
-use super::units::{CENTURY, duration, from_now, show_duration};
+use super::home::{Home, name};
+use super::units::{CENTURY, duration, show_period};
 use crate::cli::failure::with_hint;
 use crate::cli::output::counted;
 use crate::cli::usage;
@@ -29,8 +31,7 @@ pub(super) struct Consumer {
     pub(super) name: String,
     /// `<stream>/<name>`, for users.
     pub(super) title: String,
-    /// Answer to `CONSUMER.INFO`.
-    pub(super) info: Value,
+    pub(super) info: ConsumerInfo,
 }
 
 impl Choice {
@@ -54,16 +55,9 @@ impl Choice {
                 return Err(usage(message, "choose one with --consumer"));
             }
         };
-        let mut consumer = Consumer { title: format!("{stream}/{name}"), stream, name, info: Value::Null };
-        consumer.info = consumer.ask(home, "INFO", Value::Null).await?;
-        Ok(consumer)
-    }
-}
-
-impl Consumer {
-    /// Sends the request `CONSUMER.<action>` about this consumer.
-    pub(super) async fn ask(&self, home: &Home, action: &str, body: Value) -> anyhow::Result<Value> {
-        home.ask(&self.title, &format!("CONSUMER.{action}.{}.{}", self.stream, self.name), body).await
+        let title = format!("{stream}/{name}");
+        let info = home.repeat(&title, || home.streams.consumer_info(&stream, &name)).await?;
+        Ok(Consumer { stream, name, title, info })
     }
 }
 
@@ -85,11 +79,11 @@ pub(super) struct Seek {
 
 /// Runs `glocal stream seek`.
 pub(super) async fn seek(home: &Home, args: Seek) -> anyhow::Result<ExitCode> {
-    let consumer = args.choice.find(home).await?;
-    let answer = consumer.ask(home, "RESET", json!({ "seq": args.sequence })).await?;
-    let next = number(&answer, "/reset_seq");
-    let pending = counted(number(&answer, "/num_pending"), "message");
-    home.say(&answer, &format!("{} continues at message {next}, with {pending} pending", consumer.title))
+    let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
+    let info = home.repeat(&title, || home.streams.seek_consumer(&stream, &name, args.sequence)).await?;
+    let next = info.reset_seq.unwrap_or(0);
+    let pending = counted(info.num_pending, "message");
+    home.say(info.json(), &format!("{title} continues at message {next}, with {pending} pending"))
 }
 
 /// Arguments of `glocal stream pause`.
@@ -114,17 +108,17 @@ pub(super) struct Pause {
 
 /// Runs `glocal stream pause`.
 pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> {
-    let consumer = args.choice.find(home).await?;
-    let until = (!args.resume).then(|| from_now(args.length.unwrap_or(CENTURY))).transpose()?;
-    let answer = consumer.ask(home, "PAUSE", json!({ "pause_until": until })).await?;
-    home.say(&answer, &format!("{} is {}", consumer.title, state(&answer)))
+    let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
+    let until = (!args.resume).then(|| SystemTime::now() + Duration::from_nanos(args.length.unwrap_or(CENTURY)));
+    let answer = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
+    home.say(answer.json(), &format!("{title} is {}", state(answer.pause_remaining)))
 }
 
-/// Describes the pause in an answer about a consumer.
-pub(super) fn state(answer: &Value) -> String {
-    match number(answer, "/pause_remaining") {
-        0 => "active".to_owned(),
-        ns if ns > CENTURY / 2 => "paused".to_owned(),
-        ns => format!("paused for {}", show_duration(ns)),
+/// Describes a consumer by the rest of its pause.
+pub(super) fn state(pause: Option<Duration>) -> String {
+    match pause {
+        None => "active".to_owned(),
+        Some(rest) if rest > Duration::from_nanos(CENTURY / 2) => "paused".to_owned(),
+        Some(rest) => format!("paused for {}", show_period(rest)),
     }
 }

@@ -2,18 +2,22 @@
 //!
 //! A queue takes three requests. If one fails, the command takes back the earlier ones.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::anyhow;
+use glocal_client::{ConsumerConfig, Discard, ErrorKind, Retention, StreamConfig, StreamError};
+use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::home::{Home, NO_CONSUMER, NO_STREAM, at, name, number};
+use super::home::{Home, name};
 use super::put::schedules_of;
 use super::report::subjects;
 use super::units::{duration, size};
 use crate::cli::failure::with_hint;
 use crate::cli::output::complain;
-use crate::cli::status::list;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -43,6 +47,14 @@ pub(super) struct Args {
     /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it.
     #[arg(long, value_name = "FILTER")]
     subject: Vec<String>,
+    #[command(flatten)]
+    limits: Limits,
+    #[command(flatten)]
+    reader: Reader,
+}
+
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+struct Limits {
     /// Maximum age of a message, such as 7d.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     max_age: Option<u64>,
@@ -55,8 +67,6 @@ pub(super) struct Args {
     /// Time in which a repeated message id is recognised; 2m by default.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     duplicate_window: Option<u64>,
-    #[command(flatten)]
-    reader: Reader,
 }
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
@@ -101,7 +111,7 @@ enum Change {
     None,
     Created,
     /// The configuration before the update.
-    Updated(Value),
+    Updated(Box<StreamConfig>),
     /// A consumer was created or updated. Workers may have used it since.
     Consumer,
 }
@@ -129,13 +139,12 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
         Change::None => {}
         Change::Consumer => anyhow::bail!("workers may have used it"),
         Change::Created => {
-            let info = home.ask(stream, &format!("STREAM.INFO.{stream}"), Value::Null).await?;
-            let is_used = number(&info, "/state/messages") + number(&info, "/state/consumer_count") > 0;
-            anyhow::ensure!(!is_used, "it is in use already");
-            home.ask(stream, &format!("STREAM.DELETE.{stream}"), Value::Null).await?;
+            let state = home.repeat(stream, || home.streams.stream_info(stream)).await?.state;
+            anyhow::ensure!(state.messages == 0 && state.consumer_count == 0, "it is in use already");
+            home.repeat(stream, || home.streams.delete_stream(stream)).await?;
         }
         Change::Updated(config) => {
-            home.ask(stream, &format!("STREAM.UPDATE.{stream}"), config.clone()).await?;
+            home.repeat(stream, || home.streams.update_stream(config)).await?;
         }
     }
     Ok(())
@@ -143,41 +152,33 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 
 /// Makes the parts one after the other, and adds each to `parts`.
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
-    let Args { stream, reader, .. } = args;
+    let Args { stream, limits, reader, .. } = args;
     let schedules = [format!("{}.>", schedules_of(stream))];
-    let mut defaults = json!({
-        "name": stream,
-        "subjects": [stream, format!("{stream}.>"), schedules[0]],
-        "discard": if args.queue { "new" } else { "old" },
-        "allow_msg_schedules": true,
-    });
-    let mut given = json!({
-        "subjects": (!args.subject.is_empty()).then(|| [args.subject.as_slice(), &schedules].concat()),
-        "retention": args.queue.then_some("workqueue"),
-    });
-    let limits = json!({
-        "max_age": args.max_age,
-        "max_msgs": args.max_messages,
-        "max_bytes": args.max_bytes,
-        "duplicate_window": args.duplicate_window,
-    });
+    let mut defaults = StreamConfig::new(stream)
+        .subjects([stream, &format!("{stream}.>"), &schedules[0]])
+        .discard(if args.queue { Discard::New } else { Discard::Old })
+        .allow_msg_schedules(true);
+    let mut given = Given {
+        subjects: (!args.subject.is_empty()).then(|| [args.subject.as_slice(), &schedules].concat()),
+        is_queue: args.queue,
+        limits: Limits::default(),
+    };
     let has_consumer = args.queue || *reader != Reader::default();
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
     if defers_limits {
-        merge(&mut defaults, &limits);
+        limits.apply(&mut defaults);
     } else {
-        merge(&mut given, &limits);
+        given.limits = *limits;
     }
 
-    let part = ensure(home, stream, None, defaults, &given, args.update).await?;
-    let config = at(&part.info, "/config").clone();
+    let (part, config) = ensure_stream(home, defaults, &given, args.update).await?;
     parts.push(part);
     if has_consumer {
         make_consumer(home, args, &config, parts).await?;
     }
     if defers_limits {
-        let limited = ensure(home, stream, None, config, &limits, true).await?;
+        let (limited, _) = ensure_stream(home, config, &Given { limits: *limits, ..Given::default() }, true).await?;
         if let (Change::Updated(_), Some(first)) = (&limited.change, parts.first_mut()) {
             *first = limited;
         }
@@ -186,103 +187,172 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
 }
 
 /// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
-async fn make_consumer(home: &Home, args: &Args, config: &Value, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, reader, .. } = args;
     let schedules = format!("{}.>", schedules_of(stream));
+    let mut defaults = ConsumerConfig::durable(reader.consumer.as_deref().unwrap_or("workers"))
+        .max_deliver(5)
+        .filter_subjects(config.subjects.iter().filter(|one| **one != schedules));
     // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
-    let dead = (at(config, "/retention") == "workqueue").then(|| format!("{stream}-dead"));
-    if let Some(dead) = &dead {
-        parts.push(ensure(home, dead, None, json!({ "name": dead }), &Value::Null, false).await?);
+    if config.retention == Retention::WorkQueue {
+        let dead = format!("{stream}-dead");
+        let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &Given::default(), false).await?;
+        parts.push(part);
+        defaults = defaults.dead_letter(dead);
     }
-    let consumer = reader.consumer.as_deref().unwrap_or("workers");
-    let defaults = json!({
-        "durable_name": consumer,
-        "ack_policy": "explicit",
-        "max_deliver": 5,
-        "filter_subjects": list(config, "subjects").iter().filter(|one| **one != schedules).collect::<Vec<_>>(),
-        "metadata": dead.map(|dead| json!({ "glocal.dead_letter": dead })),
-    });
-    let given = json!({
-        "filter_subjects": (!reader.filter.is_empty()).then_some(&reader.filter),
-        "ack_wait": reader.lease.first(),
-        "backoff": reader.lease.first().map(|_| if reader.lease.len() > 1 { reader.lease.as_slice() } else { &[] }),
-        "max_deliver": reader.deliveries,
-        "max_ack_pending_per_subject": reader.ordered.then_some(1),
-    });
-    parts.push(ensure(home, stream, Some(consumer), defaults, &given, args.update).await?);
+    parts.push(ensure_consumer(home, args, defaults).await?);
     Ok(())
 }
 
-/// Creates a stream or consumer, or compares the existing one with the given settings.
-async fn ensure(
+/// Creates a stream, or compares the existing one with the given settings. Returns also its configuration.
+async fn ensure_stream(
     home: &Home,
-    stream: &str,
-    consumer: Option<&str>,
-    defaults: Value,
-    given: &Value,
+    defaults: StreamConfig,
+    given: &Given,
     may_update: bool,
-) -> anyhow::Result<Part> {
-    let (about, request, missing) = match consumer {
-        None => (format!("stream {stream}"), format!("STREAM.INFO.{stream}"), NO_STREAM),
-        Some(name) => (format!("consumer {name}"), format!("CONSUMER.INFO.{stream}.{name}"), NO_CONSUMER),
-    };
-    let old = home.find(&about, &request, Value::Null, missing).await?;
-    let mut config = old.as_ref().map_or(defaults, |info| at(info, "/config").clone());
-    let changed = merge(&mut config, given);
-    fit_window(&mut config, given);
+) -> anyhow::Result<(Part, StreamConfig)> {
+    let stream = defaults.name.clone();
+    let about = format!("stream {stream}");
+    let old = home.found(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
+    let mut config = old.as_ref().map_or(defaults, |info| info.config.clone());
+    given.apply(&mut config);
+    if let Some(old) = &old
+        && !needs_update(&about, &old.config, &config, may_update)?
+    {
+        return Ok((Part::unchanged(stream, &about, old.json()), config));
+    }
+    given.limits.fit_window(&mut config);
 
-    let (action, change) = match old {
-        Some(info) if changed.is_empty() => {
-            return Ok(Part { stream: stream.to_owned(), info, line: format!("{about} exists"), change: Change::None });
-        }
-        Some(info) if may_update => ("update", Change::Updated(at(&info, "/config").clone())),
-        Some(_) => {
-            let error = anyhow!("{about} exists with other settings: {}", changed.join(", "));
-            return Err(with_hint(error, "add --update to change them, or choose another name"));
-        }
-        None => ("create", Change::Created),
+    let (action, answer) = match old {
+        Some(_) => ("updated", home.streams.update_stream(&config).await),
+        None => ("created", home.streams.create_stream(&config).await),
     };
-
-    let (request, body) = match consumer {
-        None => (format!("STREAM.{}.{stream}", action.to_uppercase()), config),
-        Some(name) => (
-            format!("CONSUMER.CREATE.{stream}.{name}"),
-            json!({ "stream_name": stream, "config": config, "action": action }),
-        ),
-    };
-    let info = home.ask(&about, &request, body).await?;
-    if changed.contains(&"subjects") && number(&info, "/state/consumer_count") > 0 {
+    let info = answer.map_err(|error| advised(home, &about, &config, error))?;
+    if info.state.consumer_count > 0 && old.as_ref().is_some_and(|old| old.config.subjects != config.subjects) {
         complain(
             "warning",
             "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
         );
     }
-    if let Some(ignored) = at(&info, "/config/metadata/glocal.ignored").as_str() {
+    warn_of_ignored(&about, &info.config.metadata);
+    let line = format!("{action} {about} for {}", subjects(info.config.subjects.iter().map(String::as_str)));
+    let change = old.map_or(Change::Created, |old| Change::Updated(Box::new(old.config)));
+    Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
+}
+
+/// Creates a consumer, or compares the existing one with the given settings.
+async fn ensure_consumer(home: &Home, args: &Args, defaults: ConsumerConfig) -> anyhow::Result<Part> {
+    let stream = args.stream.clone();
+    let about = format!("consumer {}", defaults.name);
+    let old = home.streams.consumer_info(&stream, &defaults.name).await;
+    let old = home.found(&about, old, ErrorKind::ConsumerNotFound)?;
+    let config = args.reader.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
+    if let Some(old) = &old
+        && !needs_update(&about, &old.config, &config, args.update)?
+    {
+        return Ok(Part::unchanged(stream, &about, old.json()));
+    }
+
+    let (action, answer) = match old {
+        Some(_) => ("updated", home.streams.update_consumer(&stream, &config).await),
+        None => ("created", home.streams.create_consumer(&stream, &config).await),
+    };
+    let info = answer.map_err(|error| home.advised(&about, error))?;
+    warn_of_ignored(&about, &info.config.metadata);
+    let line = format!("{action} {about} for {}", subjects(info.config.filters()));
+    Ok(Part { stream, info: info.json().clone(), line, change: Change::Consumer })
+}
+
+/// Returns true if two configurations differ. Without `may_update`, that is an error, which names the settings.
+fn needs_update<C: Serialize>(about: &str, old: &C, new: &C, may_update: bool) -> anyhow::Result<bool> {
+    let (old, new) = (json!(old), json!(new));
+    let keys = [&old, &new].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
+    let changed: BTreeSet<&str> = keys.map(String::as_str).filter(|key| old.get(key) != new.get(key)).collect();
+    if changed.is_empty() || may_update {
+        return Ok(!changed.is_empty());
+    }
+    let error = anyhow!("{about} exists with other settings: {}", Vec::from_iter(changed).join(", "));
+    Err(with_hint(error, "add --update to change them, or choose another name"))
+}
+
+fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {
+    if let Some(ignored) = metadata.get("glocal.ignored") {
         complain("warning", &format!("these settings of {about} do not apply as given: {}", ignored.escape_debug()));
     }
-    let line = format!("{action}d {about} for {}", subjects(&info));
-    let change = if consumer.is_some() { Change::Consumer } else { change };
-    Ok(Part { stream: stream.to_owned(), info, line, change })
 }
 
-/// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
-fn fit_window(config: &mut Value, given: &Value) {
-    let max_age = number(config, "/max_age");
-    if at(given, "/duplicate_window").is_null() && max_age > 0 && number(config, "/duplicate_window") > max_age {
-        merge(config, &json!({ "duplicate_window": max_age }));
+/// Adds the next step to the refusal of a configuration. All its mistakes have one kind, so the window is checked here, too.
+fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) -> anyhow::Error {
+    let age = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
+    let allowed =
+        Duration::from_nanos(DUPLICATE_WINDOW_NS_MIN)..=age.min(Duration::from_nanos(DUPLICATE_WINDOW_NS_MAX));
+    let is_wrong = |window: Duration| !window.is_zero() && !allowed.is_empty() && !allowed.contains(&window);
+    let blames_window =
+        error.kind() == Some(ErrorKind::InvalidStreamConfig) && config.duplicate_window.is_some_and(is_wrong);
+    let error = home.advised(about, error);
+    if blames_window {
+        with_hint(error, "set --duplicate-window, from 100ms to --max-age and at most 1h")
+    } else {
+        error
     }
 }
 
-/// Copies all settings that are not null into a configuration. Returns the keys that have changed.
-fn merge<'g>(config: &mut Value, given: &'g Value) -> Vec<&'g str> {
-    let (Some(config), Some(given)) = (config.as_object_mut(), given.as_object()) else { return Vec::new() };
-    let mut changed = Vec::new();
-    for (key, value) in given.iter().filter(|(_, value)| !value.is_null()) {
-        // The home omits empty lists.
-        let old = config.insert(key.clone(), value.clone()).unwrap_or(json!([]));
-        if old != *value {
-            changed.push(key.as_str());
+impl Part {
+    fn unchanged(stream: String, about: &str, info: &Value) -> Self {
+        Self { stream, info: info.clone(), line: format!("{about} exists"), change: Change::None }
+    }
+}
+
+/// Settings of a stream that the user has given. All others keep their values.
+#[derive(Default)]
+struct Given {
+    subjects: Option<Vec<String>>,
+    is_queue: bool,
+    limits: Limits,
+}
+
+impl Given {
+    fn apply(&self, config: &mut StreamConfig) {
+        if let Some(subjects) = &self.subjects {
+            config.subjects.clone_from(subjects);
+        }
+        if self.is_queue {
+            config.retention = Retention::WorkQueue;
+        }
+        self.limits.apply(config);
+    }
+}
+
+impl Limits {
+    fn apply(&self, config: &mut StreamConfig) {
+        config.max_age = self.max_age.map(Duration::from_nanos).or(config.max_age);
+        config.max_msgs = self.max_messages.or(config.max_msgs);
+        config.max_bytes = self.max_bytes.or(config.max_bytes);
+        config.duplicate_window = self.duplicate_window.map(Duration::from_nanos).or(config.duplicate_window);
+    }
+
+    /// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
+    fn fit_window(&self, config: &mut StreamConfig) {
+        if let (None, Some(age)) = (self.duplicate_window, config.max_age.filter(|age| !age.is_zero())) {
+            config.duplicate_window = config.duplicate_window.map(|window| window.min(age));
         }
     }
-    changed
+}
+
+impl Reader {
+    fn apply(&self, mut config: ConsumerConfig) -> ConsumerConfig {
+        if !self.filter.is_empty() {
+            config = config.filter_subjects(&self.filter);
+        }
+        let leases: Vec<_> = self.lease.iter().copied().map(Duration::from_nanos).collect();
+        if let Some(&first) = leases.first() {
+            config.ack_wait = Some(first);
+            config.backoff = if leases.len() > 1 { leases } else { Vec::new() };
+        }
+        config.max_deliver = self.deliveries.map(u64::from).or(config.max_deliver);
+        if self.ordered {
+            config.max_ack_pending_per_subject = Some(1);
+        }
+        config
+    }
 }

@@ -5,12 +5,12 @@
 
 use std::process::ExitCode;
 
-use glocal_client::StreamError;
+use glocal_client::ErrorKind;
 use serde_json::{Value, json};
 
 use super::consumer::{Choice, Consumer};
 use super::get::Entry;
-use super::home::{Home, STREAM_FULL, TOO_LARGE, at, number};
+use super::home::{Home, at, number};
 use super::report::print_list;
 use crate::cli::output::{complain, counted};
 use crate::cli::status::{cells, text};
@@ -71,7 +71,7 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
 
 /// Returns the stream and the subject of a consumer's dead letters.
 async fn letters_of<'c>(home: &Home, consumer: &'c Consumer) -> anyhow::Result<Option<(String, &'c str)>> {
-    let Some(subject) = at(&consumer.info, "/config/metadata/glocal.dead_letter").as_str() else { return Ok(None) };
+    let Some(subject) = consumer.info.config.dead_letter_subject() else { return Ok(None) };
     Ok(home.stream_of(subject).await?.map(|stream| (stream, subject)))
 }
 
@@ -105,15 +105,14 @@ pub(super) struct Redrive {
 /// Runs `glocal stream redrive`.
 pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
-    let mut count = number(&consumer.ask(home, "REDRIVE", Value::Null).await?, "/redriven");
+    let Consumer { stream, name, title, .. } = &consumer;
+    let mut count = home.repeat(title, || home.streams.redrive_consumer(stream, name)).await?;
     if let Some((letters, _)) = letters_of(home, &consumer).await? {
-        let answer = home.streams.api(&format!("STREAM.REDRIVE.{letters}"), Value::Null).await;
-        let answer = answer.map_err(|error| match error {
+        count += home.streams.redrive_stream(&letters).await.map_err(|error| match error.kind() {
             // The limits are those of the stream that takes the messages.
-            StreamError::Refused { err_code: STREAM_FULL | TOO_LARGE, .. } => home.advised(&consumer.stream, error),
-            _ => home.advised(&format!("from {letters} to {}", consumer.stream), error),
+            Some(ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => home.advised(stream, error),
+            _ => home.advised(&format!("from {letters} to {stream}"), error),
         })?;
-        count += number(&answer, "/redriven");
     }
     home.say(&json!({ "redriven": count }), &format!("{} will be delivered again", counted(count, "message")))
 }

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
+use glocal_client::Purge as Selection;
 use serde_json::{Value, json};
 
-use super::home::{Home, name, number};
+use super::home::{Home, name};
 use crate::cli::input::{agrees, is_interactive};
 use crate::cli::output::counted;
 
@@ -38,9 +39,18 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     let Purge { stream, subject, before, keep, yes } = args;
     let which = if subject.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
     confirm(home, &format!("{which} messages of {stream}"), yes)?;
-    let body = json!({ "filter": subject, "seq": before, "keep": keep });
-    let answer = home.ask(&stream, &format!("STREAM.PURGE.{stream}"), body).await?;
-    home.say(&answer, &format!("deleted {} of {stream}", counted(number(&answer, "/purged"), "message")))
+    let mut selection = Selection::all();
+    if let Some(filter) = subject {
+        selection = selection.filter(filter);
+    }
+    if let Some(seq) = before {
+        selection = selection.before(seq);
+    }
+    if let Some(count) = keep {
+        selection = selection.keep(count);
+    }
+    let answer = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
+    home.say(answer.json(), &format!("deleted {} of {stream}", counted(answer.purged, "message")))
 }
 
 /// Arguments of `glocal stream delete`.

@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
-use glocal_client::{Headers, OpenError, Sealer, StoredMessage, StreamError};
+use glocal_client::{ErrorKind, Headers, OpenError, Sealer, StoredMessage};
 use serde_json::{Value, json};
 
 use super::damage;
-use super::home::{Home, NO_MESSAGE, is_damage, name};
+use super::home::{Home, is_damage, name};
 use super::units::show_time;
 use crate::cli::message::object;
 use crate::cli::output::{Out, counted, escape};
@@ -119,7 +119,7 @@ impl Entry {
         let which = json!({ "seq": from, "next_by_subj": filter });
         let entry = match home.streams.message(stream, which.clone()).await {
             Ok(message) => Self::from(message),
-            Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => return Ok(None),
+            Err(error) if error.kind() == Some(ErrorKind::NoMessage) => return Ok(None),
             Err(error) => return Err(damage::advised(home, stream, &which, error).await),
         };
         *from = entry.seq.saturating_add(1);

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{Client, RequestError, StreamError, Streams};
-use serde_json::{Value, json};
+use glocal_client::{Client, ErrorKind, RequestError, StreamError, Streams};
+use serde_json::Value;
 
 use super::outage::Outage;
 use crate::cli::connect::{ConnectArgs, block_on};
@@ -13,14 +13,6 @@ use crate::cli::cuts;
 use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::cli::output::{self, escape};
 use crate::cli::units::seconds;
-
-/// Error numbers of the JetStream API for things that do not exist.
-pub(super) const NO_CONSUMER: u64 = 10014;
-pub(super) const NO_MESSAGE: u64 = 10037;
-pub(super) const NO_STREAM: u64 = 10059;
-/// Error numbers for a message that exceeds a limit of its stream.
-pub(crate) const STREAM_FULL: u64 = 10077;
-pub(crate) const TOO_LARGE: u64 = 10054;
 
 /// Hint for a request that no home answers.
 pub(super) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
@@ -82,16 +74,15 @@ impl Home {
         self.repeat(about, || self.streams.api(request, body.clone())).await
     }
 
-    /// Sends a request. Returns `None` for the error with the number `missing`.
-    pub(super) async fn find(
+    /// Returns the answer to a request, or `None` for an error of the kind `missing`.
+    pub(super) fn found<T>(
         &self,
         about: &str,
-        request: &str,
-        body: Value,
-        missing: u64,
-    ) -> anyhow::Result<Option<Value>> {
-        match self.streams.api(request, body).await {
-            Err(StreamError::Refused { err_code, .. }) if err_code == missing => Ok(None),
+        answer: Result<T, StreamError>,
+        missing: ErrorKind,
+    ) -> anyhow::Result<Option<T>> {
+        match answer {
+            Err(error) if error.kind() == Some(missing) => Ok(None),
             answer => answer.map(Some).map_err(|error| self.advised(about, error)),
         }
     }
@@ -102,7 +93,7 @@ impl Home {
     }
 
     /// Sends a request, and again after each error that the command outlasts.
-    async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
+    pub(super) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<T, StreamError>>,
     {
@@ -141,8 +132,7 @@ impl Home {
 
     /// Returns the name of the stream that stores a subject.
     pub(super) async fn stream_of(&self, subject: &str) -> anyhow::Result<Option<String>> {
-        let names = self.ask(subject, "STREAM.NAMES", json!({ "subject": subject })).await?;
-        Ok(at(&names, "/streams/0").as_str().map(str::to_owned))
+        self.repeat(subject, || self.streams.stream_of(subject)).await
     }
 
     /// Prints the home's answer as JSON, or one line about it.
@@ -157,10 +147,9 @@ impl Home {
         {
             return cut;
         }
-        if matches!(
-            error,
-            StreamError::Request(RequestError::NoResponders(_)) | StreamError::Refused { err_code: 10039, .. }
-        ) {
+        if matches!(error, StreamError::Request(RequestError::NoResponders(_)))
+            || error.kind() == Some(ErrorKind::NotEnabled)
+        {
             let error = anyhow!("no broker serves the streams of tenant '{}'", self.client.whoami().tenant);
             return with_hint(error, NO_HOME);
         }
@@ -177,44 +166,54 @@ impl Home {
 
 /// Returns the next step after an error, where there is one.
 pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
-    const RULES: &str = "the tenant's rules must allow this to your agent; 'glocal whoami' shows its identity";
-    Some(match error {
-        StreamError::Refused { err_code, description } => match *err_code {
-            NO_STREAM => "'glocal stream list' shows the streams, and 'glocal stream create' makes one",
-            NO_CONSUMER => "'glocal stream info' shows the consumers, and 'glocal stream create --consumer' makes one",
-            NO_MESSAGE | 10043 | 10204 => "'glocal stream info' shows the first and the last sequence",
-            10002 | 10026 | 10027 => {
-                "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
-            }
-            10003 if description.contains("permission") => RULES,
-            10008 if description.contains("damaged") => "the operator finds the cause with 'glocal stream check'",
-            10008 => "try again later; the log and /readyz of the home tell the operator the cause",
-            10047 => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
-            10052 if description.contains("window") => "set --duplicate-window, from 100ms to --max-age and at most 1h",
-            TOO_LARGE => "raise the stream's max_msg_size, or send a smaller message",
-            10116 => "--deliveries must be at least the number of times in --lease",
-            10167 => "try again later, or ask the operator to raise the tenant's rates",
-            10188 => "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams",
-            10189 => "--every needs at least 1s",
-            10065 => "'glocal stream list' shows the subjects in use; choose other ones with --subject",
-            STREAM_FULL => {
-                "the stream is full; process its messages, or raise its limit with 'glocal stream create --update'"
-            }
-            10099 | 10100 => {
-                "workers share one consumer; several consumers of a work queue each need their own --filter"
-            }
-            _ => return None,
-        },
-        StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => RULES,
-        StreamError::Stale => "set a longer lease with 'glocal stream create --update --lease'",
-        StreamError::Malformed => "another service answers on this subject; give the stream subjects of its own",
+    match error {
+        StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => {
+            advice_for(ErrorKind::NotPermitted)
+        }
+        StreamError::Malformed => Some("another service answers on this subject; give the stream subjects of its own"),
+        _ => advice_for(error.kind()?),
+    }
+}
+
+const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
+    use ErrorKind as K;
+    Some(match kind {
+        K::StreamNotFound => "'glocal stream list' shows the streams, and 'glocal stream create' makes one",
+        K::ConsumerNotFound => {
+            "'glocal stream info' shows the consumers, and 'glocal stream create --consumer' makes one"
+        }
+        K::NoMessage | K::SequenceNotFound | K::BadReset => {
+            "'glocal stream info' shows the first and the last sequence"
+        }
+        K::ResourceLimits | K::TooManyConsumers | K::TooManyStreams => {
+            "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
+        }
+        K::NotPermitted => "the tenant's rules must allow this to your agent; 'glocal whoami' shows its identity",
+        K::Damaged => "the operator finds the cause with 'glocal stream check'",
+        K::Unavailable => "try again later; the log and /readyz of the home tell the operator the cause",
+        K::NoStorage => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
+        K::MessageTooLarge => "raise the stream's max_msg_size, or send a smaller message",
+        K::BackoffTooLong => "--deliveries must be at least the number of times in --lease",
+        K::AboveRate => "try again later, or ask the operator to raise the tenant's rates",
+        K::NoSchedules => {
+            "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams"
+        }
+        K::SchedulePattern => "--every needs at least 1s",
+        K::SubjectsOverlap => "'glocal stream list' shows the subjects in use; choose other ones with --subject",
+        K::StreamFull => {
+            "the stream is full; process its messages, or raise its limit with 'glocal stream create --update'"
+        }
+        K::QueueNotUnique | K::QueueFilterNotUnique => {
+            "workers share one consumer; several consumers of a work queue each need their own --filter"
+        }
+        K::StaleDelivery => "set a longer lease with 'glocal stream create --update --lease'",
         _ => return None,
     })
 }
 
 /// Returns true if the home has met a damaged row.
 pub(super) fn is_damage(error: &StreamError) -> bool {
-    matches!(error, StreamError::Refused { description, .. } if description.contains("damaged"))
+    error.kind() == Some(ErrorKind::Damaged)
 }
 
 /// Returns the part of an answer at a JSON pointer, or null.

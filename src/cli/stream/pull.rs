@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use glocal_client::{Acknowledgement, Pulled};
+use glocal_client::{AckPolicy, Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
 use tokio::sync::mpsc;
 
 use super::consumer::{Choice, Consumer, state};
 use super::get::{Entry, none_refused};
-use super::home::{Home, at, number};
+use super::home::Home;
 use super::pipe::Pipe;
 use super::units::{duration, show_duration};
 use super::worker::Worker;
@@ -101,7 +101,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(home.client.options())?;
     let consumer = args.choice.find(home).await?;
     let worker = Worker::new(home, &consumer, args.follow);
-    let has_leases = at(&consumer.info, "/config/ack_policy") != "none";
+    let has_leases = consumer.info.config.ack_policy != AckPolicy::None;
     let answer = if has_leases { args.answer() } else { None };
     let wanted = if args.follow { usize::MAX } else { args.count as usize };
     let pipe = Pipe::of_stdout();
@@ -234,15 +234,15 @@ fn entry(Pulled { message, seq, deliveries }: &Pulled) -> Entry {
 
 /// Returns the error for a pull without messages.
 fn nothing(Consumer { title, stream, name, info }: &Consumer, wait_ns: u64) -> anyhow::Error {
-    if at(info, "/paused") == true {
+    if info.pause_remaining.is_some() {
         let hint = format!(
             "to end the pause: glocal stream pause {} --consumer {} --resume",
             shell_word(stream),
             shell_word(name)
         );
-        return with_hint(anyhow!("{title} is {}", state(info)), hint);
+        return with_hint(anyhow!("{title} is {}", state(info.pause_remaining)), hint);
     }
-    let hint = match number(info, "/num_ack_pending") {
+    let hint = match info.num_ack_pending {
         0 => "wait longer with --wait or --follow".to_owned(),
         open => format!("messages that are leased or delayed: {open}; wait longer with --wait or --follow"),
     };

@@ -1,14 +1,16 @@
 //! `glocal stream list`, `info`, `usage` and `metrics`. Tables have rounded sizes and times; JSON has the exact ones.
 
 use std::process::ExitCode;
+use std::time::SystemTime;
 
+use glocal_client::{ConsumerInfo, Retention, StreamConfig, StreamInfo};
 use serde_json::{Value, json};
 
 use super::consumer::state;
 use super::home::{Home, at, name, number};
-use super::units::{show_duration, show_size};
+use super::units::{show_duration, show_period, show_size, show_time};
 use crate::cli::output::{self, Out, escape, note};
-use crate::cli::status::{self, cells, further_table, text};
+use crate::cli::status::{cells, further_table};
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]
@@ -17,15 +19,19 @@ pub(super) struct List {}
 
 /// Runs `glocal stream list`.
 pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
-    let streams = home.list("streams", "STREAM.LIST", "streams").await?;
-    let row = |info: &Value| {
-        let name = text(at(info, "/config"), "name");
-        let state = at(info, "/state");
-        let size = show_size(number(state, "/bytes"));
-        vec![name, kind(info), text(state, "messages"), size, text(state, "consumer_count"), subjects(info)]
+    let streams = home.repeat("streams", || home.streams.list_streams()).await?;
+    let row = |StreamInfo { config, state, .. }: &StreamInfo| {
+        vec![
+            escape(config.name.as_bytes()),
+            kind(config),
+            state.messages.to_string(),
+            show_size(state.bytes),
+            state.consumer_count.to_string(),
+            subjects(config.subjects.iter().map(String::as_str)),
+        ]
     };
     let header = ["STREAM", "KIND", "MESSAGES", "SIZE", "CONSUMERS", "SUBJECTS"];
-    print_list(home, &streams, &header, row, NO_STREAMS)
+    print_rows(home, streams.iter().map(StreamInfo::json), &header, streams.iter().map(row), NO_STREAMS)
 }
 
 const NO_STREAMS: &str = "no streams; 'glocal stream create NAME' makes one";
@@ -46,26 +52,31 @@ pub(super) struct Info {
 
 /// Runs `glocal stream info`.
 pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<ExitCode> {
-    let info = home.ask(&stream, &format!("STREAM.INFO.{stream}"), Value::Null).await?;
-    let consumers = home.list(&stream, &format!("CONSUMER.LIST.{stream}"), "consumers").await?;
-    let config = at(&info, "/config");
-    let state = at(&info, "/state");
-    let positive = |pointer| Some(number(&info, pointer)).filter(|number| *number > 0);
-    let edge =
-        |seq, time| positive("/state/messages").map(|_| format!("{} at {}", text(state, seq), text(state, time)));
+    let info = home.repeat(&stream, || home.streams.stream_info(&stream)).await?;
+    let consumers = home.repeat(&stream, || home.streams.list_consumers(&stream)).await?;
+    let StreamInfo { config, state, .. } = &info;
+    let edge = |seq: u64, time: Option<SystemTime>| {
+        time.filter(|_| state.messages > 0).map(|time| format!("{seq} at {}", show_time(time)))
+    };
     let facts = [
-        ("kind", Some(kind(&info))),
-        ("subjects", Some(subjects(&info))),
-        ("messages", Some(text(state, "messages"))),
-        ("size", Some(show_size(number(state, "/bytes")))),
-        ("first", edge("first_seq", "first_ts")),
-        ("last", edge("last_seq", "last_ts")),
-        ("max-messages", positive("/config/max_msgs").map(|max| max.to_string())),
-        ("max-bytes", positive("/config/max_bytes").map(show_size)),
-        ("max-age", positive("/config/max_age").map(show_duration)),
+        ("kind", Some(kind(config))),
+        ("subjects", Some(subjects(config.subjects.iter().map(String::as_str)))),
+        ("messages", Some(state.messages.to_string())),
+        ("size", Some(show_size(state.bytes))),
+        ("first", edge(state.first_seq, state.first_ts)),
+        ("last", edge(state.last_seq, state.last_ts)),
+        ("max-messages", config.max_msgs.map(|max| max.to_string())),
+        ("max-bytes", config.max_bytes.map(show_size)),
+        ("max-age", config.max_age.map(show_period)),
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
-    let all = json!({ "config": config, "created": at(&info, "/created"), "state": state, "consumers": consumers });
+    let answer = info.json();
+    let all = json!({
+        "config": answer.get("config"),
+        "created": answer.get("created"),
+        "state": answer.get("state"),
+        "consumers": consumers.iter().map(ConsumerInfo::json).collect::<Vec<_>>(),
+    });
     output::print(home.json, &all, |out| {
         out.table(&["", ""], &facts)?;
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
@@ -73,13 +84,20 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     })
 }
 
-fn consumer_row(info: &Value) -> Vec<String> {
-    let config = at(info, "/config");
-    let later = status::list(config, "backoff").iter().skip(1).filter_map(Value::as_u64);
-    let leases: Vec<_> = [number(config, "/ack_wait")].into_iter().chain(later).map(show_duration).collect();
-    let deliveries = at(config, "/max_deliver").as_u64().map_or_else(|| "any".to_owned(), |max| max.to_string());
-    let counts = cells(info, &["name", "num_pending", "num_ack_pending", "num_waiting"]);
-    [counts, vec![leases.join(","), deliveries, state(info), subjects(info)]].concat()
+fn consumer_row(info: &ConsumerInfo) -> Vec<String> {
+    let config = &info.config;
+    let later = config.backoff.iter().skip(1).copied();
+    let leases: Vec<_> = [config.ack_wait.unwrap_or_default()].into_iter().chain(later).map(show_period).collect();
+    vec![
+        escape(info.name.as_bytes()),
+        info.num_pending.to_string(),
+        info.num_ack_pending.to_string(),
+        info.num_waiting.to_string(),
+        leases.join(","),
+        config.max_deliver.map_or_else(|| "any".to_owned(), |max| max.to_string()),
+        state(info.pause_remaining),
+        subjects(config.filters()),
+    ]
 }
 
 /// Arguments of `glocal stream usage`.
@@ -139,27 +157,39 @@ pub(crate) fn print_list(
     row: impl Fn(&Value) -> Vec<String>,
     none: &str,
 ) -> anyhow::Result<ExitCode> {
+    print_rows(home, items, header, items.iter().map(row), none)
+}
+
+fn print_rows<'v>(
+    home: &Home,
+    items: impl IntoIterator<Item = &'v Value>,
+    header: &[&str],
+    rows: impl ExactSizeIterator<Item = Vec<String>>,
+    none: &str,
+) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     if home.json {
         for item in items {
             out.json(item)?;
         }
-    } else if items.is_empty() {
+    } else if rows.len() == 0 {
         note(&escape(none.as_bytes()));
     } else {
-        out.table(header, &items.iter().map(row).collect::<Vec<_>>())?;
+        out.table(header, &rows.collect::<Vec<_>>())?;
     }
     out.finish()
 }
 
-fn kind(info: &Value) -> String {
-    text(at(info, "/config"), "retention").replace("workqueue", "queue").replace("limits", "log")
+fn kind(config: &StreamConfig) -> String {
+    match &config.retention {
+        Retention::Limits => "log".to_owned(),
+        Retention::WorkQueue => "queue".to_owned(),
+        other => escape(json!(other).as_str().unwrap_or_default().as_bytes()),
+    }
 }
 
 /// Returns the filters of a stream or consumer, separated by spaces.
-pub(super) fn subjects(info: &Value) -> String {
-    let config = at(info, "/config");
-    let lists = ["subjects", "filter_subjects"].into_iter().flat_map(|key| status::list(config, key));
-    let all: Vec<_> = lists.chain(config.get("filter_subject")).filter_map(Value::as_str).collect();
+pub(super) fn subjects<'f>(filters: impl Iterator<Item = &'f str>) -> String {
+    let all: Vec<_> = filters.collect();
     if all.is_empty() { ">".to_owned() } else { escape(all.join(" ").as_bytes()) }
 }

@@ -3,16 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use glocal_client::StreamError;
+use glocal_client::ErrorKind;
 use serde_json::{Value, json};
 
-use super::home::{Home, advice, at, name};
+use super::home::{Home, at, name};
 use super::report::print_list;
 use crate::cli::failure::with_hint;
-use crate::cli::status::{cells, text};
-
-/// Number of the error for a malformed filter, and for a request that the home does not know.
-const BAD_REQUEST: u64 = 10003;
+use crate::cli::status::cells;
 
 /// Arguments of `glocal stream schedules`.
 #[derive(Debug, clap::Args)]
@@ -50,12 +47,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 
 /// Returns the names of the streams that allow schedules.
 async fn streams_with_schedules(home: &Home) -> anyhow::Result<Vec<String>> {
-    let streams = home.list("streams", "STREAM.LIST", "streams").await?;
-    let configs = streams.iter().map(|info| at(info, "/config"));
-    Ok(configs
-        .filter(|config| *at(config, "/allow_msg_schedules") == true)
-        .map(|config| text(config, "name"))
-        .collect())
+    let streams = home.repeat("streams", || home.streams.list_streams()).await?;
+    Ok(streams.into_iter().filter(|info| info.config.allow_msg_schedules).map(|info| info.config.name).collect())
 }
 
 /// Returns the schedules on all pages of one stream.
@@ -65,8 +58,9 @@ async fn schedules_of(home: &Home, stream: &str, filter: &str) -> anyhow::Result
     let mut from = Some(1);
     while let Some(seq) = from {
         let page = home.streams.api(&request, json!({ "seq": seq, "filter": filter })).await;
-        let page = page.map_err(|error| match &error {
-            StreamError::Refused { err_code: BAD_REQUEST, .. } if advice(&error).is_none() => {
+        let page = page.map_err(|error| match error.kind() {
+            // The filter is malformed, or the home does not know the request.
+            Some(ErrorKind::BadRequest) => {
                 with_hint(anyhow!("{stream}: {error}"), "check --subject; the home needs release 0.6.0 for this list")
             }
             _ => home.advised(stream, error),

@@ -37,6 +37,11 @@ pub(crate) fn show_duration(ns: u64) -> String {
     scaled(ns, &TIMES).unwrap_or_else(|| "0s".to_owned())
 }
 
+/// Formats a duration in the largest unit that fits.
+pub(super) fn show_period(period: Duration) -> String {
+    show_duration(u64::try_from(period.as_nanos()).unwrap_or(u64::MAX))
+}
+
 /// Formats bytes in the largest unit that fits.
 pub(crate) fn show_size(bytes: u64) -> String {
     scaled(bytes, &SIZES).unwrap_or_else(|| "0 B".to_owned())

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use glocal_client::{Acknowledgement, Pulled, StreamError, Streams};
-use serde_json::Value;
 
 use super::consumer::Consumer;
-use super::home::{Home, at, number};
+use super::home::Home;
 use crate::cli::output::complain;
 
 /// Time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
@@ -29,9 +28,8 @@ impl<'w> Worker<'w> {
 
     /// Returns the shortest time that a delivery is leased.
     pub(super) fn lease(&self) -> Duration {
-        let info = &self.consumer.info;
-        let backoff = at(info, "/config/backoff").as_array().into_iter().flatten().filter_map(Value::as_u64);
-        Duration::from_nanos(backoff.min().unwrap_or_else(|| number(info, "/config/ack_wait")))
+        let config = &self.consumer.info.config;
+        config.backoff.iter().copied().min().or(config.ack_wait).unwrap_or_default()
     }
 
     /// Takes up to `size` messages. Returns none if the home is away, or has none within `wait`.

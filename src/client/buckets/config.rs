@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use glocal_core::limits::{BUCKET_HISTORY_MAX, BUCKET_NAME_BYTES_MAX};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::BucketError;
-use crate::stored::parse_time;
-use crate::streams::nanos;
+use crate::streams::{StreamInfo, nanos};
 
 /// Contents of a bucket. Each kind has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,32 +139,30 @@ impl BucketConfig {
 impl BucketInfo {
     /// Reads the home's description of a stream. Returns `None` if the stream is not a bucket of this kind.
     pub(super) fn of_stream(kind: BucketKind, info: &Value) -> Option<Self> {
-        let stream = info.pointer("/config/name")?.as_str()?;
-        let name = stream.strip_prefix(&kind.stream(""))?;
-        let subjects = info.pointer("/config/subjects")?.as_array()?;
-        if !kind.subjects(name).iter().all(|needed| subjects.iter().any(|subject| subject == needed)) {
+        let StreamInfo { config: stream, state, created, .. } = StreamInfo::deserialize(info).ok()?;
+        let name = stream.name.strip_prefix(&kind.stream(""))?.to_owned();
+        if !kind.subjects(&name).iter().all(|needed| stream.subjects.contains(needed)) {
             return None;
         }
 
-        let positive = |pointer| info.pointer(pointer).and_then(Value::as_u64).filter(|number| *number > 0);
-        let of_keys = |pointer| positive(pointer).filter(|_| kind == BucketKind::KeyValue);
+        let has_keys = kind == BucketKind::KeyValue;
         let config = BucketConfig {
-            description: info.pointer("/config/description").and_then(Value::as_str).map(str::to_owned),
-            ttl: positive("/config/max_age").map(Duration::from_nanos),
-            max_bytes: positive("/config/max_bytes"),
-            history: of_keys("/config/max_msgs_per_subject"),
-            max_value_bytes: of_keys("/config/max_msg_size"),
-            marker_ttl: of_keys("/config/subject_delete_marker_ttl").map(Duration::from_nanos),
+            description: Some(stream.description).filter(|text| !text.is_empty()),
+            ttl: stream.max_age,
+            max_bytes: stream.max_bytes,
+            history: stream.max_msgs_per_subject.filter(|_| has_keys),
+            max_value_bytes: stream.max_msg_size.filter(|_| has_keys),
+            marker_ttl: stream.subject_delete_marker_ttl.filter(|_| has_keys),
         };
         Some(Self {
-            name: name.to_owned(),
-            stream: stream.to_owned(),
+            name,
+            stream: stream.name,
             config,
-            messages: positive("/state/messages").unwrap_or(0),
-            bytes: positive("/state/bytes").unwrap_or(0),
-            revision: positive("/state/last_seq").unwrap_or(0),
-            created: parse_time(info.get("created")?.as_str()?).ok()?,
-            is_sealed: info.pointer("/config/sealed") == Some(&Value::Bool(true)),
+            messages: state.messages,
+            bytes: state.bytes,
+            revision: state.last_seq,
+            created,
+            is_sealed: stream.sealed,
         })
     }
 }

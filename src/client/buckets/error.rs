@@ -1,15 +1,8 @@
-//! Errors of buckets, and the numbers of the JetStream API that they depend on.
+//! Errors of buckets.
+
+use glocal_core::jetstream::ErrorKind;
 
 use crate::error::{RequestError, StreamError};
-
-pub(super) const NO_CONSUMER: u64 = 10014;
-pub(super) const NO_STREAM: u64 = 10059;
-/// The subject has another revision than the publisher expects.
-pub(super) const WRONG_REVISION: u64 = 10071;
-/// The quota, the disk and the stream are full.
-pub(super) const NO_ROOM: [u64; 3] = [10002, 10047, 10077];
-/// The home is too busy, or cannot use its store.
-const UNAVAILABLE: u64 = 10008;
 
 /// Error of an operation on a bucket.
 #[derive(Debug, thiserror::Error)]
@@ -64,12 +57,20 @@ pub enum BucketError {
 }
 
 impl BucketError {
-    /// Returns the number of the home's refusal.
-    pub(super) const fn refusal(&self) -> Option<u64> {
+    /// Returns the kind of the home's refusal, as [`StreamError::kind`] does. A refusal that has a variant of its own, such as
+    /// [`Self::NoBucket`], gives `None`.
+    #[must_use]
+    pub fn kind(&self) -> Option<ErrorKind> {
         match self {
-            Self::Stream(StreamError::Refused { err_code, .. }) => Some(*err_code),
+            Self::Stream(error) => error.kind(),
+            Self::NotStored(cause) => cause.kind(),
             _ => None,
         }
+    }
+
+    /// Returns true if the quota, the disk or the stream is full.
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self.kind(), Some(ErrorKind::ResourceLimits | ErrorKind::NoStorage | ErrorKind::StreamFull))
     }
 
     /// Returns true if a publish that has ended with this error may be stored all the same.
@@ -81,10 +82,7 @@ impl BucketError {
     /// Returns true if the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
         match self {
-            Self::Stream(StreamError::Refused { err_code, description }) => {
-                *err_code == UNAVAILABLE && !description.contains("damaged")
-            }
-            Self::Stream(error) => error.is_outage(),
+            Self::Stream(error) => error.is_outage() || error.kind() == Some(ErrorKind::Unavailable),
             _ => false,
         }
     }

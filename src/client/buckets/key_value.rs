@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
+use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::{BUCKET_BATCH_MAX, HEADERS_BYTES_MAX};
 use glocal_core::name::{RawFilter, RawName};
 use serde_json::json;
 
-use super::error::WRONG_REVISION;
 use super::names::{Names, Source};
 use super::reader::{Reader, Selection, Step, WatchFrom};
 use super::{Bucket, BucketConfig, BucketError, BucketInfo, with_header};
@@ -321,7 +321,9 @@ impl KeyValue {
         }
         match self.bucket.streams.publish(publish).await {
             Ok(stored) => Ok(stored.seq),
-            Err(StreamError::Refused { err_code: WRONG_REVISION, .. }) => Err(BucketError::Conflict(key.to_owned())),
+            Err(error) if error.kind() == Some(ErrorKind::WrongLastSequence) => {
+                Err(BucketError::Conflict(key.to_owned()))
+            }
             Err(error @ StreamError::Request(RequestError::NoResponders(_))) => {
                 // The home is away, or the bucket is deleted.
                 self.bucket.info().await?;

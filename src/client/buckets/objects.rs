@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
+use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::{BUCKET_BATCH_MAX, OBJECT_CHUNK_BYTES, OBJECT_LINKS_MAX, RAW_BYTES_MAX};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -24,11 +25,9 @@ pub use info::{ObjectInfo, ObjectLink, ObjectMeta};
 pub use part::Part;
 pub use upload::Upload;
 
-use super::error::{NO_ROOM, WRONG_REVISION};
 use super::names::{Names, Source};
 use super::reader::{Reader, Selection, WatchFrom};
 use super::{Bucket, BucketError, BucketKind, with_header};
-use crate::error::StreamError;
 use crate::message::Publish;
 use crate::stored::StoredMessage;
 
@@ -176,7 +175,7 @@ impl ObjectStore {
         let id = object.map(|object| object.id);
         let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
         match self.describe(name, &marker, Some(&old)).await {
-            Err(error) if error.refusal().is_some_and(|number| NO_ROOM.contains(&number)) => {
+            Err(error) if error.is_full() => {
                 // A full bucket refuses the marker, so the object goes without one.
                 let description = json!({ "filter": old.subject, "seq": old.seq.saturating_add(1) });
                 self.bucket.api("STREAM.PURGE", description).await?;
@@ -262,7 +261,9 @@ impl ObjectStore {
         let publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &replaced.to_string());
         match self.bucket.streams.publish(publish).await {
             Ok(stored) => Ok(stored.seq),
-            Err(StreamError::Refused { err_code: WRONG_REVISION, .. }) => Err(BucketError::Changed(name.to_owned())),
+            Err(error) if error.kind() == Some(ErrorKind::WrongLastSequence) => {
+                Err(BucketError::Changed(name.to_owned()))
+            }
             Err(error) => Err(error.into()),
         }
     }

@@ -6,18 +6,18 @@
 
 use std::time::{Duration, SystemTime};
 
+use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::error::NO_CONSUMER;
 use super::life::{Life, Point};
 use super::patience::without_deadline;
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
 use crate::request::token;
 use crate::stored::StoredMessage;
-use crate::streams::{Pull, Pulled, control, nanos};
+use crate::streams::{AckPolicy, ConsumerConfig, DeliverPolicy, Pull, Pulled, control};
 
 /// Time for which a pull waits for a change. After it, the reader checks that no delivery was lost.
 const IDLE_PULL: Duration = Duration::from_secs(10);
@@ -206,21 +206,19 @@ impl Reader {
 
         // Until the caller has all latest revisions, a start at a sequence would mix older ones among them.
         let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;
-        let name = token();
-        let config = json!({
-            "name": name,
-            "filter_subject": self.selection.filter,
-            "deliver_policy": if wants_latest { "last_per_subject" } else { "by_start_sequence" },
-            "opt_start_seq": if wants_latest { 0 } else { self.next_seq },
-            "ack_policy": "none",
-            "headers_only": self.selection.headers_only,
-            "inactive_threshold": nanos(ABANDONED),
-        });
-        let Bucket { streams, stream, .. } = &self.bucket;
-        let body = json!({ "stream_name": stream, "config": config });
-        let created = streams.api(&format!("CONSUMER.CREATE.{stream}.{name}"), body).await;
+        let config = ConsumerConfig::ephemeral(token())
+            .filter_subject(&self.selection.filter)
+            .ack_policy(AckPolicy::None)
+            .headers_only(self.selection.headers_only)
+            .inactive_threshold(ABANDONED);
+        let config = if wants_latest {
+            config.deliver_policy(DeliverPolicy::LastPerSubject)
+        } else {
+            config.start_at_sequence(self.next_seq)
+        };
+        let created = self.bucket.streams.create_consumer(&self.bucket.stream, &config).await;
         let created = created.map_err(|error| self.bucket.named(error))?;
-        self.consumer = Some(Consumer { name, delivery: 0, pending: number(&created, "/num_pending")?, pull: None });
+        self.consumer = Some(Consumer { name: created.name, delivery: 0, pending: created.num_pending, pull: None });
         Ok(())
     }
 }
@@ -264,12 +262,12 @@ impl Consumer {
     /// Asks the home for the consumer's position after an empty pull. No later delivery reveals the loss of the last
     /// one, or that the pending messages were deleted.
     async fn compare(&mut self, bucket: &Bucket) -> Result<Advance, BucketError> {
-        let info = bucket.streams.api(&format!("CONSUMER.INFO.{}.{}", bucket.stream, self.name), Value::Null).await;
+        let info = bucket.streams.consumer_info(&bucket.stream, &self.name).await;
         let info = info.map_err(|error| bucket.named(error))?;
-        if number(&info, "/delivered/consumer_seq")? != self.delivery {
+        if info.delivered.consumer_seq != self.delivery {
             return Ok(Advance::Gap);
         }
-        self.pending = number(&info, "/num_pending")?;
+        self.pending = info.num_pending;
         Ok(Advance::Nothing)
     }
 }
@@ -292,14 +290,10 @@ impl Numbers {
     }
 }
 
-fn number(answer: &Value, pointer: &str) -> Result<u64, StreamError> {
-    answer.pointer(pointer).and_then(Value::as_u64).ok_or(StreamError::Malformed)
-}
-
 /// Returns true if the consumer has expired, was deleted, or has not survived a restart.
 fn is_consumer_lost(error: &BucketError) -> bool {
-    match error {
-        BucketError::Stream(StreamError::Status { code, text }) => *code == 503 || text == "Consumer Deleted",
-        error => error.refusal() == Some(NO_CONSUMER),
-    }
+    let BucketError::Stream(error) = error else { return false };
+    matches!(error, StreamError::Status { code: 503, .. })
+        || error.status_line() == Some(StatusLine::ConsumerDeleted)
+        || error.kind() == Some(ErrorKind::ConsumerNotFound)
 }

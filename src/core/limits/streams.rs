@@ -58,6 +58,8 @@ pub const DEAD_MESSAGES_MAX: usize = 16_384;
 pub const DEAD_LETTER_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 /// Default time in which a repeated message id is recognised, in nanoseconds.
 pub const DUPLICATE_WINDOW_NS_DEFAULT: u64 = 120_000_000_000;
+/// Shortest time in which a repeated message id is recognised, in nanoseconds: the limit of NATS servers.
+pub const DUPLICATE_WINDOW_NS_MIN: u64 = 100_000_000;
 /// Longest time in which a repeated message id is recognised, in nanoseconds: the home keeps the ids in memory.
 pub const DUPLICATE_WINDOW_NS_MAX: u64 = 3_600_000_000_000;
 /// Maximum value of a consumer's `max_ack_pending`, and the number of messages that it can hold back: all are in memory.

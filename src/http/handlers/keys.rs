@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use glocal_client::{BucketError, Condition, KeyValue};
+use glocal_client::{BucketError, Condition, ErrorKind, KeyValue};
 use tokio::time::Instant;
 
 use super::stored::{Plan, Stored, tagged};
 use crate::answer::{self, BYTES, Outcome};
 use crate::call::Call;
 use crate::conditions::State;
-use crate::failure::{Failure, NO_MESSAGE};
+use crate::failure::Failure;
 use crate::headers;
 use crate::shapes::Revision;
 use crate::target::{Kind, Parameter};
@@ -26,7 +26,7 @@ pub(crate) const PURGE: Parameter =
 pub(crate) async fn get_key(call: Call) -> Outcome {
     let _gate = call.collect();
     let entry = open(&call).await?.get(call.name("key")).await?;
-    let entry = entry.ok_or_else(|| Failure { err_code: NO_MESSAGE, ..Failure::new(404, "the key has no value") })?;
+    let entry = entry.ok_or_else(|| Failure::of_kind(ErrorKind::NoMessage, "the key has no value"))?;
     let size = entry.value.len() as u64;
     let stored = Stored { tag: entry.revision.to_string(), size, encoding: headers::encoding(entry.headers.iter()) };
     let range = match stored.plan(&call)? {

@@ -1,12 +1,12 @@
 //! Stored messages, read without a consumer.
 
-use glocal_client::{Class, Message, Publish, StreamError};
+use glocal_client::{Class, ErrorKind, Message, Publish, StreamError};
 use glocal_core::limits::{DIRECT_GET_BYTES_MAX, HTTP_BATCH_MAX};
 use serde_json::{Value, json};
 
 use crate::answer::Outcome;
 use crate::call::Call;
-use crate::failure::{Failure, NO_MESSAGE};
+use crate::failure::Failure;
 use crate::shapes::{StoredMessage, base64};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};
@@ -41,7 +41,7 @@ pub(crate) async fn list_messages(call: Call) -> Outcome {
     // A direct get has no exact errors, and cannot carry the largest messages.
     match call.streams().message(stream, json!({ "seq": seq, "next_by_subj": filter })).await {
         Ok(message) => call.json(&[StoredMessage::from(message)]),
-        Err(StreamError::Refused { err_code: NO_MESSAGE, .. }) => call.json(&messages),
+        Err(error) if error.kind() == Some(ErrorKind::NoMessage) => call.json(&messages),
         Err(error) => Err(error.into()),
     }
 }

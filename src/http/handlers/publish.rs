@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use glocal_client::{Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::HTTP_BATCH_MAX;
-use serde_json::json;
 use tokio::time::timeout;
 
 use crate::answer::Outcome;
@@ -98,8 +97,8 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
 /// Returns the failure of a publish. Without responders, the home tells a missing stream from its own absence.
 async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
-    match call.streams().api("STREAM.NAMES", json!({ "subject": subject })).await {
-        Ok(names) if names.get("total").is_some_and(|total| total == 0) => Failure::no_stream(),
+    match call.streams().stream_of(subject).await {
+        Ok(None) => Failure::no_stream(),
         _ => Failure::from(error).naming_cut(&call.link.client),
     }
 }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use glocal_client::{Pulled, RequestError, StreamError};
+use glocal_client::{Pulled, RequestError, StatusLine, StreamError};
 use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_WAIT_MS_MAX};
 use hyper::StatusCode;
-use serde_json::Value;
 
 use crate::answer::{self, Outcome};
 use crate::call::Call;
@@ -55,12 +54,12 @@ pub(crate) async fn next(call: Call) -> Outcome {
         Ok(End::Answered) => Ok(answer::empty(StatusCode::NO_CONTENT)),
         Ok(End::Leaving) => Err(Failure::leaving()),
         Ok(End::Unanswered) => explain_silence(&call, stream, consumer).await,
-        Err(StreamError::Status { code: 409, text }) if text == "Leadership Change" => {
+        Err(error) if error.status_line() == Some(StatusLine::LeadershipChange) => {
             explain_silence(&call, stream, consumer).await
         }
         Err(error) => {
             if may_be_missing(&error) {
-                call.streams().api(&format!("CONSUMER.INFO.{stream}.{consumer}"), Value::Null).await?;
+                call.streams().consumer_info(stream, consumer).await?;
             }
             Err(error.into())
         }
@@ -86,8 +85,8 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
 
 /// Answers a pull that the home has not ended. Status 204 needs the home's word, or a worker would take an outage for an empty queue.
 async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
-    let info = call.streams().api(&format!("CONSUMER.INFO.{stream}.{consumer}"), Value::Null).await?;
-    if ["num_pending", "num_ack_pending"].iter().all(|key| info.get(key).and_then(Value::as_u64) == Some(0)) {
+    let info = call.streams().consumer_info(stream, consumer).await?;
+    if info.num_pending == 0 && info.num_ack_pending == 0 {
         return Ok(answer::empty(StatusCode::NO_CONTENT));
     }
     Err(Failure::new(503, "messages wait, but the home has restarted or the consumer has 'max_ack_pending' open ones"))
@@ -96,8 +95,8 @@ async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
 /// Returns true for the errors of a pull from a missing consumer. An absent home causes some of them, too.
 fn may_be_missing(error: &StreamError) -> bool {
     match error {
-        StreamError::Status { code, text } => *code == 503 || text == "Consumer Deleted",
-        error => matches!(error, StreamError::Request(RequestError::NoResponders(_))),
+        StreamError::Status { code: 503, .. } | StreamError::Request(RequestError::NoResponders(_)) => true,
+        error => error.status_line() == Some(StatusLine::ConsumerDeleted),
     }
 }
 

@@ -1,4 +1,6 @@
 //! JSON of the JetStream API, which passes unchanged. These types only describe its main keys in the OpenAPI document.
+//!
+//! The client's types cannot serve for that: every program would depend on utoipa, and their keys have other forms in Rust.
 #![expect(dead_code, reason = "only their schemas are used")]
 
 use std::collections::BTreeMap;
@@ -109,4 +111,39 @@ pub(crate) struct Done {
 #[derive(ToSchema)]
 pub(crate) struct Document {
     openapi: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+    use utoipa::PartialSchema;
+
+    use super::*;
+
+    /// Asserts that the type `T` has every key of the schema `S`. It ignores unknown keys, but refuses a wrong value.
+    fn assert_knows<S: PartialSchema, T: DeserializeOwned>(sample: &Value) {
+        assert!(T::deserialize(sample).is_ok(), "{sample}");
+        for key in json!(S::schema())["properties"].as_object().unwrap().keys() {
+            let mut wrong = sample.clone();
+            wrong[key] = json!([[true]]);
+            assert!(T::deserialize(wrong).is_err(), "{} lacks '{key}'", std::any::type_name::<T>());
+        }
+    }
+
+    #[test]
+    fn the_home_and_the_client_know_every_described_key() {
+        assert_knows::<StreamConfig, glocal_stream::config::StreamConfig>(&json!({}));
+        assert_knows::<StreamConfig, glocal_client::StreamConfig>(&json!({}));
+        assert_knows::<ConsumerConfig, glocal_stream::config::ConsumerConfig>(&json!({}));
+        assert_knows::<ConsumerConfig, glocal_client::ConsumerConfig>(&json!({}));
+        assert_knows::<StreamState, glocal_client::StreamState>(&json!({}));
+        let position = json!({ "consumer_seq": 0, "stream_seq": 0 });
+        let info = json!({
+            "stream_name": "S", "name": "C", "config": {}, "created": "2030-01-31T08:00:00Z", "delivered": position,
+            "ack_floor": position, "num_pending": 0, "num_ack_pending": 0, "num_redelivered": 0, "num_waiting": 0,
+        });
+        assert_knows::<StreamInfo, glocal_client::StreamInfo>(&info);
+        assert_knows::<ConsumerInfo, glocal_client::ConsumerInfo>(&info);
+    }
 }

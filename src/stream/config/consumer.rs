@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server, replaced};
-use super::{Retention, StreamConfig, UNLIMITED, invalid_json, is_default, is_name, literal, parse_filters};
+use super::{Retention, StreamConfig, UNLIMITED, is_default, literal, parse_filters};
 use crate::clock;
-use crate::error::ApiError;
 
 mod push;
 
@@ -159,7 +159,7 @@ impl ConsumerConfig {
         if let Some(key) = first_used(settings, &UNSUPPORTED) {
             return Err(ApiError::consumer_config(format!("the setting '{key}' is not supported")));
         }
-        Self::deserialize(settings).map_err(|error| invalid_json(&error))
+        Self::deserialize(settings).map_err(|error| ApiError::invalid_json(&error))
     }
 
     /// Checks the configuration for a stream, and fills in the defaults.
@@ -248,14 +248,16 @@ impl ConsumerConfig {
             (DeliverPolicy::ByStartTime, self.start_ns().is_some(), "'by_start_time' and 'opt_start_time'"),
         ] {
             if (self.deliver_policy == policy) != is_set {
-                return Err(ApiError::new(400, 10094, format!("the deliver policy {names} must be set together")));
+                let reason = format!("the deliver policy {names} must be set together");
+                return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
             }
         }
         if self.deliver_policy == DeliverPolicy::LastPerSubject
             && self.filter_subject.is_empty()
             && self.filter_subjects.is_empty()
         {
-            return Err(ApiError::new(400, 10094, "the deliver policy 'last_per_subject' needs a filter subject"));
+            let reason = "the deliver policy 'last_per_subject' needs a filter subject";
+            return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
         }
         if let Some(text) = &self.pause_until
             && clock::parse(text).is_none()
@@ -286,16 +288,14 @@ impl ConsumerConfig {
         if let Some(max) = limits.max_ack_pending
             && self.max_ack_pending > max
         {
-            return Err(ApiError::new(400, 10121, format!("max_ack_pending is above the stream's limit of {max}")));
+            let reason = format!("max_ack_pending is above the stream's limit of {max}");
+            return Err(ApiError::new(ErrorKind::MaxAckPendingAboveLimit, reason));
         }
         if let Some(max) = limits.inactive_threshold
             && self.inactive_threshold > max
         {
-            return Err(ApiError::new(
-                400,
-                10153,
-                format!("inactive_threshold is above the stream's limit of {max} ns"),
-            ));
+            let reason = format!("inactive_threshold is above the stream's limit of {max} ns");
+            return Err(ApiError::new(ErrorKind::InactiveThresholdAboveLimit, reason));
         }
         Ok(())
     }

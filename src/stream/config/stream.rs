@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use glocal_core::jetstream::{ApiError, is_name};
 use glocal_core::limits::{
-    ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, FIRST_SEQUENCE_MAX, TTL_NS_MIN,
+    ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN, FIRST_SEQUENCE_MAX,
+    TTL_NS_MIN,
 };
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::ignored::{first_used, is_from_server, replaced};
-use super::{UNLIMITED, is_default, is_name, parse_filters, read_json};
-use crate::error::ApiError;
+use super::{UNLIMITED, is_default, parse_filters, read_json};
 
 /// Rule by which a stream deletes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -236,7 +237,7 @@ impl StreamConfig {
         if self.max_age != 0 && self.max_age < SHORTEST_NS {
             return refuse("max age needs to be >= 100ms");
         }
-        if self.duplicate_window < SHORTEST_NS {
+        if self.duplicate_window < DUPLICATE_WINDOW_NS_MIN {
             return refuse("duplicates window needs to be >= 100ms");
         }
         if self.max_age != 0 && self.duplicate_window > self.max_age {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_QUANTUM_BYTES, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, LOST_LOG_MS,
     UNDECIDED_BYTES_MAX,
@@ -10,7 +11,6 @@ use glocal_core::quota::memory::Reserved;
 use glocal_core::time::Time;
 
 use crate::Now;
-use crate::error::ApiError;
 use crate::keeper::{Answer, Keeper, Operation, Step};
 use crate::key::Key;
 use crate::store::{CommitError, KeyRange, Term};

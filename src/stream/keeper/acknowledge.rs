@@ -4,6 +4,7 @@
 //! prefetches is always some deliveries behind, and would otherwise never finish anything. A *fence* takes that right away.
 
 use bytes::Bytes;
+use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
 
 use serde::Deserialize;
@@ -120,7 +121,7 @@ impl Keeper {
         if is_valid {
             self.output.answers.push(Answer::plain(to, Bytes::new()));
         } else if asks_for_fence {
-            self.output.answers.push(Answer::status(to, "409 Stale Delivery").unordered());
+            self.output.answers.push(Answer::status(to, StatusLine::StaleDelivery.line()).unordered());
         } else if delivery.is_none() {
             self.output.answers.push(Answer::no_responders(to, &operation.subject));
         }

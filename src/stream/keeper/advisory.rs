@@ -1,12 +1,12 @@
 //! Advisories: messages under `$JS.EVENT.ADVISORY.` that report failed deliveries to the tenant.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::DEAD_REASON_CHARS_MAX;
 use serde_json::json;
 
 use super::answers::merged;
 use super::{Answer, ConsumerId, Keeper, Target};
 use crate::clock::text_of;
-use crate::error::ApiError;
 use crate::rows::Open;
 
 #[derive(Clone, Copy, Debug)]

@@ -1,13 +1,12 @@
 //! Forms of answers, as NATS clients read them.
 
 use bytes::Bytes;
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::RawName;
 use serde_json::{Value, json};
 
-use super::pull::{API_LEVEL, FORBIDDEN};
 use super::{Address, Answer, Keeper, Operation, Target};
-use crate::error::ApiError;
 
 /// Part of a list that a client asks for.
 #[derive(Clone, Copy, Debug)]
@@ -78,23 +77,26 @@ impl Operation {
         }
         let to = self.reply.clone()?;
         let Some(request) = self.subject.strip_prefix("$JS.API.") else {
-            return Some(Answer::plain(to, json!({ "error": error, "stream": stream, "seq": 0 }).to_string()));
+            return Some(Answer::plain(
+                to,
+                json!({ "error": error_json(error), "stream": stream, "seq": 0 }).to_string(),
+            ));
         };
         if !request.starts_with("DIRECT.GET.") {
-            return Some(Answer::typed(to, request, json!({ "error": error })));
+            return Some(Answer::typed(to, request, json!({ "error": error_json(error) })));
         }
 
         // With "not found", clients would take a missing bucket for a missing key.
-        if *error == ApiError::stream_not_found() {
+        if error.is(ErrorKind::StreamNotFound) {
             return Some(Answer::no_responders(to, &self.subject));
         }
         // Clients would take the body of this answer for the stored message, so the error is a status.
-        let status = match (error.code, error.err_code) {
-            (400, 10003 | 10025) => "408 Bad Request",
-            (403, _) => FORBIDDEN,
-            (412, _) => API_LEVEL,
-            (429, _) => "429 Too Many Requests",
-            (404, _) => "404 Message Not Found",
+        let status = match error.code {
+            400 if error.is(ErrorKind::BadRequest) || error.is(ErrorKind::InvalidJson) => "408 Bad Request",
+            403 => StatusLine::PermissionDenied.line(),
+            412 => StatusLine::ApiLevel.line(),
+            429 => "429 Too Many Requests",
+            404 => "404 Message Not Found",
             _ => &format!("500 {}", error.description),
         };
         Some(Answer::status(to, status).unordered())
@@ -142,6 +144,11 @@ impl Keeper {
     pub(super) fn page_bytes(&self) -> usize {
         (self.quota.payload_bytes as usize / 2).min(256 * 1024)
     }
+}
+
+/// Returns an error as answers have it. Clients fail on any further key.
+fn error_json(ApiError { code, err_code, description }: &ApiError) -> Value {
+    json!({ "code": code, "err_code": err_code, "description": description })
 }
 
 /// Adds the keys of the object `more` to an object, except those with the value null.

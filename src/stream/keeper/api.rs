@@ -1,5 +1,6 @@
 //! Requests of the JetStream API: their subjects, and the checks that all of them share.
 
+use glocal_core::jetstream::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -7,7 +8,6 @@ use super::headers::raw_value;
 use super::strict::check_body;
 use super::{Answer, Keeper, Operation, Progress, StepError, done};
 use crate::config::read_json;
-use crate::error::ApiError;
 
 /// Level of the API of nats-server 2.15. Each feature up to it works or is refused by name. Later ones are unknown.
 const KNOWN_API_LEVEL: i64 = 5;

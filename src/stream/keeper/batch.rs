@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, DIRECT_GET_BYTES_MAX, DIRECT_GET_MESSAGES_MAX};
 use glocal_core::name::RawFilter;
 
@@ -15,7 +16,6 @@ use super::messages::READ_AHEAD;
 use super::search::{check_subject, optional_filter};
 use super::walk::Walk;
 use super::{Address, Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::Stored;
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 
 use super::{STEP_COST, StepError, StreamId};
-use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, decode_block, encode_block};
 use crate::store::{KeyRange, Row};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 use siphasher::sip128::SipHasher13;
@@ -11,7 +12,6 @@ use super::consumer::{Consumer, Counted};
 use super::routes::Routes;
 use super::{ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, Discard, limit};
-use crate::error::ApiError;
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
 /// Numbers of consumers without rows. Stored streams and consumers have lower ones.

@@ -3,6 +3,7 @@
 use std::num::NonZero;
 use std::sync::Arc;
 
+use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,6 @@ use crate::clock::{self, text_of};
 use crate::config::{
     ConsumerConfig, DeliverPolicy, Retention, limit, literal, name_ignored, read_json, unknown_settings,
 };
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::{ConsumerRow, Entry, Pending};
 
@@ -278,7 +278,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let old = self.catalog.consumer(id)?;
         if let Some(reason) = fixed_setting(old, &config) {
-            return Err(ApiError::new(500, 10012, reason).into());
+            return Err(ApiError::fixed_setting(reason).into());
         }
         self.check_config(&config, config_bytes(&old.row.config))?;
         self.check_redirection(id, &config)?;
@@ -378,7 +378,7 @@ impl Keeper {
         self.close_push(id);
         let mut consumer = self.catalog.remove_consumer(id)?;
         for pull in &consumer.pulls.queue {
-            self.output.answers.push(pull.end("409 Consumer Deleted"));
+            self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
         }
 
         // The commit deletes each touched row for which the catalog has no consumer.

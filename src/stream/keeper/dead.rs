@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::headers::Headers;
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::room::Allowance;
 use super::search::check_subject;
 use super::{ConsumerId, Keeper, Operation, Progress, StepError, done};
 use crate::config::literal;
-use crate::error::ApiError;
 use crate::rows::{Open, Phase, Stored};
 
 /// Header with the original subject of a dead letter.

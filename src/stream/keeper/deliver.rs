@@ -4,17 +4,17 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
 use super::answers::rewrite;
 use super::budget::{Amount, Work};
 use super::messages::READ_AHEAD;
-use super::pull::{FORBIDDEN, Pulls};
+use super::pull::{Pull, Pulls};
 use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
 use crate::config::AckPolicy;
-use crate::error::ApiError;
 use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
@@ -137,11 +137,7 @@ impl Keeper {
         match self.serve_next(id) {
             // Only the first pull ends. The next one may have other rights.
             Err(StepError::Refused(error)) => {
-                if error == ApiError::not_permitted() {
-                    self.end_pull(id, FORBIDDEN)?;
-                } else {
-                    self.end_pull(id, &format!("{} {}", error.code, error.description))?;
-                }
+                self.end_pull(id, error.is(ErrorKind::NotPermitted), |pull| pull.refuse(&error))?;
                 Ok(Progress::More)
             }
             result => result,
@@ -267,7 +263,7 @@ impl Keeper {
         let _ = write!(reply, "$JS.ACK.{stream}.{name}.{deliveries}.{seq}.{delivery}.{}.{pending}", message.ns);
         let bytes = (message.subject.len() + reply.len() + message.headers.len() + message.payload.len()) as u64;
         if pull.bytes.is_some_and(|left| bytes > left) {
-            return self.end_pull(id, "409 Message Size Exceeds MaxBytes");
+            return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));
         }
 
         let payer = (self.budget.is_limited() && consumer.is_repeat(seq, open)).then(|| pull.to.clone());
@@ -320,12 +316,17 @@ impl Keeper {
     }
 
     /// Ends the first waiting pull with a status, or unbinds the first listener.
-    fn end_pull(&mut self, id: ConsumerId, status: &str) -> Result<(), StepError> {
+    fn end_pull(
+        &mut self,
+        id: ConsumerId,
+        is_forbidden: bool,
+        status: impl FnOnce(&Pull) -> Answer,
+    ) -> Result<(), StepError> {
         let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            self.note_unbound(id, &pull, status == FORBIDDEN);
+            self.note_unbound(id, &pull, is_forbidden);
         } else {
-            self.output.answers.push(pull.end(status));
+            self.output.answers.push(status(&pull));
         }
         Ok(())
     }

@@ -10,6 +10,7 @@
 //! | agent of another tenant | agents of this other tenant |
 
 use glocal_core::access::bundle::Extent;
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use siphasher::sip128::SipHasher13;
 
@@ -17,7 +18,6 @@ use super::catalog::Hash;
 use super::headers::raw_value;
 use super::ids::Id;
 use super::{Author, Keeper, Operation, Rights, StepError, StreamId};
-use crate::error::ApiError;
 
 /// Header with the id of a message.
 const MESSAGE_ID: &str = "Nats-Msg-Id";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::headers::Headers;
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, HEADERS_BYTES_MAX, TTL_NS_MIN};
 
 use super::answers::rewrite;
@@ -17,7 +18,6 @@ use super::room::Allowance;
 use super::{Keeper, StepError, StreamId};
 use crate::clock::duration_ns;
 use crate::config::StreamConfig;
-use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, LEAVE_SUBJECT, LISTEN_SUBJECT};
+use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
-use super::pull::{Pull, TIMEOUT};
+use super::pull::Pull;
 use super::{Address, Keeper, Operation, Owner};
 
 /// Session of a client, as in its [`Address`].
@@ -202,7 +203,7 @@ impl Keeper {
                 let is_lost = lost.contains(&pull.to.origin);
                 let is_told = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
                 if is_told {
-                    self.output.answers.push(pull.end(TIMEOUT));
+                    self.output.answers.push(pull.end(StatusLine::RequestTimeout));
                 }
                 !is_told && !is_lost && !gone.contains(&pull.to)
             });

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use super::search::{check_subject, optional_filter};
 use super::{Address, Answer, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::clock::{self, text_of};
 use crate::config::read_json;
-use crate::error::ApiError;
 use crate::rows::Stored;
 
 /// Choice of messages.

@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{HELD_GETS_BYTES_MAX, RELIABLE_WAIT_MS_MAX};
 use glocal_core::time::Time;
 
 use super::budget::{Amount, Work};
 use super::{Answer, Keeper, Operation};
-use crate::error::ApiError;
 
 #[derive(Debug)]
 struct HeldGet {

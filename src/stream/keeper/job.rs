@@ -1,5 +1,6 @@
 //! State that an operation keeps between its steps.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use serde_json::Value;
 
@@ -9,7 +10,6 @@ use super::latest::Latest;
 use super::overdue::Expiry;
 use super::search::{STEP_COMPARISONS, Search};
 use super::{Cache, Keeper, Owner, Progress, StreamId};
-use crate::error::ApiError;
 
 /// Progress of an operation that takes several steps.
 ///

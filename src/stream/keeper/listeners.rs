@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::limits::{
     LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_LISTENERS_MAX, TENANT_PULLS_MAX,
 };
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
-use super::pull::{FORBIDDEN, Pull, Pulls, window_bytes};
+use super::pull::{Pull, Pulls, window_bytes};
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Rights};
 use crate::config::ConsumerConfig;
-use crate::error::ApiError;
 
 /// Identity of a listener. The listeners of one consumer are next to each other in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -231,7 +231,7 @@ impl Keeper {
         listener.is_bound = false;
         if is_forbidden && !listener.is_told {
             listener.is_told = true;
-            self.output.answers.push(Answer::status(key.address(), FORBIDDEN));
+            self.output.answers.push(Answer::status(key.address(), StatusLine::PermissionDenied.line()));
         }
     }
 

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use glocal_core::jetstream::ApiError;
+
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Spared;
 use super::expiry::Ttl;
 use super::headers::without_status;
 use super::{Keeper, Owner, StepError, StreamId};
 use crate::config::Retention;
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow, Stored};
 

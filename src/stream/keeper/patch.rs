@@ -4,13 +4,13 @@
 //! merges again, which gives the same result.
 
 use glocal_core::home::MERGE_HEADER;
+use glocal_core::jetstream::ApiError;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::Operation;
 use super::headers::raw_value;
 use crate::config::{StreamConfig, read_json};
-use crate::error::ApiError;
 
 type Settings = Map<String, Value>;
 

@@ -5,9 +5,10 @@
 
 use std::ops::RangeInclusive;
 
+use glocal_core::jetstream::ApiError;
+
 use super::walk::Walk;
 use super::{ConsumerId, Keeper, Owner, Progress, StepError, StreamId};
-use crate::error::ApiError;
 use crate::key::Key;
 use crate::rows::{Entry, PENDING_BLOCK, Pending, decode_pending, encode_pending};
 use crate::summary::SPAN;

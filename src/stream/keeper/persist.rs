@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use glocal_core::jetstream::StatusLine;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
 use super::cache::READ_BYTES_PER_COST;
 use super::catalog::Stream;
 use super::consumer::Consumer;
-use super::pull::{MOVED, Pulls};
+use super::pull::Pulls;
 use super::resumption::Revisions;
 use super::{Answer, ConsumerId, Keeper, Owner, STEP_COST, StreamId, Target};
 use crate::Now;
@@ -172,7 +173,9 @@ impl Keeper {
             match self.catalog.consumer_mut(id) {
                 Ok(consumer) => consumer.pulls = pulls,
                 // The consumer was created by the commit that has failed, or the rows were replaced.
-                Err(_) => self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(MOVED))),
+                Err(_) => {
+                    self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
+                }
             }
         }
         for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
@@ -285,14 +288,15 @@ impl Keeper {
             pulls.wakes_at = Some(Time::IMMEDIATELY);
         }
         self.opening.get_or_insert_default().pulls = pulls;
-        ended.into_iter().map(|to| Answer::status(to, MOVED)).collect()
+        ended.into_iter().map(|to| Answer::status(to, StatusLine::LeadershipChange.line())).collect()
     }
 
     /// Resets the keeper, and ends all pulls. Returns their statuses.
     pub(crate) fn close(&mut self) -> Vec<Answer> {
         let mut statuses = self.reset(Vec::new());
         let pulls = std::mem::take(&mut self.opening.get_or_insert_default().pulls);
-        statuses.extend(pulls.values().flat_map(|pulls| &pulls.queue).map(|pull| pull.end(MOVED)));
+        statuses
+            .extend(pulls.values().flat_map(|pulls| &pulls.queue).map(|pull| pull.end(StatusLine::LeadershipChange)));
         statuses
     }
 }

@@ -3,7 +3,8 @@
 //! Work that is not complete after a step returns [`Progress::More`]. The next step calls the same functions again from the
 //! top, and they continue from the state in the rows or in the [`super::job::Job`].
 
-use crate::error::ApiError;
+use glocal_core::jetstream::ApiError;
+
 use crate::store::KeyRange;
 
 /// State of a piece of work after one step.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::home::ACKS_HEADER;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
 
@@ -14,7 +15,6 @@ use super::expiry::{TTL, Ttl};
 use super::room::Allowance;
 use super::{Answer, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::config::{Discard, literal};
-use crate::error::ApiError;
 use crate::rows::{Entry, Stored};
 
 /// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights of each reader.
@@ -121,7 +121,7 @@ impl Keeper {
         let room = self.room_of_jobs(&results, stream, &message)?;
         let allowance = Allowance { is_rollup: replaces_subject || rollup.is_some(), ..room };
         match self.check_room(stream, &message, allowance) {
-            Err(StepError::Refused(error)) if error == ApiError::resource_limits() => {
+            Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
                 return Err(self.quota_refusal(&*operation.rights, stream).into());
             }
             result => result?,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use glocal_core::home::WINDOW_HEADER;
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::{HEARTBEAT_MS_MIN, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
@@ -17,14 +18,7 @@ use super::search::check_filters;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
 use crate::clock::earliest;
 use crate::config::{ConsumerConfig, read_flat_json};
-use crate::error::ApiError;
 use crate::rows::PositionRow;
-
-/// Status after which clients pull again.
-pub(super) const MOVED: &str = "409 Leadership Change";
-pub(super) const FORBIDDEN: &str = "403 Permission Denied";
-pub(super) const API_LEVEL: &str = "412 Required Api Level";
-pub(super) const TIMEOUT: &str = "408 Request Timeout";
 
 /// Body of a pull request. Times are in nanoseconds.
 #[derive(Debug, Default, Deserialize)]
@@ -100,7 +94,7 @@ impl Keeper {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         let refusal = match self.catalog.consumer_id(stream, consumer) {
             Ok(id) if check_api_level(operation).is_ok() => return self.pull(id, operation, &operation.payload),
-            Ok(_) => Answer::status(to, API_LEVEL),
+            Ok(_) => Answer::status(to, StatusLine::ApiLevel.line()),
             Err(_) => Answer::no_responders(to, &operation.subject),
         };
         self.output.answers.push(refusal);
@@ -111,11 +105,11 @@ impl Keeper {
     pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            self.output.answers.push(Answer::status(to, "409 Consumer is push based"));
+            self.output.answers.push(Answer::status(to, StatusLine::PushBased.line()));
             return Ok(());
         }
         if self.check_reader(id, operation).is_err() {
-            self.output.answers.push(Answer::status(to, FORBIDDEN));
+            self.output.answers.push(Answer::status(to, StatusLine::PermissionDenied.line()));
             return Ok(());
         }
         let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
@@ -137,7 +131,7 @@ impl Keeper {
         if pulls.queue.len() as u64 >= max {
             // A client with heartbeats notices their absence. After a status, it would pull again at once.
             if heartbeat.is_none() {
-                self.output.answers.push(Answer::status(to, "409 Exceeded MaxWaiting"));
+                self.output.answers.push(Answer::status(to, StatusLine::MaxWaiting.line()));
             }
             return Ok(());
         }
@@ -227,7 +221,7 @@ impl Pulls {
         let visited = self.queue.len();
         self.queue.retain_mut(|pull| {
             if pull.expires.is_some_and(|time| time <= now) {
-                output.answers.push(pull.end(TIMEOUT));
+                output.answers.push(pull.end(StatusLine::RequestTimeout));
                 return false;
             }
             if let Some(heartbeat) = &mut pull.heartbeat
@@ -259,7 +253,8 @@ impl Pulls {
             // A pull with an expiry waits for its first message.
             let ends = pull.no_wait && (pull.is_served || pull.expires.is_none());
             if ends {
-                output.answers.push(pull.end(if pull.is_served { TIMEOUT } else { "404 No Messages" }));
+                let status = if pull.is_served { StatusLine::RequestTimeout } else { StatusLine::NoMessages };
+                output.answers.push(pull.end(status));
             }
             !ends
         });
@@ -315,16 +310,25 @@ impl Pull {
         earliest(self.expires, self.heartbeat.map(|heartbeat| heartbeat.next))
     }
 
+    /// Returns the status message that ends the pull after an error.
+    pub(super) fn refuse(&self, error: &ApiError) -> Answer {
+        if error.is(ErrorKind::NotPermitted) {
+            return self.end(StatusLine::PermissionDenied);
+        }
+        Answer::status(self.to.clone(), &format!("{} {}", error.code, error.description))
+    }
+
     /// Returns the status message that ends the pull. Some statuses name the part of the request that was not filled.
-    pub(super) fn end(&self, status: &str) -> Answer {
-        if status != TIMEOUT && !status.ends_with("MaxBytes") {
-            return Answer::status(self.to.clone(), status);
+    pub(super) fn end(&self, status: StatusLine) -> Answer {
+        let line = status.line();
+        if !matches!(status, StatusLine::RequestTimeout | StatusLine::MaxBytes) {
+            return Answer::status(self.to.clone(), line);
         }
         let messages = self.messages;
         let bytes = self.bytes.unwrap_or(0);
         Answer::status(
             self.to.clone(),
-            &format!("{status}\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}"),
+            &format!("{line}\r\nNats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}"),
         )
     }
 }

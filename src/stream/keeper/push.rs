@@ -6,6 +6,7 @@
 //! program takes a message: the consumer puts a request between its messages, and the client answers when it has got that far.
 
 use glocal_core::home::FLOW_PREFIX;
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
 use glocal_core::time::Time;
 
@@ -16,7 +17,6 @@ use super::flow::Flow;
 use super::search::check_subject;
 use super::{Answer, ConsumerId, Keeper, Operation, Owner, Target};
 use crate::config::ConsumerConfig;
-use crate::error::ApiError;
 use crate::rows::{Open, Phase, PositionRow};
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
@@ -179,7 +179,7 @@ impl Keeper {
             return Ok(());
         }
         if !consumer.pulls.queue.is_empty() {
-            return Err(ApiError::new(400, 10013, "consumer name already in use"));
+            return Err(ApiError::consumer_name_in_use());
         }
         self.check_deliver_subject(new)
     }

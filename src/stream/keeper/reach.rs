@@ -3,11 +3,11 @@
 //! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message exists.
 
 use glocal_core::access::bundle::Extent;
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
 use super::{Keeper, Rights, StreamId};
 use crate::config::literal;
-use crate::error::ApiError;
 
 impl Keeper {
     /// Checks that an agent may search a stream with some filters.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::home::{ACK_PREFIX, ACKS_HEADER};
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::PUBLISH_ACKS_MAX;
 
 use super::answers::rewrite;
@@ -15,7 +16,6 @@ use super::headers::without_status;
 use super::room::Allowance;
 use super::{ConsumerId, Keeper, Operation, StepError, StreamId};
 use crate::config::{AckPolicy, limit, literal};
-use crate::error::ApiError;
 use crate::rows::Stored;
 use crate::store::KeyRange;
 

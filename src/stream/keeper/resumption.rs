@@ -7,13 +7,13 @@
 //! A writer has only a revision. So if the keeper itself sees its rows go back, key-value buckets skip the revisions that they have
 //! given out.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::RESUMPTIONS_MAX;
 use serde_json::{Value, json};
 
 use super::catalog::Stream;
 use super::{Keeper, StreamId};
 use crate::clock::text_of;
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::Resumption;
 

@@ -1,5 +1,6 @@
 //! Deletion of messages by limit, age, acknowledgement and request, and of the rows that they leave behind.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use super::search::optional_filter;
 use super::walk::Walk;
 use super::{ConsumerId, Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::config::{Retention, limit, read_json};
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::Entry;
 

@@ -1,10 +1,10 @@
 //! Limits that refuse a new message: those of its stream, the tenant's quota and the disk.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawName;
 
 use super::{Keeper, Rights, StepError, StreamId};
 use crate::config::{Discard, limit};
-use crate::error::ApiError;
 use crate::rows::Stored;
 
 /// Exceptions from the limits for one message.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::headers::Headers;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 
 use super::answers::rewrite;
@@ -16,7 +17,6 @@ use super::room::Allowance;
 use super::{Keeper, Operation, Progress, StepError, StreamId, done};
 use crate::clock::{self, duration_ns};
 use crate::config::literal;
-use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
@@ -54,7 +54,7 @@ impl Keeper {
         if value(headers, TTL).is_some() {
             return Err(ApiError::expiring_schedule().into());
         }
-        let renamed = |error| if error == ApiError::invalid_ttl() { ApiError::schedule_ttl() } else { error };
+        let renamed = |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
         Ttl::read(headers, COPY_TTL, config).map_err(renamed)?;
         let pattern = pattern.and_then(Pattern::parse).ok_or_else(ApiError::schedule_pattern)?;
         let target = target.and_then(literal).ok_or_else(ApiError::schedule_target)?;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
 use super::walk::{Met, Walk};
 use super::{Cache, Keeper, Progress, Rights, StepError, StreamId, done};
-use crate::error::ApiError;
 use crate::rows::{Entry, INDEX_BLOCK};
 
 /// Number of comparisons in one step of a search.

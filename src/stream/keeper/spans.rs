@@ -6,13 +6,13 @@
 //!   note up to which span the counts are too high. Such a summary still shows where nothing matches.
 //! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives its span.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use siphasher::sip128::SipHasher13;
 
 use super::cache::READ_BYTES_PER_COST;
 use super::{Cache, Keeper, StepError, StreamId};
 use crate::config::Retention;
-use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Summarized};
 use crate::summary::{self, Census, SPAN, Summary};

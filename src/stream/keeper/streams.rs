@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::sync::Arc;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
@@ -16,7 +17,6 @@ use super::search::{Search, check_filters, check_subject, optional_filter};
 use super::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_settings};
-use crate::error::ApiError;
 use crate::key::Kind;
 use crate::rows::{Entry, StateRow, StreamRow, Summarized};
 

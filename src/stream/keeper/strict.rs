@@ -5,11 +5,10 @@
 
 use std::fmt;
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use serde::Deserializer as _;
 use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
-
-use crate::error::ApiError;
 
 /// Refuses a body with an unknown or repeated key, if `tokens` name such a request.
 pub(super) fn check_body(tokens: &[&str], body: &[u8]) -> Result<(), ApiError> {
@@ -21,7 +20,7 @@ pub(super) fn check_body(tokens: &[&str], body: &[u8]) -> Result<(), ApiError> {
         _ => return Ok(()),
     };
     if body.len() > STREAM_REQUEST_BYTES_MAX {
-        return Err(ApiError::new(400, 10003, format!("the request is larger than {STREAM_REQUEST_BYTES_MAX} bytes")));
+        return Err(ApiError::request_too_large());
     }
     if matches!(body.trim_ascii(), b"" | b"null") {
         return Ok(());
@@ -29,8 +28,8 @@ pub(super) fn check_body(tokens: &[&str], body: &[u8]) -> Result<(), ApiError> {
     let mut parser = serde_json::Deserializer::from_slice(body);
     match parser.deserialize_map(Keys(known)).and_then(|()| parser.end()) {
         Ok(()) => Ok(()),
-        Err(_) if known.is_empty() => Err(ApiError::new(400, 10038, "expected an empty request payload")),
-        Err(error) => Err(ApiError::new(400, 10025, format!("invalid JSON: {error}"))),
+        Err(_) if known.is_empty() => Err(ApiError::body_not_empty()),
+        Err(error) => Err(ApiError::invalid_json(&error)),
     }
 }
 

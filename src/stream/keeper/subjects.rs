@@ -3,12 +3,12 @@
 //! Most streams need none. A stream gets them with its first limit, roll-up or request by subject. The rows follow the index:
 //! [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's limit.
 
+use glocal_core::jetstream::ApiError;
 use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use glocal_core::name::RawFilter;
 
 use super::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::config::{limit, literal};
-use crate::error::ApiError;
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, SubjectRow};
 

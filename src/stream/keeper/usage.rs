@@ -1,12 +1,12 @@
 //! Usage of a tenant: its limit for memory, and the figures that the tenant and the operator can read.
 
+use glocal_core::jetstream::ApiError;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::answers::{Page, merged};
 use super::catalog::config_bytes;
 use super::{ConsumerId, Keeper, Owner, Progress, Quota, StepError, StreamId, done};
-use crate::error::ApiError;
 
 /// Estimated memory of one open message, in bytes.
 const OPEN_BYTES: u64 = 128;

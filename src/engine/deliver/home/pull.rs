@@ -1,6 +1,7 @@
 //! Texts of pulls and of their statuses, as far as the session's broker reads them.
 
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
+use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::{HEADERS_BYTES_MAX, PULL_BODY_BYTES_MAX};
 use glocal_core::queue::pulls::{Amount, Single};
 use glocal_core::time::Time;
@@ -85,8 +86,10 @@ pub(super) enum Status {
 impl Status {
     /// Reads the headers of an answer. Returns `None` for heartbeats, and if they have no status.
     pub(super) fn parse(headers: &[u8]) -> Option<Self> {
-        let status = headers.strip_prefix(b"NATS/1.0 ").filter(|status| !status.starts_with(b"100"))?;
-        if status.starts_with(b"409 Leadership Change") {
+        if headers.strip_prefix(b"NATS/1.0 ")?.starts_with(b"100") {
+            return None;
+        }
+        if StatusLine::of_headers(headers) == Some(StatusLine::LeadershipChange) {
             return Some(Self::Moved);
         }
         let number = |name: &[u8]| std::str::from_utf8(header_value(headers, name)?).ok()?.parse().ok();
@@ -100,7 +103,8 @@ pub(crate) fn timeout(unfilled: Amount) -> String {
     let Amount { messages, bytes } = unfilled;
     let bytes = bytes.unwrap_or(0);
     let pending = format!("Nats-Pending-Messages: {messages}\r\nNats-Pending-Bytes: {bytes}");
-    format!("{FIRST_LINE} 408 Request Timeout\r\n{pending}\r\nGlocal-Unanswered: true\r\n\r\n")
+    let status = StatusLine::RequestTimeout.line();
+    format!("{FIRST_LINE} {status}\r\n{pending}\r\nGlocal-Unanswered: true\r\n\r\n")
 }
 
 #[cfg(test)]

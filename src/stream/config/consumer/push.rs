@@ -1,12 +1,12 @@
 //! Settings of push consumers.
 
 use glocal_core::home::is_for_home;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::HEARTBEAT_MS_MIN;
 use glocal_core::name::{QueueGroup, RawFilter};
 
 use super::{AckPolicy, ConsumerConfig};
 use crate::config::{Retention, StreamConfig, literal};
-use crate::error::ApiError;
 
 impl ConsumerConfig {
     /// Returns true if the consumer sends its messages to the subscribers of a subject, and takes no pulls.
@@ -27,43 +27,42 @@ impl ConsumerConfig {
 
     /// Checks the settings that only push consumers have, and those that they cannot have.
     pub(super) fn check_push(&self, stream: &StreamConfig) -> Result<(), ApiError> {
-        let refuse = |number, reason: &str| Err(ApiError::new(400, number, reason));
         if !self.is_push() {
             if self.idle_heartbeat > 0 {
-                return refuse(10088, "consumer idle heartbeat requires a push based consumer");
+                return Err(ErrorKind::HeartbeatNeedsPush.into());
             }
             if self.flow_control {
-                return refuse(10089, "consumer flow control requires a push based consumer");
+                return Err(ErrorKind::FlowControlNeedsPush.into());
             }
             return Ok(());
         }
 
         if self.deliver_subject.split('.').any(|token| token == "*" || token == ">") {
-            return refuse(10079, "consumer deliver subject has wildcards");
+            return Err(ErrorKind::DeliverSubjectWildcards.into());
         }
         let Some(subject) = literal(&self.deliver_subject).filter(|subject| !is_for_home(subject.as_str())) else {
-            return refuse(10112, "invalid push consumer deliver subject");
+            return Err(ErrorKind::InvalidDeliverSubject.into());
         };
         let stores = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|filter| filter.matches(subject));
         if stream.subjects.iter().any(stores) {
-            return refuse(10081, "consumer deliver subject forms a cycle");
+            return Err(ErrorKind::DeliverCycle.into());
         }
         if self.max_waiting > 0 {
-            return refuse(10080, "consumer in push mode can not set max waiting");
+            return Err(ErrorKind::PushMaxWaiting.into());
         }
         if self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None {
-            return refuse(10082, "consumer requires ack policy for max ack pending");
+            return Err(ErrorKind::MaxAckPendingNeedsAcks.into());
         }
         if (1..HEARTBEAT_MS_MIN * 1_000_000).contains(&self.idle_heartbeat.max(0).unsigned_abs()) {
-            return refuse(10083, "consumer idle heartbeat needs to be >= 100ms");
+            return Err(ErrorKind::HeartbeatTooShort.into());
         }
         if self.flow_control && self.idle_heartbeat <= 0 {
-            return refuse(10108, "consumer with flow control also needs heartbeats");
+            return Err(ErrorKind::FlowControlNeedsHeartbeats.into());
         }
         if !self.deliver_group.is_empty()
             && let Err(error) = QueueGroup::parse(&self.deliver_group)
         {
-            return refuse(10012, &format!("'deliver_group' {error}"));
+            return Err(ApiError::consumer_config(format!("'deliver_group' {error}")));
         }
         Ok(())
     }

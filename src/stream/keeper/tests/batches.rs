@@ -114,9 +114,7 @@ fn one_forbidden_subject_refuses_the_whole_request() {
     home.rights = Arc::new(Restricted { is_own: true });
     for request in [json!({ "seq": 1, "batch": 2 }), json!({ "multi_last": ["q.*"] })] {
         let answers = get(&mut home, &request);
-        assert!(
-            answers.len() == 1 && answers[0].headers.starts_with(format!("NATS/1.0 {}", pull::FORBIDDEN).as_bytes())
-        );
+        assert!(answers.len() == 1 && answers[0].headers.starts_with(b"NATS/1.0 403 Permission Denied"));
     }
     assert_eq!(summary(&get(&mut home, &json!({ "multi_last": ["q.open"] }))), "1/0/0 204/0/1/2");
 }

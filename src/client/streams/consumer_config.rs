@@ -1,0 +1,206 @@
+//! Settings of a consumer.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::json::{duration, durations, is_default, is_unset, positive, timestamp};
+
+/// Key of the metadata that names the subject for dead letters.
+const DEAD_LETTER: &str = "glocal.dead_letter";
+
+/// First message of a new consumer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DeliverPolicy {
+    /// The first message of the stream.
+    #[default]
+    All,
+    /// The last message that matches.
+    Last,
+    /// The next message that is published.
+    New,
+    /// The message with the sequence `opt_start_seq`.
+    ByStartSequence,
+    /// The first message from `opt_start_time` on.
+    ByStartTime,
+    /// The last message of each subject. The consumer needs a filter.
+    LastPerSubject,
+    /// A policy of a later release.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// Acknowledgements that a consumer expects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum AckPolicy {
+    /// Every message is acknowledged.
+    #[default]
+    Explicit,
+    /// An acknowledgement is valid for all lower sequences, too.
+    All,
+    /// A message is done when it is sent.
+    None,
+    /// A policy of a later release.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// Settings of a consumer, with the names of the JetStream API. `None` and zero mean the default.
+///
+/// Each field has a method that sets it. Settings without a field are kept, so an update with the settings from a
+/// [`crate::ConsumerInfo`] changes only what the caller has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ConsumerConfig {
+    /// Name, unique in the stream.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// The same name for a durable consumer, and empty for an ephemeral one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub durable_name: String,
+    /// Text for people.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// First message.
+    pub deliver_policy: DeliverPolicy,
+    /// First sequence, for [`DeliverPolicy::ByStartSequence`].
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub opt_start_seq: Option<u64>,
+    /// First time, for [`DeliverPolicy::ByStartTime`].
+    #[serde(with = "timestamp", skip_serializing_if = "is_default")]
+    pub opt_start_time: Option<SystemTime>,
+    /// The only filter, or empty. [`Self::filters`] reads both forms.
+    #[serde(skip_serializing_if = "is_default")]
+    pub filter_subject: String,
+    /// Filters, instead of `filter_subject`. Without any filter, the consumer reads the whole stream.
+    #[serde(skip_serializing_if = "is_default")]
+    pub filter_subjects: Vec<String>,
+    /// Acknowledgements that the consumer expects.
+    pub ack_policy: AckPolicy,
+    /// Length of a lease. The default is 30 s.
+    #[serde(with = "duration", skip_serializing_if = "is_unset")]
+    pub ack_wait: Option<Duration>,
+    /// Lengths of the leases of the first deliveries, instead of `ack_wait`. The last one holds for all later ones.
+    #[serde(with = "durations", skip_serializing_if = "is_default")]
+    pub backoff: Vec<Duration>,
+    /// Number of deliveries after which a message is a dead letter. The default is no limit.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_deliver: Option<u64>,
+    /// Maximum number of messages that are delivered and not acknowledged. The default is 1000.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_ack_pending: Option<u64>,
+    /// Maximum number of such messages of one subject. With 1, each subject is processed in order.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_ack_pending_per_subject: Option<u64>,
+    /// Maximum number of waiting pulls.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_waiting: Option<u64>,
+    /// True if messages are delivered without their payload.
+    #[serde(skip_serializing_if = "is_default")]
+    pub headers_only: bool,
+    /// Time without a pull after which the consumer is deleted. The default is 5 s for an ephemeral consumer, and never
+    /// for a durable one.
+    #[serde(with = "duration", skip_serializing_if = "is_unset")]
+    pub inactive_threshold: Option<Duration>,
+    /// Keys with texts. In an answer, `glocal.ignored` names the settings that do not apply as given.
+    #[serde(skip_serializing_if = "is_default")]
+    pub metadata: BTreeMap<String, String>,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+impl ConsumerConfig {
+    /// Returns the settings of a consumer that stays until it is deleted. Each of its messages needs an acknowledgement.
+    pub fn durable(name: impl Into<String>) -> Self {
+        let name = name.into();
+        Self { durable_name: name.clone(), ..Self::ephemeral(name) }
+    }
+
+    /// Returns the settings of a consumer that the home deletes when nobody pulls from it.
+    pub fn ephemeral(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Lets the consumer begin at a sequence.
+    #[must_use]
+    pub fn start_at_sequence(self, seq: u64) -> Self {
+        Self { deliver_policy: DeliverPolicy::ByStartSequence, opt_start_seq: Some(seq), opt_start_time: None, ..self }
+    }
+
+    /// Lets the consumer begin with the first message from a time on.
+    #[must_use]
+    pub fn start_at_time(self, time: SystemTime) -> Self {
+        Self { deliver_policy: DeliverPolicy::ByStartTime, opt_start_seq: None, opt_start_time: Some(time), ..self }
+    }
+
+    /// Replaces all filters by one.
+    #[must_use]
+    pub fn filter_subject(self, filter: impl Into<String>) -> Self {
+        Self { filter_subject: filter.into(), filter_subjects: Vec::new(), ..self }
+    }
+
+    /// Replaces all filters.
+    #[must_use]
+    pub fn filter_subjects(self, filters: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let filter_subjects = filters.into_iter().map(Into::into).collect();
+        Self { filter_subject: String::new(), filter_subjects, ..self }
+    }
+
+    /// Sets `backoff`.
+    #[must_use]
+    pub fn backoff(self, leases: impl IntoIterator<Item = Duration>) -> Self {
+        Self { backoff: leases.into_iter().collect(), ..self }
+    }
+
+    setters! {
+        description: impl Into<String>,
+        deliver_policy: DeliverPolicy,
+        ack_policy: AckPolicy,
+        ack_wait: Duration,
+        max_deliver: u64,
+        max_ack_pending: u64,
+        max_ack_pending_per_subject: u64,
+        max_waiting: u64,
+        headers_only: bool,
+        inactive_threshold: Duration,
+    }
+
+    /// Moves dead letters to a subject, which another stream must store.
+    #[must_use]
+    pub fn dead_letter(self, subject: impl Into<String>) -> Self {
+        self.metadata(DEAD_LETTER, subject)
+    }
+
+    /// Adds a key to `metadata`.
+    #[must_use]
+    pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets any setting of the JetStream API, such as `max_batch`. It takes precedence over a field of this name.
+    #[must_use]
+    pub fn setting(mut self, key: impl Into<String>, value: impl Into<Value>) -> Self {
+        self.other.insert(key.into(), value.into());
+        self
+    }
+
+    /// Returns the filters, from `filter_subjects` or `filter_subject`.
+    pub fn filters(&self) -> impl Iterator<Item = &str> {
+        let single = Some(&self.filter_subject).filter(|filter| !filter.is_empty());
+        self.filter_subjects.iter().chain(single).map(String::as_str)
+    }
+
+    /// Returns the subject for dead letters. Without one, they stay in their stream.
+    #[must_use]
+    pub fn dead_letter_subject(&self) -> Option<&str> {
+        self.metadata.get(DEAD_LETTER).map(String::as_str)
+    }
+}

@@ -1,0 +1,244 @@
+//! Typed requests that create, change, describe and delete streams and consumers.
+
+use std::time::SystemTime;
+
+use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::limits::STREAM_NAME_BYTES_MAX;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::json::timestamp;
+use super::{ConsumerConfig, ConsumerInfo, Paused, Purged, StreamConfig, StreamInfo, Streams};
+use crate::error::StreamError;
+
+/// Messages that [`Streams::purge_stream`] deletes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Purge {
+    filter: Option<String>,
+    seq: Option<u64>,
+    keep: Option<u64>,
+}
+
+impl Purge {
+    /// Selects all messages. The other methods narrow the selection.
+    #[must_use]
+    pub const fn all() -> Self {
+        Self { filter: None, seq: None, keep: None }
+    }
+
+    /// Selects only the messages whose subjects match a filter.
+    #[must_use]
+    pub fn filter(self, filter: impl Into<String>) -> Self {
+        Self { filter: Some(filter.into()), ..self }
+    }
+
+    /// Selects only the messages before a sequence. The home refuses it together with [`Self::keep`].
+    #[must_use]
+    pub fn before(self, seq: u64) -> Self {
+        // The home takes 0 for no bound, and would delete everything.
+        Self { seq: Some(seq.max(1)), ..self }
+    }
+
+    /// Keeps this number of the newest selected messages.
+    #[must_use]
+    pub fn keep(self, count: u64) -> Self {
+        Self { keep: Some(count), ..self }
+    }
+}
+
+/// Streams.
+impl Streams {
+    /// Creates a stream. Changes nothing if it exists with exactly these settings.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamExists`] if it exists with other settings, or [`ErrorKind::InvalidStreamConfig`].
+    pub async fn create_stream(&self, config: &StreamConfig) -> Result<StreamInfo, StreamError> {
+        StreamInfo::read(self.ask("STREAM.CREATE", &[&config.name], json!(config)).await?)
+    }
+
+    /// Replaces all settings of a stream. A lower limit deletes messages at once. If several programs change one stream,
+    /// use [`Self::merge`].
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`], or [`ErrorKind::InvalidStreamConfig`] also for a setting that cannot change.
+    pub async fn update_stream(&self, config: &StreamConfig) -> Result<StreamInfo, StreamError> {
+        StreamInfo::read(self.ask("STREAM.UPDATE", &[&config.name], json!(config)).await?)
+    }
+
+    /// Returns the settings and the state of a stream.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`].
+    pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
+        StreamInfo::read(self.ask("STREAM.INFO", &[stream], Value::Null).await?)
+    }
+
+    /// Returns all streams of the tenant, in the order of their names.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn list_streams(&self) -> Result<Vec<StreamInfo>, StreamError> {
+        self.list("STREAM.LIST", "streams").await?.into_iter().map(StreamInfo::read).collect()
+    }
+
+    /// Returns the name of the stream that stores a subject. For a filter, it is the first stream that stores a part of it.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    pub async fn stream_of(&self, subject: &str) -> Result<Option<String>, StreamError> {
+        let names = self.api("STREAM.NAMES", json!({ "subject": subject })).await?;
+        Ok(names.pointer("/streams/0").and_then(Value::as_str).map(str::to_owned))
+    }
+
+    /// Deletes messages of a stream. Its consumers stay.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`], [`ErrorKind::CannotPurge`], or [`ErrorKind::BadRequest`] for an empty filter.
+    pub async fn purge_stream(&self, stream: &str, purge: &Purge) -> Result<Purged, StreamError> {
+        // The home takes an empty filter for none, and would delete everything.
+        if purge.filter.as_ref().is_some_and(String::is_empty) {
+            return Err(bad_request("the filter of a purge is empty"));
+        }
+        Purged::read(self.ask("STREAM.PURGE", &[stream], json!(purge)).await?)
+    }
+
+    /// Deletes one message.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`], [`ErrorKind::SequenceNotFound`] or [`ErrorKind::CannotDelete`].
+    pub async fn delete_message(&self, stream: &str, seq: u64) -> Result<(), StreamError> {
+        self.ask("STREAM.MSG.DELETE", &[stream], json!({ "seq": seq })).await.map(drop)
+    }
+
+    /// Deletes a stream with its messages and consumers.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`].
+    pub async fn delete_stream(&self, stream: &str) -> Result<(), StreamError> {
+        self.ask("STREAM.DELETE", &[stream], Value::Null).await.map(drop)
+    }
+
+    /// Moves the dead letters in this stream back to the streams that they came from. Returns their number.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`], or the refusal of a stream that takes the messages.
+    pub async fn redrive_stream(&self, stream: &str) -> Result<u64, StreamError> {
+        redriven(&self.ask("STREAM.REDRIVE", &[stream], Value::Null).await?)
+    }
+}
+
+/// Consumers.
+impl Streams {
+    /// Creates a consumer. Changes nothing if it exists with exactly these settings.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`], [`ErrorKind::ConsumerExists`] if it exists with other settings, or the kind of a
+    /// setting that cannot be used.
+    pub async fn create_consumer(&self, stream: &str, config: &ConsumerConfig) -> Result<ConsumerInfo, StreamError> {
+        self.put_consumer("create", stream, config).await
+    }
+
+    /// Replaces all settings of a consumer. It keeps its position.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConsumerMissing`], or [`ErrorKind::InvalidConsumerConfig`] also for a setting that cannot change.
+    pub async fn update_consumer(&self, stream: &str, config: &ConsumerConfig) -> Result<ConsumerInfo, StreamError> {
+        self.put_consumer("update", stream, config).await
+    }
+
+    /// Returns the settings and the state of a consumer.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`] or [`ErrorKind::ConsumerNotFound`].
+    pub async fn consumer_info(&self, stream: &str, consumer: &str) -> Result<ConsumerInfo, StreamError> {
+        ConsumerInfo::read(self.ask("CONSUMER.INFO", &[stream, consumer], Value::Null).await?)
+    }
+
+    /// Returns all consumers of a stream, in the order of their names.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StreamNotFound`].
+    pub async fn list_consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>, StreamError> {
+        let request = request("CONSUMER.LIST", &[stream])?;
+        self.list(&request, "consumers").await?.into_iter().map(ConsumerInfo::read).collect()
+    }
+
+    /// Moves a consumer to a sequence, or with `None` to its first message that is not acknowledged. All its leases end.
+    ///
+    /// # Errors
+    /// As [`Self::consumer_info`], or [`ErrorKind::BadReset`].
+    pub async fn seek_consumer(
+        &self,
+        stream: &str,
+        consumer: &str,
+        seq: Option<u64>,
+    ) -> Result<ConsumerInfo, StreamError> {
+        ConsumerInfo::read(self.ask("CONSUMER.RESET", &[stream, consumer], json!({ "seq": seq })).await?)
+    }
+
+    /// Stops the deliveries of a consumer until a time. `None` ends a pause.
+    ///
+    /// # Errors
+    /// As [`Self::consumer_info`].
+    pub async fn pause_consumer(
+        &self,
+        stream: &str,
+        consumer: &str,
+        until: Option<SystemTime>,
+    ) -> Result<Paused, StreamError> {
+        let until = until.map(timestamp::format).transpose().map_err(|error| bad_request(error.to_string()))?;
+        Paused::read(self.ask("CONSUMER.PAUSE", &[stream, consumer], json!({ "pause_until": until })).await?)
+    }
+
+    /// Delivers the dead letters again that a consumer has left in its stream. Returns their number.
+    ///
+    /// # Errors
+    /// As [`Self::consumer_info`].
+    pub async fn redrive_consumer(&self, stream: &str, consumer: &str) -> Result<u64, StreamError> {
+        redriven(&self.ask("CONSUMER.REDRIVE", &[stream, consumer], Value::Null).await?)
+    }
+
+    /// Deletes a consumer.
+    ///
+    /// # Errors
+    /// As [`Self::consumer_info`].
+    pub async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<(), StreamError> {
+        self.ask("CONSUMER.DELETE", &[stream, consumer], Value::Null).await.map(drop)
+    }
+
+    async fn put_consumer(
+        &self,
+        action: &str,
+        stream: &str,
+        config: &ConsumerConfig,
+    ) -> Result<ConsumerInfo, StreamError> {
+        let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+        let body = json!({ "stream_name": stream, "config": config, "action": action });
+        ConsumerInfo::read(self.ask("CONSUMER.CREATE", &[stream, name], body).await?)
+    }
+
+    async fn ask(&self, action: &str, names: &[&str], body: Value) -> Result<Value, StreamError> {
+        self.api(&request(action, names)?, body).await
+    }
+}
+
+/// Returns the subject of a request after `$JS.API.`. A name with a dot would make it another request.
+fn request(action: &str, names: &[&str]) -> Result<String, StreamError> {
+    match names.iter().find(|name| !is_name(name)) {
+        None => Ok(format!("{action}.{}", names.join("."))),
+        Some(name) => Err(bad_request(format!(
+            "'{}' is no name of a stream or consumer: one word of at most {STREAM_NAME_BYTES_MAX} bytes without '.', '*', \
+             '>' and slashes",
+            name.escape_debug()
+        ))),
+    }
+}
+
+fn redriven(answer: &Value) -> Result<u64, StreamError> {
+    answer.get("redriven").and_then(Value::as_u64).ok_or(StreamError::Malformed)
+}
+
+/// Returns the refusal of a request that is not sent.
+pub(super) fn bad_request(reason: impl Into<String>) -> StreamError {
+    StreamError::refused(ApiError::new(ErrorKind::BadRequest, reason))
+}

@@ -1,0 +1,162 @@
+//! Settings of a stream.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::json::{duration, is_default, is_unset, positive};
+
+/// Rule by which a stream deletes messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Retention {
+    /// Messages stay until a limit of the stream is reached.
+    #[default]
+    Limits,
+    /// A message is deleted when every consumer that matches it has acknowledged it.
+    Interest,
+    /// A message is deleted when it is acknowledged.
+    WorkQueue,
+    /// A rule of a later release.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// Messages that a full stream gives up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Discard {
+    /// The oldest messages are deleted.
+    #[default]
+    Old,
+    /// New messages are refused.
+    New,
+    /// A rule of a later release.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// Settings of a stream, with the names of the JetStream API. A limit of `None` or zero means no limit.
+///
+/// Each field has a method of the same name that sets it. Settings without a field are kept, so an update with the
+/// settings from a [`crate::StreamInfo`] changes only what the caller has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StreamConfig {
+    /// Name, unique in the tenant.
+    pub name: String,
+    /// Text for people.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// Filters of the subjects to store. Without any, the stream stores the subject that is its name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub subjects: Vec<String>,
+    /// Rule for deleting messages.
+    pub retention: Retention,
+    /// Messages that a full stream gives up.
+    pub discard: Discard,
+    /// Maximum number of consumers.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_consumers: Option<u64>,
+    /// Maximum number of messages.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_msgs: Option<u64>,
+    /// Maximum size of all messages, in bytes.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_bytes: Option<u64>,
+    /// Age at which a message is deleted.
+    #[serde(with = "duration", skip_serializing_if = "is_unset")]
+    pub max_age: Option<Duration>,
+    /// Maximum number of messages of one subject.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_msgs_per_subject: Option<u64>,
+    /// Maximum size of a message with its headers, in bytes.
+    #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
+    pub max_msg_size: Option<u64>,
+    /// Time in which a repeated `Nats-Msg-Id` is recognised; at most `max_age`. The default is two minutes.
+    #[serde(with = "duration", skip_serializing_if = "is_unset")]
+    pub duplicate_window: Option<Duration>,
+    /// Lifetime of the marker that replaces the last message of a subject when it expires.
+    #[serde(with = "duration", skip_serializing_if = "is_unset")]
+    pub subject_delete_marker_ttl: Option<Duration>,
+    /// True if NATS clients may read messages by direct gets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_direct: bool,
+    /// True if a message with the header `Nats-Rollup` may replace earlier ones.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_rollup_hdrs: bool,
+    /// True if messages may have the header `Nats-TTL`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_msg_ttl: bool,
+    /// True if messages may have the header `Nats-Schedule`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_msg_schedules: bool,
+    /// True if single messages cannot be deleted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deny_delete: bool,
+    /// True if the stream cannot be purged.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deny_purge: bool,
+    /// True if the stream refuses all changes for ever. Only an update can set it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sealed: bool,
+    /// Keys with texts. In an answer, `glocal.ignored` names the settings that do not apply as given.
+    #[serde(skip_serializing_if = "is_default")]
+    pub metadata: BTreeMap<String, String>,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+impl StreamConfig {
+    /// Returns the settings of a stream without limits.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Sets `subjects`.
+    #[must_use]
+    pub fn subjects(mut self, filters: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.subjects = filters.into_iter().map(Into::into).collect();
+        self
+    }
+
+    setters! {
+        description: impl Into<String>,
+        retention: Retention,
+        discard: Discard,
+        max_consumers: u64,
+        max_msgs: u64,
+        max_bytes: u64,
+        max_age: Duration,
+        max_msgs_per_subject: u64,
+        max_msg_size: u64,
+        duplicate_window: Duration,
+        subject_delete_marker_ttl: Duration,
+        allow_direct: bool,
+        allow_rollup_hdrs: bool,
+        allow_msg_ttl: bool,
+        allow_msg_schedules: bool,
+        deny_delete: bool,
+        deny_purge: bool,
+        sealed: bool,
+    }
+
+    /// Adds a key to `metadata`.
+    #[must_use]
+    pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets any setting of the JetStream API, such as `first_seq`. It takes precedence over a field of this name.
+    #[must_use]
+    pub fn setting(mut self, key: impl Into<String>, value: impl Into<Value>) -> Self {
+        self.other.insert(key.into(), value.into());
+        self
+    }
+}

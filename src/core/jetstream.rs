@@ -1,0 +1,18 @@
+//! Vocabulary of the JetStream API that the home and its clients share: errors, status lines and names.
+//!
+//! No other file has the number of an error, or compares the text of a status line (`tests/it/tidy/errors.rs`).
+
+mod error;
+mod status;
+
+pub use error::{ApiError, ErrorKind};
+pub use status::StatusLine;
+
+use crate::limits::STREAM_NAME_BYTES_MAX;
+
+/// Returns true if a stream or consumer may have this name: one token of a subject, without wildcards and slashes.
+#[must_use]
+pub fn is_name(text: &str) -> bool {
+    let is_odd = |c: char| c.is_whitespace() || c.is_control() || ".*>/\\".contains(c);
+    !text.is_empty() && text.len() <= STREAM_NAME_BYTES_MAX && !text.contains(is_odd)
+}
