@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the image, the Compose file and the Kubernetes manifest in a directory of packages. Neither Docker nor Kubernetes runs: podman
-# loads the image, and crun runs the files' commands with their restrictions. Called by run.sh beside it.
+# loads the image, and the files' commands run in namespaces with their restrictions. Called by run.sh beside it.
 # shellcheck disable=SC2317,SC2329 # 'check' calls the functions
 set -euo pipefail
 # shellcheck source=run/lib.sh
@@ -9,8 +9,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
 source "$REPO/run/netns-lib.sh"
 # shellcheck source=run/package/arch-lib.sh
 source "$REPO/run/package/arch-lib.sh"
-# shellcheck source=tests/package/crun-lib.sh
-source "$REPO/tests/package/crun-lib.sh"
+# shellcheck source=tests/package/engine-lib.sh
+source "$REPO/tests/package/engine-lib.sh"
 
 [ $# -eq 2 ] || die 'usage: tests/package/containers.sh PACKAGES VENV' 'tests/package/run.sh calls it'
 PACKAGES=$1
@@ -70,7 +70,7 @@ is_confined() {
 # has_edge NAME: its edge to the hub is up.
 has_edge() { inside "$1" glocal status --json | jq --exit-status '.edges | length == 1 and .[0].up'; }
 
-token() { inside hub glocal token create "$@"; }
+token() { inside hub glocal token create "$@" 2>"$MESH_DIR/token.log" || cat "$MESH_DIR/token.log" >&2; }
 
 # stores NAME TEXT: an agent in this container writes to the stream on the hub.
 stores() { inside "$1" glocal stream put orders "$2"; }

@@ -51,7 +51,7 @@ part_debian() {
 }
 
 part_containers() {
-    needs python curl jq ip namespaces crun podman skopeo dnsmasq docker-compose
+    needs python curl jq ip namespaces podman skopeo dnsmasq docker-compose
     if ! cmp -s "$HERE/requirements.txt" "$VENV/installed"; then
         python3 -m venv --clear "$VENV" &&
             "$VENV/bin/pip" install --quiet --disable-pip-version-check --requirement "$HERE/requirements.txt" &&

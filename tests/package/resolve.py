@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the config.json with which crun runs a container as Compose or Kubernetes would.
+"""Describes a container for enter.py, as Compose or Kubernetes would run it.
 
 The command, the environment, the user and the restrictions come from the image and from the files in run/package. A restriction that
 such a file lacks is missing here, too, so the test notices it.
@@ -12,9 +12,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import yaml
-
-# Some of the capabilities that engines give a container by default.
-DEFAULT_CAPABILITIES = ["CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_NET_BIND_SERVICE"]
 
 
 @dataclass
@@ -70,36 +67,19 @@ def of_kubernetes(file: Path, secrets: dict[str, str]) -> Container:
     )
 
 
-def runtime_configuration(container: Container, options: argparse.Namespace) -> dict:
+def describe(container: Container, options: argparse.Namespace) -> dict:
     image = json.loads(options.image.read_text())["config"]
-    user, group = (container.user or image["User"]).split(":")
-    capabilities = [] if container.drops_capabilities else DEFAULT_CAPABILITIES
-    mounts = [
-        {"destination": "/proc", "type": "proc", "source": "proc"},
-        {"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["mode=755"]},
-        {"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["ro"]},
-        {"destination": container.volume, "type": "bind", "source": options.volume, "options": ["bind"]},
-        *(
-            {"destination": f"/etc/{name}", "type": "bind", "source": f"{options.etc}/{name}", "options": ["bind", "ro"]}
-            for name in ("hosts", "resolv.conf")
-        ),
-    ]
-    namespaces = [{"type": kind} for kind in ("pid", "mount", "ipc", "uts")]
+    resolver = {f"/etc/{name}": f"{options.etc}/{name}" for name in ("hosts", "resolv.conf")}
     return {
-        "ociVersion": "1.0.2",
-        # Engines make up a name that is in no certificate.
-        "hostname": "3f9a1c07be42",
-        "root": {"path": options.root, "readonly": container.is_read_only},
-        "mounts": mounts,
-        "process": {
-            "args": image["Entrypoint"] + container.arguments,
-            "env": image["Env"] + [f"{name}={value}" for name, value in container.variables.items()],
-            "cwd": image["WorkingDir"],
-            "user": {"uid": int(user), "gid": int(group)},
-            "capabilities": {"bounding": capabilities},
-            "noNewPrivileges": container.forbids_privileges,
-        },
-        "linux": {"namespaces": [*namespaces, {"type": "network", "path": options.network}]},
+        "root": options.root,
+        "binds": {container.volume: options.volume} | resolver,
+        "command": image["Entrypoint"] + container.arguments,
+        "variables": dict(variable.split("=", 1) for variable in image["Env"]) | container.variables,
+        "directory": image["WorkingDir"],
+        "user": container.user or image["User"],
+        "is_read_only": container.is_read_only,
+        "drops_capabilities": container.drops_capabilities,
+        "forbids_privileges": container.forbids_privileges,
     }
 
 
@@ -108,7 +88,6 @@ def main() -> None:
     parser.add_argument("--image", type=Path, required=True, help="configuration of the image")
     parser.add_argument("--root", required=True, help="its unpacked files")
     parser.add_argument("--volume", required=True, help="directory for the container's volume")
-    parser.add_argument("--network", required=True, help="path of a network namespace")
     parser.add_argument("--etc", required=True, help="directory with the files hosts and resolv.conf")
     platforms = parser.add_subparsers(required=True)
 
@@ -130,7 +109,7 @@ def main() -> None:
     plain.set_defaults(read=lambda given: Container(given.arguments, user=given.user, is_read_only=not given.writable))
 
     options = parser.parse_args()
-    print(json.dumps(runtime_configuration(options.read(options), options), indent=2))
+    print(json.dumps(describe(options.read(options), options), indent=2))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# A small container engine for tests: crun, a bridge, and DNS for the containers' names. Sourced after lib.sh and netns-lib.sh, never run.
+# A small container engine for tests: namespaces, a bridge, and DNS for the containers' names. Sourced after lib.sh and netns-lib.sh, never run.
 #
 # The caller sets IMAGE_ROOT, IMAGE_CONFIG and PYTHON. A container has the directory MESH_DIR/NAME, with its volume 'data' and its 'log'.
 
 LAN=10.77.0
 DNS_PID=
 
-engine() { crun --root "$MESH_DIR/crun" --cgroup-manager disabled "$@"; }
+# enter NAME ARGUMENT…: the arguments are those of enter.py.
+enter() { in_netns "$1" unshare --mount --pid --ipc --uts --fork "$PYTHON" -S "$REPO/tests/package/enter.py" "${@:2}" </dev/null; }
 
 # Makes the namespace 'lan', which has the bridge and the server of DNS, and no way out.
 start_network() {
@@ -43,26 +44,24 @@ give_address() {
 # new_volume NAME: an empty volume of Docker or Podman has the owner and the mode of the image's directory.
 new_volume() { cp -a "$IMAGE_ROOT/data" "$MESH_DIR/$1/data"; }
 
-# start_container NAME ARGUMENT…: the arguments are those of bundle.py, from the platform on. The file 'status' gets the exit code.
+# start_container NAME ARGUMENT…: the arguments are those of resolve.py, from the platform on. The file 'status' gets the exit code.
 start_container() {
     local name=$1 dir=$MESH_DIR/$1
+    # A failed check may have left it running.
+    kill_container "$name"
     rm -f "$dir"/{pid,status}
-    "$PYTHON" "$REPO/tests/package/bundle.py" --image "$IMAGE_CONFIG" --root "$IMAGE_ROOT" --volume "$dir/data" \
-        --network "/run/netns/$(netns "$name")" --etc "$MESH_DIR/etc" "${@:2}" >"$dir/config.json"
+    "$PYTHON" "$REPO/tests/package/resolve.py" --image "$IMAGE_CONFIG" --root "$IMAGE_ROOT" --volume "$dir/data" \
+        --etc "$MESH_DIR/etc" "${@:2}" >"$dir/container.json"
     (
         status=0
-        engine run --bundle "$dir" --pid-file "$dir/pid" "$name" >"$dir/log" 2>&1 </dev/null || status=$?
+        enter "$name" --pid-file "$dir/pid" "$dir/container.json" >"$dir/log" 2>&1 || status=$?
         say "$status" >"$dir/status"
     ) &
     wait_for 10 test -s "$dir/pid" || die "the container '$name' does not start" "$(<"$dir/log")"
 }
 
-# inside NAME PROGRAM [ARGUMENT…]: as 'docker exec'.
-inside() {
-    local process=$MESH_DIR/$1/process-$BASHPID.json
-    jq '.process | .args = $ARGS.positional' "$MESH_DIR/$1/config.json" --args -- "${@:2}" >"$process"
-    engine exec --process "$process" "$1" </dev/null
-}
+# inside NAME PROGRAM [ARGUMENT…]: as 'docker exec', with the container's settings, volume and network.
+inside() { enter "$1" "$MESH_DIR/$1/container.json" "${@:2}"; }
 
 # ends_with NAME CODE [SECONDS]: engines kill a container 10 s after SIGTERM.
 ends_with() {
@@ -72,12 +71,17 @@ ends_with() {
 }
 
 # stops_with NAME CODE
-stops_with() { engine kill "$1" TERM && ends_with "$@"; }
+stops_with() { kill -TERM "$(<"$MESH_DIR/$1/pid")" && ends_with "$@"; }
+
+kill_container() {
+    [ -s "$MESH_DIR/$1/pid" ] && [ ! -e "$MESH_DIR/$1/status" ] || return 0
+    kill -KILL "$(<"$MESH_DIR/$1/pid")" || true
+    wait_for 10 test -s "$MESH_DIR/$1/status" || true
+}
 
 end_containers() {
-    local name
-    for name in $(engine list --quiet); do engine delete --force "$name" || true; done
+    local file
+    for file in "$MESH_DIR"/*/pid; do kill_container "$(basename "${file%/pid}")"; done
     [ -z "$DNS_PID" ] || end_children "$DNS_PID"
-    wait
     netns_clean
 }
