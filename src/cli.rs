@@ -50,6 +50,7 @@ mod sessions;
 mod site;
 mod spare;
 mod status;
+mod stop;
 mod stream;
 mod subscribe;
 mod tenant;
@@ -100,6 +101,8 @@ enum Command {
     Token(token::Args),
     /// Makes this machine a broker or an agent of a fabric, with a token.
     Join(join::Args),
+    /// Stops the broker of this machine.
+    Stop(stop::Args),
     /// Renews the certificates of your contexts.
     Renew(renew::Args),
     /// Revokes the certificates of an agent or a broker.
@@ -197,6 +200,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Init(args) => init::run(args),
         Command::Token(args) => token::run(args),
         Command::Join(args) => join::run(args),
+        Command::Stop(args) => stop::run(&args),
         Command::Renew(args) => renew::run(args),
         Command::Revoke(args) => revoke::run(args),
         Command::Run(args) => run::run(args),
@@ -275,6 +279,7 @@ mod tests {
             "init",
             "token",
             "join",
+            "stop",
             "renew",
             "revoke",
             "pub",

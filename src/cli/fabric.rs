@@ -30,11 +30,11 @@ Examples, on the machine where 'glocal init' has run:
   glocal fabric seal beta --at plant/b1,lab/b2
   glocal fabric remove broker lab/b2
 
-Examples with a plan, and files that you copy:
-  glocal fabric plan mesh-configs/single.fabric.toml
-  glocal fabric apply mesh-configs/single.fabric.toml --out certs/single
-  glocal fabric show certs/single
-  glocal run -c certs/single/nodes/region-a-broker/node.toml
+Examples with a plan, and files that you copy; docs/COPIED-FILES.md has a plan to start from:
+  glocal fabric plan plan.toml
+  glocal fabric apply plan.toml --out fabric
+  glocal fabric show fabric
+  glocal run -c fabric/nodes/hq-broker/node.toml
 
 If you apply a plan again, only missing files are made. Existing files are not overwritten, except for older bundles
 and, with --renew, old certificates.";

@@ -32,7 +32,7 @@ Examples:
   glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
 
 It makes the keys, a broker with streams and a NATS port, and a context for the agent 'admin' of the first tenant.
-As root with the package's service, it starts the service. Otherwise the broker runs in the foreground.
+As root with the package's service, it starts the service. Otherwise the broker runs in the foreground, unless you pass --detach.
 If the fabric exists, the command only starts it, so a container can keep its command line.";
 
 /// Name of the first agent, which is an administrator of its tenant.
@@ -68,6 +68,9 @@ pub(crate) struct Args {
     /// Only writes the files.
     #[arg(long)]
     no_start: bool,
+    /// Leaves the broker in the background, until 'glocal stop'. Its log is 'broker.log' in its directory.
+    #[arg(long, conflicts_with = "no_start")]
+    detach: bool,
     /// Prints one JSON document instead of the next steps.
     #[arg(long)]
     json: bool,
@@ -126,7 +129,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         site.tell_start();
         return Ok(ExitCode::SUCCESS);
     }
-    site.start(is_new)
+    site.start(is_new, args.detach)
 }
 
 fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
@@ -219,7 +222,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         let dir = control.site.dir.display();
         complain(
             "warning",
-            &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/JOIN.md says how to change it"),
+            &format!("{flag} has no effect, because '{dir}' already has a fabric; docs/OPERATIONS.md says how to change it"),
         );
     }
     Ok(plan)

@@ -26,7 +26,7 @@ Examples:
   glocal join TOKEN --name press --json | jq .cert
 
 An agent's token gives a context, and PEM files for NATS libraries. A broker's token starts a broker: the service, if you are root
-and have the package, otherwise in the foreground. The private key is made here, and never leaves this machine.
+and have the package, otherwise in the foreground or with --detach. The private key is made here, and never leaves this machine.
 It warns if renewals cannot reach the controller, or if a broker's peers do not answer over UDP.
 You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
 
@@ -54,6 +54,9 @@ pub(crate) struct Args {
     /// Only writes the files of a broker.
     #[arg(long)]
     no_start: bool,
+    /// Leaves a broker in the background, until 'glocal stop'. Its log is 'broker.log' in its directory.
+    #[arg(long, conflicts_with = "no_start")]
+    detach: bool,
     /// Prints one JSON document.
     #[arg(long)]
     json: bool,

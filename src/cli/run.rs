@@ -24,8 +24,8 @@ const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal fabric apply mesh-configs/single.fabric.toml --out certs/single
-  glocal run -c mesh-configs/single.toml
+  glocal run -c ~/.local/share/glocal/node.toml                       the broker of 'glocal init' or 'glocal join'
+  glocal run -c fabric/nodes/hq-broker/node.toml                      a broker of 'glocal fabric apply --out fabric'
   glocal run -c node.toml -D broker_port=0 -D ready_file=ready.json   on any free port
   GLOCAL_LOG=debug glocal run -c node.toml                            logs more
 
@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// Sets a key; overrides the environment and the file.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
+    /// Set by 'glocal init --detach' and 'glocal join --detach'.
+    #[arg(long, hide = true)]
+    detached: bool,
 }
 
 /// Runs the command. A blocked standard error never prevents the broker from ending.
@@ -58,7 +61,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::take()?;
-    let Args { config, define } = args;
+    let Args { config, define, detached } = args;
     let loaded = Config::load(&config, &define, config::environment())?;
     telemetry::start(&loaded.config);
     for config::Note { warning, what } in &loaded.notes {
@@ -82,6 +85,9 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     runtime.block_on(async {
         let node = Node::start(prepared).await?;
         glocal_controller::start(node.context())?;
+        if detached {
+            super::site::detach::report_ready();
+        }
         if let Some(manager) = manager.clone() {
             let context = node.context().clone();
             tokio::spawn(async move { manager.serve(&context, watchdog()).await });

@@ -24,6 +24,8 @@ use super::output::note;
 use super::owner::{as_owner, other_owner};
 use super::{WithHint as _, usage};
 
+pub(super) mod detach;
+
 const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
 const SERVICE_CONFIG: &str = "/etc/glocal/node.toml";
 const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system"];
@@ -200,8 +202,9 @@ impl Site {
         Ok(text)
     }
 
-    /// Starts the service, or replaces this process by the broker. `has_new_files` restarts a service that is running.
-    pub(crate) fn start(&self, has_new_files: bool) -> anyhow::Result<ExitCode> {
+    /// Starts the service, or else the broker: in the background if `detaches`, and otherwise in place of this process.
+    /// `has_new_files` restarts a service that is running.
+    pub(crate) fn start(&self, has_new_files: bool, detaches: bool) -> anyhow::Result<ExitCode> {
         if self.is_service {
             let hint = "'journalctl -u glocal' shows the reason";
             succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
@@ -214,13 +217,22 @@ impl Site {
             note("The broker is already running.");
             return Ok(ExitCode::SUCCESS);
         }
-        note("The broker now runs in this terminal, and Ctrl-C stops it. The same command starts it again.\n");
         let mut broker = Command::new(std::env::current_exe()?);
         broker.arg("run").arg("-c").arg(self.config());
         if let Some((user, group)) = other_owner(&self.dir) {
             broker.uid(user).gid(group);
         }
+        if detaches {
+            detach::start(self, broker)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        note("The broker now runs in this terminal, and Ctrl-C stops it. The same command starts it again.\n");
         Err(broker.exec()).context("cannot start the broker")
+    }
+
+    /// Stops the service, if the broker is one.
+    pub(crate) fn stop_service(&self) -> anyhow::Result<()> {
+        if self.is_service { succeed(Command::new("systemctl").args(["stop", "glocal"])) } else { Ok(()) }
     }
 
     /// Tells how to start the broker later.

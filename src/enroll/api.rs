@@ -1,4 +1,4 @@
-//! Routes and JSON documents of the controller besides EST. `docs/JOIN.md` describes them.
+//! Routes and JSON documents of the controller besides EST. `docs/ENROLMENT.md` describes them.
 //!
 //! Readers ignore unknown fields, so a later release can add some.
 

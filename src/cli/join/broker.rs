@@ -130,5 +130,5 @@ pub(super) fn start(site: &Site, args: &Args, has_new_files: bool, warnings: &[S
         site.tell_start();
         return Ok(ExitCode::SUCCESS);
     }
-    site.start(has_new_files)
+    site.start(has_new_files, args.detach)
 }

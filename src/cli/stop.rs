@@ -1,0 +1,86 @@
+//! `glocal stop`: stops the broker of this machine, and waits for its end.
+
+use std::io::ErrorKind;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::UnixStream;
+
+use super::WithHint as _;
+use super::connect::block_on;
+use super::output::note;
+use super::site::{Site, SiteArgs};
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal stop                  the broker of 'glocal init' or 'glocal join'
+  glocal stop --dir plant      the broker in another directory
+
+The broker tells its clients to leave, as after SIGTERM. Its files stay, and the command that has started it starts it again.
+If the broker does not run, the exit code is 0, too.";
+
+/// Maximum wait for the broker's end, which takes `lame_duck_ms` at most.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Arguments of `glocal stop`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    site: SiteArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let site = args.site.site()?;
+    site.stop_service()?;
+    if let Some(pid) = block_on(process_of(&site))? {
+        let number = pid.as_raw_nonzero();
+        // The owner of the directory chooses where its socket leads, and must not make root end the processes of others.
+        site.as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
+            .with_context(|| format!("the owner of '{}' cannot stop the process {number}", site.dir.display()))
+            .hint(format!("if it is the broker, run 'kill {number}'"))?;
+        await_end(pid)?;
+    }
+    note(&format!("The broker in '{}' is stopped.", site.dir.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
+async fn process_of(site: &Site) -> anyhow::Result<Option<Pid>> {
+    let dir = site.dir.display();
+    site.dir
+        .metadata()
+        .with_context(|| format!("there is no broker in '{dir}'"))
+        .hint("pass its directory as --dir")?;
+    let stream = match UnixStream::connect(site.socket()).await {
+        Ok(stream) => stream,
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
+        Err(error) => {
+            let error = anyhow::Error::new(error).context(format!("cannot reach the broker in '{dir}'"));
+            return Err(error).hint("run the command as the broker's user, or as root");
+        }
+    };
+    let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw);
+    pid.map(Some).context("the broker runs in another container").hint("stop that container")
+}
+
+fn await_end(pid: Pid) -> anyhow::Result<()> {
+    let pid = pid.as_raw_nonzero();
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) {
+        // A process stays in the list until its parent asks for it. Its files are closed when its last thread has ended.
+        if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
+            break;
+        }
+        if Instant::now() > deadline {
+            let error = anyhow::anyhow!("the broker still runs after {} s", STOP_TIMEOUT.as_secs());
+            return Err(error).hint(format!("'kill {pid}' ends it at once"));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
