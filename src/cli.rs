@@ -23,6 +23,7 @@ mod disconnect;
 mod edges;
 mod fabric;
 mod failure;
+mod fields;
 mod init;
 mod input;
 mod inquire;
@@ -48,6 +49,7 @@ mod seal;
 mod sealing;
 mod sessions;
 mod site;
+mod socket;
 mod spare;
 mod status;
 mod stop;
@@ -221,8 +223,8 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Context(args) => context::run(args),
         Command::Demo(args) => demo::run(args),
         Command::Status(args) => status::run_status(args),
-        Command::Edges(args) => status::run(args, "edges", edges::show),
-        Command::Routes(args) => status::run(args, "routes", routes::show),
+        Command::Edges(args) => edges::run(args),
+        Command::Routes(args) => routes::run(args),
         Command::Sessions(args) => sessions::run(args),
         Command::Top(args) => top::run(args),
         Command::Disconnect(args) => disconnect::run(args),

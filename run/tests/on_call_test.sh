@@ -147,6 +147,7 @@ check 'an agent gets the number of subscribers, and no names' gives '.steps[2] |
 check 'an agent gets no suggestion that it may not read' gives '.steps[0].similar' '[]' asks $CARL $A trace wages.mai
 check 'an administrator gets it' gives '.steps[0].similar' '["wages.may"]' asks $ALICE $A trace wages.mai
 check 'an agent cannot list sessions' fails_with 'administrators and superusers' asks $CARL $A sessions
+check 'the refusal has its hint' fails_with 'use the --context of an administrator' asks $CARL $A sessions
 check 'an agent cannot trace for another' fails_with 'administrators and superusers' asks $CARL $A trace a --as region-a/alice
 check 'no suggestion is of another tenant' gives '.steps[0].similar' '[]' asks $ALICE $A trace ledgre.new
 check 'an administrator cannot ask about another tenant' fails_with cross-tenant asks $BOB $A sessions --tenant tenantA

@@ -8,8 +8,8 @@ use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind
 use serde_json::{Value, json};
 
 use super::failure::{usage, with_hint};
+use super::fields::text;
 use super::output::{self, counted};
-use super::status::text;
 use super::stream::{Home, advice, confirm, duration, print_list, show_duration, show_size, show_time};
 use super::units::size;
 

@@ -138,7 +138,7 @@ impl Report {
 
     fn json(&self, file: &str) -> Value {
         let list = |problems: &[Problem]| problems.iter().map(problem_json).collect::<Value>();
-        let unsupported = self.errors.iter().filter(|error| error.message.ends_with("not yet supported"));
+        let unsupported = self.errors.iter().filter(|error| error.is_unsupported());
         json!({
             "file": file,
             "ok": self.errors.is_empty(),
@@ -208,6 +208,14 @@ mod tests {
         let lines = report.lines("node.toml");
         assert!(lines[0].starts_with("warning: node.toml:5: anonymous_tenant: "), "{lines:?}");
         assert!(lines.last().unwrap().contains("clients without a certificate are tenant \"guests\""), "{lines:?}");
+    }
+
+    #[test]
+    fn a_missing_file_is_named_although_another_error_contains_its_name() {
+        let text = format!("{BASE}fabric_root = \"fabric.pem\"\nbundle = \"fabric\"\n");
+        let loaded = config::compile(&text, "node.toml".as_ref(), &[], []).unwrap();
+        let keys: Vec<_> = Report::with_files(&loaded).errors.into_iter().map(|error| error.path).collect();
+        assert_eq!(keys, ["fabric_root", "node_certificate", "bundle", "node_key"]);
     }
 
     #[test]

@@ -274,7 +274,7 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
             "check --server and --root: the address may belong to another fabric, or not \
          to a broker"
         }
-        ConnectError::RefusedCertificate { reason, .. } if reason.contains("revoked") => {
+        _ if error.is_revoked() => {
             "ask the operator for a new token or certificate; 'glocal pki verify --explain --bundle FILE' shows the revocation if \
              FILE is the broker's bundle"
         }

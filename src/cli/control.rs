@@ -14,13 +14,15 @@ use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
 use glocal_fabric::diff::{join, some};
-use glocal_fabric::{Action, Plan, pki};
+use glocal_fabric::{Action, ApplyError, Plan, pki};
+use glocal_node::ops::protocol::status::Status;
+use glocal_node::ops::protocol::{ReloadReport, Request};
 use serde_json::Value;
 
 use super::failure::with_hint;
 use super::output::complain;
 use super::site::{Site, SiteArgs};
-use super::{status, usage};
+use super::{socket, usage};
 
 mod spread;
 
@@ -122,7 +124,7 @@ impl Control {
     /// Waits until no other change is running, and until a controller that has just started knows the newest bundle.
     pub(crate) fn turn(&self) -> anyhow::Result<Turn<'_>> {
         let is_settling =
-            || status::ask(&self.site.socket()).is_ok_and(|status| status.get("settling") == Some(&Value::Bool(true)));
+            || socket::ask(&self.site.socket(), &Request::Status(None)).is_ok_and(|status: Status| status.settling);
         let began = Instant::now();
         let mut has_told = false;
         while is_settling() {
@@ -165,13 +167,13 @@ impl Control {
         let deadline = Instant::now() + PATIENCE * 3;
         loop {
             // A busy controller may miss the time limit of its socket, and still take the bundle.
-            let report = status::reload(&self.site.socket()).unwrap_or_default();
-            let in_force = report.pointer("/bundle/1").and_then(Value::as_u64);
+            let report = socket::ask::<ReloadReport>(&self.site.socket(), &Request::Reload).ok();
+            let in_force = report.as_ref().map(|report| report.bundle.1);
             if in_force >= Some(version) {
                 return Ok(());
             }
             if in_force.is_some() || Instant::now() > deadline {
-                let refused = join(status::list(&report, "refused").iter().filter_map(Value::as_str));
+                let refused = join(report.iter().flat_map(|report| &report.refused));
                 let error =
                     anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
                 return Err(with_hint(error, "'glocal status' shows its state; it takes the bundle as soon as it can"));
@@ -205,13 +207,14 @@ impl Control {
 
 /// Adds the next step to an error of a change.
 pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
-    let needs_root = error.to_string().contains("the private key of the root");
     match error {
-        _ if needs_root => with_hint(error.into(), "nothing was changed; pass the root's key with --root-key FILE"),
+        ChangeError::Apply(ApplyError::NeedsRootKey(_)) => {
+            with_hint(error.into(), "nothing was changed; pass the root's key with --root-key FILE")
+        }
         ChangeError::Plan(_) => {
             with_hint(error.into(), "nothing was changed; line numbers count in the plan with this change")
         }
-        ChangeError::Apply(glocal_fabric::ApplyError::Conflicts(_)) => with_hint(error.into(), "nothing was changed"),
+        ChangeError::Apply(ApplyError::Conflicts(_)) => with_hint(error.into(), "nothing was changed"),
         ChangeError::File(_) | ChangeError::Apply(_) => {
             with_hint(error.into(), "remove the cause, and run the same command again")
         }
@@ -243,4 +246,20 @@ pub(crate) fn with_tenant_id(plan: &Plan, agent: &str) -> anyhow::Result<String>
         return Err(usage(format!("'{agent}' is not <tenant>/<region>/<name>"), "write it as acme/hq/press-7"));
     };
     Ok(format!("{}/{region}/{name}", tenant_id(plan, tenant)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_fabric::files::FileError;
+
+    use super::*;
+
+    #[test]
+    fn the_hint_for_the_root_key_follows_the_kind_of_error() {
+        let hint =
+            |error: ApplyError| format!("{:?}", advised(error.into()).downcast_ref::<crate::cli::failure::Failure>());
+        let conflicts = |text: &str| vec![FileError { path: "ca.pem".into(), text: text.to_owned() }];
+        assert!(hint(ApplyError::NeedsRootKey(conflicts("in other words"))).contains("--root-key"));
+        assert!(!hint(ApplyError::Conflicts(conflicts("the private key of the root"))).contains("--root-key"));
+    }
 }

@@ -14,7 +14,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::connect::block_on;
 use super::failure::new_path;
 use super::output::PipeClosed;
-use super::status::list;
 use super::{WithHint as _, usage};
 
 mod attacks;
@@ -187,9 +186,9 @@ async fn bring_up(story: &mut Story, mesh: &mut Mesh) -> anyhow::Result<bool> {
     for node in NODES.into_iter().filter(|node| *node != GLOBAL) {
         let edges = mesh.await_edges(node).await;
         let shown = edges.map(|edges| {
-            let text = |key| edges.iter().filter_map(|e| e.get(key)?.as_str()).collect::<Vec<_>>().join(", ");
-            let tenants: Vec<String> = edges.iter().flat_map(|e| list(e, "tenants")).map(|t| t.to_string()).collect();
-            format!("{} up, for {}", text("name"), tenants.join(" ").replace('"', ""))
+            let names: Vec<_> = edges.iter().map(|edge| edge.bridge.name.as_str()).collect();
+            let tenants: Vec<_> = edges.iter().flat_map(|edge| &edge.tenants).map(String::as_str).collect();
+            format!("{} up, for {}", names.join(", "), tenants.join(" "))
         });
         good &= shown.is_ok();
         story.step(&format!("{node} ◀─ QUIC bridge ─▶ {GLOBAL}"), &shown)?;
@@ -212,15 +211,14 @@ struct Counted {
 impl Counted {
     async fn ask(mesh: &Mesh, node: &'static str) -> anyhow::Result<Self> {
         let status = mesh.status(node).await?;
-        let sum = |key| class_sum(&status, None, key);
         Ok(Self {
             node,
-            published: sum("published"),
-            delivered: sum("delivered"),
-            relayed_in: sum("relayed_in"),
-            relayed_out: sum("relayed_out"),
+            published: class_sum(&status, None, |class| class.published),
+            delivered: class_sum(&status, None, |class| class.delivered),
+            relayed_in: class_sum(&status, None, |class| class.relayed_in),
+            relayed_out: class_sum(&status, None, |class| class.relayed_out),
             dropped: drops(&status),
-            operations_refused: list(&status, "tenants").iter().filter_map(|t| t.get("denied")?.as_u64()).sum(),
+            operations_refused: status.tenants.iter().map(|tenant| tenant.denied).sum(),
             handshakes_refused: mesh.metric(node, "glocal_handshakes_failed", "").await?,
         })
     }

@@ -1,9 +1,12 @@
 //! `glocal edges`: the edges of a broker on this machine.
 
-use serde_json::Value;
+use std::process::ExitCode;
+
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::edges::{Bridge, Connection, Edge, Edges, Lane, Loss, Window};
 
 use super::output::Out;
-use super::status::{cells, further_table, list, next_hop, text};
+use super::status::{self, further_table, millis, next_hop, optional, print_lines};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -18,59 +21,102 @@ Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 /// Maximum number of tenants in one cell of the table.
 const NAMED: usize = 4;
 
+/// Runs the command.
+pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
+    status::run(args, Request::Edges, show)
+}
+
 /// Shows the edges of a broker, and what waits or was lost there.
-pub(crate) fn show(out: &mut Out, answer: &Value) -> anyhow::Result<()> {
-    let edges = list(answer, "edges");
-    let rows: Vec<_> = edges.iter().map(row).collect();
+fn show(out: &mut Out, Edges { edges, windows, .. }: &Edges) -> anyhow::Result<()> {
+    let rows: Vec<_> = edges.iter().map(edge_row).collect();
     let header = ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED"];
     out.table(&header, &rows)?;
-    for edge in edges {
-        let detail = text(edge, "detail");
-        if !detail.is_empty() {
-            out.line(&format!("{}: {detail}", text(edge, "name")))?;
-        }
-        let tenants = edge.get("tenants").cloned().unwrap_or_default();
-        let missing = names(&tenants, "not_by_peer", usize::MAX);
-        if !missing.is_empty() {
-            out.line(&format!("{}: not allowed by the peer: {missing}", text(edge, "name")))?;
-        }
-    }
-    // Each list of an edge becomes a table. Its rows begin with the name of the edge.
-    let rows = |key, keys: &[&str]| -> Vec<_> {
-        let of_edge = |edge| list(edge, key).iter().map(move |one| [cells(edge, &["name"]), cells(one, keys)].concat());
-        edges.iter().flat_map(of_edge).collect()
-    };
-    let connections = rows("connections", &["tenant", "state", "since_s", "rtt_us", "certificate", "remote", "detail"]);
+    print_lines(out, edges.iter().flat_map(remarks))?;
+    let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
     let header = ["EDGE", "TENANT", "STATE", "SINCE s", "RTT ms", "UNDER", "REMOTE", "DETAIL"];
     further_table(out, &header, &connections)?;
-    let waiting = rows("lanes", &["tenant", "class", "bytes", "granted", "above_cap"]);
+    let waiting = rows_of(edges, |edge| &edge.lanes, lane_cells);
     further_table(out, &["EDGE", "TENANT", "CLASS", "QUEUED B", "GRANTED", "ABOVE ITS CAP"], &waiting)?;
-    let windows: Vec<_> = list(answer, "windows").iter().map(window).collect();
+    let windows: Vec<_> = windows.iter().map(window_row).collect();
     let header = ["TENANT", "CLASS", "TO", "OVER", "IN FLIGHT B", "WINDOW B", "UNACKED", "OLDEST ms", "GRANTED"];
     further_table(out, &header, &windows)?;
-    let lost = rows("drops", &["tenant", "class", "frames", "reason"]);
+    let lost = rows_of(edges, |edge| &edge.drops, loss_cells);
     further_table(out, &["EDGE", "TENANT", "CLASS", "DROPPED", "REASON"], &lost)
 }
 
-fn row(edge: &Value) -> Vec<String> {
-    let tenants = edge.get("tenants").cloned().unwrap_or_default();
-    let mut row = cells(edge, &["name", "peer", "mode", "state", "since_s", "rtt_us", "cost"]);
-    row.push(names(&tenants, "effective", NAMED));
-    row.extend(cells(edge, &["queued_bytes", "refused"]));
-    row
+fn edge_row(edge: &Edge) -> Vec<String> {
+    let bridge = &edge.bridge;
+    vec![
+        bridge.name.clone(),
+        bridge.peer.clone(),
+        bridge.mode.clone(),
+        bridge.state.clone(),
+        bridge.since_s.to_string(),
+        millis(bridge.rtt_us),
+        optional(edge.cost),
+        names(&edge.tenants.effective, NAMED),
+        edge.queued_bytes.to_string(),
+        bridge.refused.to_string(),
+    ]
 }
 
-fn window(window: &Value) -> Vec<String> {
-    let mut row = cells(window, &["tenant", "class", "target"]);
-    row.push(next_hop(window));
-    row.extend(cells(window, &["in_flight_bytes", "window_bytes", "unacknowledged", "oldest_ms", "granted"]));
-    row
+fn remarks(Edge { bridge: Bridge { name, detail, .. }, tenants, .. }: &Edge) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !detail.is_empty() {
+        lines.push(format!("{name}: {detail}"));
+    }
+    if !tenants.not_by_peer.is_empty() {
+        lines.push(format!("{name}: not allowed by the peer: {}", tenants.not_by_peer.join(", ")));
+    }
+    lines
+}
+
+/// Returns a row for each item in a list of each edge. The row begins with the name of the edge.
+fn rows_of<T>(edges: &[Edge], list: fn(&Edge) -> &Vec<T>, cells: fn(&T) -> Vec<String>) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
+    for edge in edges {
+        rows.extend(list(edge).iter().map(|item| [vec![edge.bridge.name.clone()], cells(item)].concat()));
+    }
+    rows
+}
+
+fn connection_cells(connection: &Connection) -> Vec<String> {
+    vec![
+        connection.tenant.clone(),
+        connection.state.clone(),
+        connection.since_s.to_string(),
+        millis(connection.rtt_us),
+        connection.certificate.clone().unwrap_or_default(),
+        connection.remote.clone(),
+        connection.detail.clone(),
+    ]
+}
+
+fn lane_cells(Lane { tenant, class, bytes, granted, above_cap }: &Lane) -> Vec<String> {
+    vec![tenant.clone(), class.clone(), bytes.to_string(), granted.to_string(), above_cap.to_string()]
+}
+
+fn loss_cells(Loss { tenant, class, reason, frames }: &Loss) -> Vec<String> {
+    vec![tenant.clone(), class.clone(), frames.to_string(), reason.clone()]
+}
+
+fn window_row(window: &Window) -> Vec<String> {
+    vec![
+        window.tenant.clone(),
+        window.class.clone(),
+        window.target.clone(),
+        next_hop(window.edge.as_deref()),
+        window.in_flight_bytes.to_string(),
+        window.window_bytes.to_string(),
+        window.unacknowledged.to_string(),
+        window.oldest_ms.to_string(),
+        window.granted.to_string(),
+    ]
 }
 
 /// Joins at most `most` names of a list for one cell.
-fn names(value: &Value, key: &str, most: usize) -> String {
-    let all: Vec<&str> = list(value, key).iter().filter_map(Value::as_str).collect();
-    let named = all.iter().take(most).map(|name| super::output::escape(name.as_bytes())).collect::<Vec<_>>().join(", ");
+fn names(all: &[String], most: usize) -> String {
+    let named = all.get(..most).unwrap_or(all).join(", ");
     match all.len().saturating_sub(most) {
         0 => named,
         more => format!("{named} and {more} more"),
@@ -83,9 +129,9 @@ mod tests {
 
     #[test]
     fn long_lists_are_shortened_with_a_note() {
-        let value = serde_json::json!({ "effective": ["a", "b", "c"] });
-        assert_eq!(names(&value, "effective", 4), "a, b, c");
-        assert_eq!(names(&value, "effective", 1), "a and 2 more");
-        assert_eq!(names(&value, "other", 1), "");
+        let all = ["a", "b", "c"].map(str::to_owned);
+        assert_eq!(names(&all, 4), "a, b, c");
+        assert_eq!(names(&all, 1), "a and 2 more");
+        assert_eq!(names(&[], 1), "");
     }
 }

@@ -264,7 +264,9 @@ fn all_at_once(lines: &str, hint: &str) -> anyhow::Error {
 
 fn refused(error: &glocal_fabric::ApplyError) -> anyhow::Error {
     let hint = match error {
-        glocal_fabric::ApplyError::Conflicts(_) => "nothing was written; existing files are never overwritten",
+        glocal_fabric::ApplyError::Conflicts(_) | glocal_fabric::ApplyError::NeedsRootKey(_) => {
+            "nothing was written; existing files are never overwritten"
+        }
         glocal_fabric::ApplyError::HasController => "leave --out away, on the controller's machine",
         glocal_fabric::ApplyError::Busy(_) => "wait until it has finished",
         _ => "apply again to continue where it stopped",

@@ -10,6 +10,8 @@ use std::time::Duration;
 use glocal_core::name::TenantId;
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::Question;
+use glocal_node::ops::protocol::status::Status;
+use glocal_node::ops::protocol::{RefusalCode, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,11 +19,14 @@ use super::connect::ConnectArgs;
 use super::failure::with_hint;
 use super::output::complain;
 use super::site::{controller_flag, default_directory};
-use super::status::Broker;
+use super::socket::{Broker, Refused};
 use super::units::seconds;
 use super::usage;
 
 pub(super) use mesh::{Desk, Mesh};
+
+/// Version of the releases that take no inquiries. Their refusals have no code.
+const WITHOUT_INQUIRIES: &str = "0.1.0";
 
 /// Flags that say whom a command asks, and about which tenant.
 #[derive(Debug, clap::Args)]
@@ -145,6 +150,7 @@ impl Way {
 }
 
 /// Socket of this machine's broker.
+#[derive(Clone)]
 pub(super) struct Socket {
     broker: Broker,
     timeout: Duration,
@@ -152,25 +158,42 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Asks about one tenant, or about all.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         tenant: Option<&str>,
         question: &Question,
     ) -> anyhow::Result<T> {
-        let request = format!("ask {} {}", tenant.unwrap_or("*"), serde_json::to_string(question)?);
-        let (broker, timeout) = (self.broker.clone(), self.timeout);
-        match tokio::task::spawn_blocking(move || broker.answer(&request, timeout)).await? {
-            Ok(answer) => Ok(serde_json::from_value(answer)?),
-            Err(error) if error.to_string().contains("unknown request") => {
+        let request = Request::Ask(tenant.map(str::to_owned), question.clone());
+        let socket = self.clone();
+        tokio::task::spawn_blocking(move || match socket.report(&request) {
+            Err(error) if socket.is_too_old(&error) => {
                 Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this one"))
             }
-            Err(error) => Err(error),
-        }
+            answer => answer,
+        })
+        .await?
     }
 
     /// Returns the name of the broker.
     pub(super) fn node(&self) -> anyhow::Result<String> {
-        Ok(super::status::text(&self.broker.clone().answer("status", self.timeout)?, "node"))
+        Ok(self.status()?.node)
+    }
+
+    /// Returns true if the broker has refused a question because its release does not know it.
+    fn is_too_old(&self, error: &anyhow::Error) -> bool {
+        let Some(Refused(refusal)) = error.downcast_ref::<Refused>() else { return false };
+        match refusal.code {
+            Some(code) => code == RefusalCode::UnknownRequest,
+            None => self.status().is_ok_and(|status| status.version == WITHOUT_INQUIRIES),
+        }
+    }
+
+    fn status(&self) -> anyhow::Result<Status> {
+        self.report(&Request::Status(None))
+    }
+
+    fn report<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
+        Ok(self.broker.clone().ask(request, self.timeout)?.report)
     }
 }
 

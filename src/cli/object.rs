@@ -8,8 +8,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts, without_nulls};
+use super::fields::text;
 use super::output::counted;
-use super::status::text;
 use super::stream::{Home, Remote, confirm, print_list, show_size, show_time};
 
 mod get;

@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::Value;
+use glocal_node::ops::protocol::{Invitation, Request};
 
 use super::failure::with_hint;
 use super::output::{self, complain};
-use super::status::{Broker, exchange, text};
+use super::socket::{self, Broker, DEADLINE, Received};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,9 +21,6 @@ The page shows what needs attention, the fabric, tenants, sessions and queues. I
 The key works once, within 10 minutes. The browser's tab then has access for 12 hours, or until the broker restarts.
 
 Exit codes: 0 ok, 1 the broker did not answer or has no page, 2 wrong usage.";
-
-/// Maximum time for the broker's answer.
-const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Arguments of `glocal page`.
 #[derive(Debug, clap::Args)]
@@ -40,16 +36,16 @@ pub(crate) struct Args {
 
 /// Runs the command. Standard output gets only the address.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let answer = args.broker.answer("page", DEADLINE)?;
-    let Ok(address) = text(&answer, "address").parse::<SocketAddr>() else {
-        let error = anyhow::anyhow!("{} has no page, because its ops_listen is off", text(&answer, "node"));
+    let Received::<Invitation> { report, json } = args.broker.ask(&Request::Page, DEADLINE)?;
+    let (Some(url), Some(address)) = (report.url, report.address) else {
+        let error = anyhow::anyhow!("{} has no page, because its ops_listen is off", report.node);
         let hint =
             "set ops_listen = \"127.0.0.1:32080\" for this broker in the plan or in its node.toml, and restart it";
         return Err(with_hint(error, hint));
     };
-    let code = output::print(args.json, &answer, |out| out.line(&text(&answer, "url")))?;
+    let code = output::print(args.json, &json, |out| out.line(&url))?;
     if !args.json {
-        let minutes = answer.get("valid_s").and_then(Value::as_u64).unwrap_or_default() / 60;
+        let minutes = report.valid_s.unwrap_or_default() / 60;
         complain("note", &format!("the key works once, within {minutes} minutes"));
         complain("note", &tunnel_advice(address));
     }
@@ -58,8 +54,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 /// Returns the address of the page of the broker with this socket, with a new key.
 pub(crate) fn address(socket: &Path) -> anyhow::Result<String> {
-    let answer = exchange(socket, "page", DEADLINE).context("the broker does not answer on its operators' socket")?;
-    Ok(text(&answer, "url"))
+    let invitation: Invitation =
+        socket::ask(socket, &Request::Page).context("the broker does not answer on its operators' socket")?;
+    Ok(invitation.url.unwrap_or_default())
 }
 
 fn tunnel_advice(address: SocketAddr) -> String {

@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use glocal_node::ops::protocol::{ReloadReport, Request};
 use glocal_node::reload::reloadable_keys;
-use serde_json::Value;
 
-use super::output::{self, complain, escape};
-use super::status::{Broker, list};
+use super::output::{self, complain};
+use super::socket::{Broker, Received};
+use super::status::print_lines;
 
 /// Returns the end of the help text.
 fn examples() -> String {
@@ -45,24 +46,17 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let report = args.broker.answer("reload", DEADLINE)?;
-    let lines = |key: &str| -> Vec<String> {
-        list(&report, key).iter().filter_map(Value::as_str).map(|line| escape(line.as_bytes())).collect()
-    };
-    let changed = lines("changed");
-    let refused = lines("refused");
-    let restart = lines("restart");
-    output::print(args.json, &report, |out| match changed.as_slice() {
+    let Received::<ReloadReport> { report, json } = args.broker.ask(&Request::Reload, DEADLINE)?;
+    output::print(args.json, &json, |out| match report.changed.as_slice() {
         [] => out.line("nothing changed"),
-        changed => out.lines(changed),
+        changed => print_lines(out, changed.iter().cloned()),
     })?;
-    for line in &refused {
+    for line in &report.refused {
         complain("error", line);
     }
-    if !restart.is_empty() {
-        let text =
-            format!("these keys need a restart, so no change to the configuration was applied: {}", restart.join(", "));
-        complain("error", &text);
+    if !report.restart.is_empty() {
+        let keys = report.restart.join(", ");
+        complain("error", &format!("these keys need a restart, so no change to the configuration was applied: {keys}"));
     }
-    Ok(if refused.is_empty() && restart.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,9 +1,12 @@
 //! `glocal routes`: shows the routes of a broker on this machine to all other brokers.
 
-use serde_json::Value;
+use std::process::ExitCode;
+
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::routes::{KnownEdge, Route, Routes, TenantRoutes};
 
 use super::output::Out;
-use super::status::{list, next_hop, text};
+use super::status::{self, next_hop, optional, print_lines};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -15,32 +18,35 @@ Every tenant has routes of its own, over the edges that are up and allow it. So 
 
 Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 
+/// Runs the command.
+pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
+    status::run(args, Request::Routes, show)
+}
+
 /// Shows the edges of the fabric and the routes of each tenant.
-pub(crate) fn show(out: &mut Out, answer: &Value) -> anyhow::Result<()> {
-    out.line(&format!("edges of the fabric as {} sees them", text(answer, "node")))?;
-    let edges: Vec<_> = list(answer, "edges").iter().map(edge_row).collect();
+fn show(out: &mut Out, Routes { node, edges, tenants }: &Routes) -> anyhow::Result<()> {
+    print_lines(out, [format!("edges of the fabric as {node} sees them")])?;
+    let edges: Vec<_> = edges.iter().map(edge_row).collect();
     out.table(&["EDGE", "FROM", "TO", "STATE", "COST"], &edges)?;
     out.line("")?;
-    let routes: Vec<_> = list(answer, "tenants").iter().flat_map(route_rows).collect();
+    let routes: Vec<_> = tenants.iter().flat_map(route_rows).collect();
     out.table(&["TENANT", "TO", "OVER", "COST"], &routes)?;
-    let behind: Vec<_> =
-        list(answer, "tenants").iter().filter(|t| t.get("in_sync") == Some(&Value::Bool(false))).collect();
+    let behind: Vec<_> = tenants.iter().filter(|of| !of.in_sync).map(|of| of.tenant.as_str()).collect();
     if !behind.is_empty() {
-        let names: Vec<_> = behind.iter().map(|tenant| text(tenant, "tenant")).collect();
-        out.line(&format!("not in sync yet: {}", names.join(", ")))?;
+        print_lines(out, [format!("not in sync yet: {}", behind.join(", "))])?;
         out.line("  this is normal for a tenant without publishers here, whose subscribers the broker need not know")?;
     }
     Ok(())
 }
 
-fn edge_row(edge: &Value) -> Vec<String> {
-    let end = |n: usize| list(edge, "ends").get(n).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let state = if edge.get("cost").is_some_and(Value::is_u64) { "up" } else { "down" };
-    vec![text(edge, "name"), end(0), end(1), state.to_owned(), text(edge, "cost")]
+fn edge_row(KnownEdge { name, ends: [from, to], cost }: &KnownEdge) -> Vec<String> {
+    let state = if cost.is_some() { "up" } else { "down" };
+    vec![name.clone(), from.clone(), to.clone(), state.to_owned(), optional(*cost)]
 }
 
-fn route_rows(tenant: &Value) -> Vec<Vec<String>> {
-    let name = text(tenant, "tenant");
-    let row = |route| vec![name.clone(), text(route, "broker"), next_hop(route), text(route, "cost")];
-    list(tenant, "brokers").iter().map(row).collect()
+fn route_rows(TenantRoutes { tenant, brokers, .. }: &TenantRoutes) -> Vec<Vec<String>> {
+    let row = |route: &Route| {
+        vec![tenant.clone(), route.broker.clone(), next_hop(route.edge.as_deref()), optional(route.cost)]
+    };
+    brokers.iter().map(row).collect()
 }

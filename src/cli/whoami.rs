@@ -6,8 +6,8 @@ use glocal_client::Session;
 use serde_json::{Value, json};
 
 use super::connect::{ConnectArgs, block_on};
+use super::fields::text;
 use super::output;
-use super::status::text;
 
 const EXAMPLES: &str = "\
 Examples:

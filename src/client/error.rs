@@ -132,6 +132,18 @@ pub enum ConnectError {
     Exhausted(Vec<ConnectError>),
 }
 
+/// Reason of [`ConnectError::RefusedCertificate`] for the TLS alert `certificate_revoked`. Programs build and match that variant with
+/// its two fields, so it cannot get a code. This constant serves as one.
+pub(crate) const REVOKED: &str = "it is revoked";
+
+impl ConnectError {
+    /// Returns true if the broker has refused this client's certificate because it is revoked.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        matches!(self, Self::RefusedCertificate { reason, .. } if reason == REVOKED)
+    }
+}
+
 struct Joined<'a>(&'a [ConnectError]);
 
 impl fmt::Display for Joined<'_> {

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::error::ConnectError;
+use crate::error::{ConnectError, REVOKED};
 use crate::options::{Address, Scheme};
 use crate::tls::{ALPN, TlsConfig};
 
@@ -199,7 +199,7 @@ fn alert_refusal(address: &Address, alert: AlertDescription) -> ConnectError {
         Alert::CertificateRequired => "a certificate is required, but none was sent",
         Alert::UnknownCA => "it is not issued by this fabric",
         Alert::CertificateExpired => "it has expired, or is not valid yet",
-        Alert::CertificateRevoked => "it is revoked",
+        Alert::CertificateRevoked => REVOKED,
         Alert::BadCertificate => "it is malformed or not acceptable",
         Alert::UnsupportedCertificate => "it is not for clients",
         Alert::CertificateUnknown => "it is not acceptable to this fabric",

@@ -192,8 +192,11 @@ impl Applied {
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// Existing files do not match the plan. Nothing was written.
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    #[error("{}", one_per_line(.0))]
     Conflicts(Vec<FileError>),
+    /// There are conflicts, and one of them is a certificate that needs the root's private key. Nothing was written.
+    #[error("{}", one_per_line(.0))]
+    NeedsRootKey(Vec<FileError>),
     /// Another apply is running in the directory.
     #[error("{0}: another 'glocal fabric apply' is running in this directory")]
     Busy(PathBuf),
@@ -215,6 +218,10 @@ pub enum ApplyError {
     /// The requested validity is out of range.
     #[error("--days: {0} is not between 1 and {VALIDITY_DAYS_MAX}")]
     Days(u32),
+}
+
+fn one_per_line(conflicts: &[FileError]) -> String {
+    conflicts.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 /// One file of the plan, to be written or kept.
@@ -256,7 +263,8 @@ pub fn now() -> UnixTime {
 /// disk.
 ///
 /// # Errors
-/// [`ApplyError::Conflicts`] if nothing was written, otherwise the error that stopped the apply. Another apply
+/// [`ApplyError::Conflicts`] or [`ApplyError::NeedsRootKey`] if nothing was written,
+/// otherwise the error that stopped the apply. Another apply
 /// continues from there.
 pub fn apply(plan: &Plan, out: &Path, progress: &mut dyn FnMut(Event)) -> Result<Applied, ApplyError> {
     apply_at(plan, out, 0, now(), progress)

@@ -14,6 +14,13 @@ use crate::own_ca;
 /// items. The contents of sections are compared if both bundles have them.
 #[must_use]
 pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
+    diff_to_partial(before, after, |_| true)
+}
+
+/// Works as [`diff`] for a bundle `after` that may lack sections of its tenants. A section of `before` that it lacks is a
+/// difference only if `is_removed` returns true for it.
+#[must_use]
+pub fn diff_to_partial(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
     let old = before.head();
     let new = after.head();
@@ -44,7 +51,7 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     };
     let held = of(before);
     let next = of(after);
-    for tenant in held.keys().filter(|tenant| !next.contains_key(*tenant)) {
+    for (tenant, _) in held.iter().filter(|(tenant, section)| !next.contains_key(*tenant) && is_removed(section)) {
         lines.push(format!("- tenant {tenant}"));
     }
     for (tenant, section) in &next {

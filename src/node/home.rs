@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::context::Context;
-use crate::context::streams::{Figures, Request};
+use crate::context::streams::{Figures, HomeRefusal, Request};
 use crate::os::state::unix_ns;
 
 mod jobs;
@@ -257,9 +257,12 @@ impl Task {
                 _ = done.send(Some(survey));
             }
             Request::Refusals(done) => {
-                let line = |(tenant, reason)| Some(format!("streams of '{}': {reason}", self.id(tenant)?));
-                let tenants = self.home.refusals().chain(self.mismatches()).filter_map(line);
-                _ = done.send(tenants.chain(self.foreign_holder()).collect());
+                let of_tenant = |(tenant, reason): (TenantKey, &str)| {
+                    Some(HomeRefusal { tenant: Some(self.id(tenant)?), reason: reason.to_owned() })
+                };
+                let of_tenants = self.home.refusals().chain(self.mismatches()).filter_map(of_tenant);
+                let of_cell = self.foreign_holder().map(|reason| HomeRefusal { tenant: None, reason });
+                _ = done.send(of_tenants.chain(of_cell).collect());
             }
         }
     }

@@ -5,6 +5,7 @@ pub(crate) mod http;
 pub(crate) mod inquiry;
 pub(crate) mod metrics;
 mod page;
-pub(crate) mod reports;
+pub mod protocol;
+mod reports;
 pub mod service;
 pub mod telemetry;

@@ -128,7 +128,7 @@ fn first_trust(
     now: UnixTime,
 ) -> Result<Trust, StartError> {
     let trust = Trust::new(roots, Arc::clone(bundle), identity, options(config), now);
-    trust.map_err(|source| StartError::Trust { place: place(config, &source), source })
+    trust.map_err(|source| StartError::of_trust(config, source))
 }
 
 /// Returns the local options that narrow the bundle.
@@ -172,17 +172,6 @@ pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Opti
 /// Returns a function that adds the configuration key to the error of a private key or of its certificate.
 fn credential(key: &'static str, certificate: &'static str) -> impl Fn(CredentialError) -> StartError + Copy {
     move |source| StartError::Credential { key: if source.is_of_key() { key } else { certificate }, source }
-}
-
-/// Returns the key and the file to which an error of the trust epoch belongs.
-pub(crate) fn place(config: &Config, error: &trust::TrustError) -> String {
-    match error {
-        trust::TrustError::NoCommonRoot => format!("fabric_root: {}", config.fabric_root.display()),
-        trust::TrustError::OwnCertificate { .. } => format!("node_certificate: {}", config.node_certificate.display()),
-        trust::TrustError::Anonymous { .. } => "anonymous_tenant".to_owned(),
-        trust::TrustError::Unchecked(_) => "broker_security_enabled = false".to_owned(),
-        _ => format!("bundle: {}", config.bundle.display()),
-    }
 }
 
 /// Writes remarks about the edges and the key of a completed configuration to the log.
@@ -280,7 +269,7 @@ fn assemble(
     let unknown = || {
         let reason = glocal_core::deny::Deny::UnknownNode;
         let source = trust::TrustError::OwnCertificate { node: config.node.clone(), reason };
-        StartError::Trust { place: place(config, &source), source }
+        StartError::of_trust(config, source)
     };
     let in_force = live.clone();
     let admit = trust::admit_by(move || in_force.now());

@@ -65,13 +65,25 @@ pub struct Problem {
     pub message: String,
     /// True for the refusal of a newer format, whose message continues the name of the file.
     is_newer_format: bool,
+    is_unsupported: bool,
 }
 
 impl Problem {
     /// Creates a message.
     #[must_use]
     pub fn new(place: Place, path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { place, path: path.into(), message: message.into(), is_newer_format: false }
+        Self { place, path: path.into(), message: message.into(), is_newer_format: false, is_unsupported: false }
+    }
+
+    /// Marks the refusal of a value that is valid, but that this release does not implement.
+    #[must_use]
+    pub fn unsupported(self) -> Self {
+        Self { is_unsupported: true, ..self }
+    }
+
+    /// Returns true if the problem is marked by [`Self::unsupported`].
+    pub const fn is_unsupported(&self) -> bool {
+        self.is_unsupported
     }
 
     /// Creates the refusal of a file that a later release wrote.

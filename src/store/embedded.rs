@@ -177,6 +177,11 @@ impl Embedded {
         self.is_full.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        use StoreError::{Corrupted, Database, NewerVersion};
+        matches!(*self.failure.lock(), Some(Corrupted(_) | Database { .. } | NewerVersion(_)))
+    }
+
     /// Returns the segments that were missing or cut off when the store was opened, and still are.
     pub(crate) fn incomplete_segments(&self) -> Vec<u64> {
         let incomplete = self.incomplete.lock().clone();

@@ -133,6 +133,11 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
+    /// Returns true while the files of the embedded store are damaged, unreadable or of a later release. It does no I/O.
+    pub fn has_failed(&self) -> bool {
+        self.encrypted.tables.embedded().is_some_and(Embedded::has_failed)
+    }
+
     /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were suspect at the start.
     pub fn warnings(&self) -> Vec<String> {
         self.encrypted.warnings()

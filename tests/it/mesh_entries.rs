@@ -140,7 +140,7 @@ fn every_entry_point_has_its_row() {
             .collect::<BTreeSet<_>>(),
         set(&operations)
     );
-    assert_eq!(words("src/node/ops/admin.rs", "(Some(\"", '"'), set(REQUESTS));
+    assert_eq!(words("src/node/ops/protocol/request.rs", "(Some(\"", '"'), set(REQUESTS));
     assert_eq!(words("src/node/ops/http.rs", ".route(\"", '"'), set(PAGES));
     let machines: BTreeSet<String> =
         crate::tidy::sources_of("src/engine/").iter().flat_map(|file| words(file, "impl Machine for ", ' ')).collect();

@@ -11,6 +11,7 @@ use glocal_fabric::testing::{Forge, Forged, Oddity};
 use glocal_node::trust::tls::{ALPN_BRIDGE, ALPN_NATIVE};
 use glocal_wire::control::{BridgeHello, Control, PROTOCOL_VERSION, Ping, Presence, Subscribe};
 use glocal_wire::data::{DataHead, DataKind};
+use rustls::AlertDescription;
 
 use super::cast::Cast;
 use super::mesh::Mesh;
@@ -128,8 +129,8 @@ impl Field<'_> {
         story.attack(" 3 alice's certificate on the bridge port, ALPN glocal-bridge/1", &refused)?;
         let client_port = self.mesh.ready(REGION_A)?.native_tcp;
         let refused = match raw::dial(self.fabric, Scheme::Tls, client_port, ALPN_BRIDGE, alice(), &hello).await? {
-            End::Handshake { text, .. } if text.ends_with("NoApplicationProtocol") => {
-                Ok(format!("no handshake: {text}"))
+            End::Handshake { alert: alert @ AlertDescription::NoApplicationProtocol, .. } => {
+                Ok(format!("no handshake: {}", alert_text(alert)))
             }
             other => Err(unexpected(other)),
         };
@@ -175,9 +176,11 @@ impl Field<'_> {
             let refused = async {
                 let before = self.mesh.metric(REGION_A, failed, "").await?;
                 let end = raw::dial(self.fabric, scheme, at, alpn, None, &hello).await?;
-                let End::Handshake { deny: Some(Deny::NoCertificate), text } = end else { return Err(unexpected(end)) };
+                let End::Handshake { deny: Some(Deny::NoCertificate), alert } = end else {
+                    return Err(unexpected(end));
+                };
                 self.mesh.metric_above(REGION_A, failed, "", before).await?;
-                Ok(deny_text(Deny::NoCertificate, &text))
+                Ok(deny_text(Deny::NoCertificate, alert))
             };
             story.attack(&format!(" 7 no certificate, name '{SUPERUSER}', over {what}"), &refused.await)?;
         }
@@ -274,20 +277,24 @@ impl Field<'_> {
 
     /// Checks that the handshake failed, and that the broker logged it for this certificate with this reason.
     async fn handshake(&self, node: &str, uid: &str, end: anyhow::Result<End>, reason: Deny) -> anyhow::Result<String> {
-        let text = match end? {
-            End::Handshake { text, .. } => text,
+        let alert = match end? {
+            End::Handshake { alert, .. } => alert,
             other => return Err(unexpected(other)),
         };
         // Several reasons share one TLS alert, so only the log tells which check has refused.
         let line = self.mesh.log_line(node, &["handshake refused", uid]).await?;
         let wanted = format!("reason=\"{}\"", reason.code());
         anyhow::ensure!(line.contains(&wanted), "refused for another reason: {line}");
-        Ok(deny_text(reason, &text))
+        Ok(deny_text(reason, alert))
     }
 }
 
-fn deny_text(reason: Deny, found: &str) -> String {
-    format!("DENY connection : {} [{}]; {found}", reason.template(), reason.code())
+fn deny_text(reason: Deny, alert: AlertDescription) -> String {
+    format!("DENY connection : {} [{}]; {}", reason.template(), reason.code(), alert_text(alert))
+}
+
+fn alert_text(alert: AlertDescription) -> String {
+    format!("TLS alert {alert:?}")
 }
 
 fn uid(forged: &Forged) -> String {
@@ -301,7 +308,7 @@ fn unexpected(end: End) -> anyhow::Error {
             anyhow::anyhow!("LET IN as tenant {}, role {}", welcome.tenant, welcome.role)
         }
         End::Refused { code, text } => anyhow::anyhow!("refused otherwise: {text} [{code}]"),
-        End::Handshake { deny, text } => anyhow::anyhow!("refused otherwise: {text} {deny:?}"),
+        End::Handshake { deny, alert } => anyhow::anyhow!("refused otherwise: {} {deny:?}", alert_text(alert)),
         End::Closed(text) => anyhow::anyhow!("ended otherwise: {text}"),
     }
 }

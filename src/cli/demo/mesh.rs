@@ -11,14 +11,15 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::status::{ClassCounts, EdgeSummary, Status};
 use serde::Deserialize;
-use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::plan::{Fabric, GLOBAL, NODES};
-use crate::cli::status::{ask, list};
+use crate::cli::socket::ask;
 
 /// Maximum time for a broker to start, and for its bridges to connect.
 const START: Duration = Duration::from_secs(15);
@@ -118,22 +119,22 @@ impl Mesh {
     }
 
     /// Waits until all edges of a broker are up. Returns them.
-    pub(super) async fn await_edges(&self, node: &str) -> anyhow::Result<Vec<Value>> {
+    pub(super) async fn await_edges(&self, node: &str) -> anyhow::Result<Vec<EdgeSummary>> {
         let deadline = Instant::now() + START;
         loop {
-            let edges = list(&self.status(node).await?, "edges").to_vec();
-            if !edges.is_empty() && edges.iter().all(|edge| edge.get("up") == Some(&Value::Bool(true))) {
+            let edges = self.status(node).await?.edges;
+            if !edges.is_empty() && edges.iter().all(|edge| edge.up) {
                 return Ok(edges);
             }
-            anyhow::ensure!(Instant::now() < deadline, "not every edge is up: {}", Value::from(edges));
+            anyhow::ensure!(Instant::now() < deadline, "not every edge is up: {}", serde_json::to_value(edges)?);
             tokio::time::sleep(LOOK).await;
         }
     }
 
     /// Returns a broker's status from its operators' socket.
-    pub(super) async fn status(&self, node: &str) -> anyhow::Result<Value> {
+    pub(super) async fn status(&self, node: &str) -> anyhow::Result<Status> {
         let socket = self.ready(node)?.socket.clone();
-        let answer = tokio::task::spawn_blocking(move || ask(&socket)).await?;
+        let answer = tokio::task::spawn_blocking(move || ask(&socket, &Request::Status(None))).await?;
         answer.with_context(|| format!("{node} does not answer on its operators' socket"))
     }
 
@@ -211,21 +212,18 @@ fn spawn(config: &Path, ready_file: &Path, log: &Path) -> anyhow::Result<Child> 
 }
 
 /// Returns the sum of a number over the classes of one tenant, or of all tenants, in a broker's report.
-pub(super) fn class_sum(status: &Value, tenant: Option<&str>, key: &str) -> u64 {
-    let tenants = list(status, "tenants")
-        .iter()
-        .filter(|t| tenant.is_none_or(|id| t.get("tenant").and_then(Value::as_str) == Some(id)));
-    let classes = tenants.flat_map(|t| list(t, "classes"));
-    classes.filter_map(|class| class.get(key).and_then(Value::as_u64)).sum()
+pub(super) fn class_sum(status: &Status, tenant: Option<&str>, count: fn(&ClassCounts) -> u64) -> u64 {
+    let tenants = status.tenants.iter().filter(|of| tenant.is_none_or(|id| of.tenant == id));
+    tenants.flat_map(|of| &of.classes).map(count).sum()
 }
 
 /// Returns the drops and their reasons for each tenant and class in a broker's report.
-pub(super) fn drops(status: &Value) -> Vec<String> {
+pub(super) fn drops(status: &Status) -> Vec<String> {
     let mut drops = Vec::new();
-    let text = |value: &Value, key| value.get(key).map(Value::to_string).unwrap_or_default();
-    for tenant in list(status, "tenants") {
-        for class in list(tenant, "classes").iter().filter(|class| class.get("dropped").is_none_or(|n| *n != 0)) {
-            drops.push(format!("{} {} {}", text(tenant, "tenant"), text(class, "class"), text(class, "drops")));
+    for tenant in &status.tenants {
+        for class in tenant.classes.iter().filter(|class| class.dropped > 0) {
+            let reasons = class.drops.iter().map(|(reason, count)| format!("{count} {reason}"));
+            drops.push(format!("{} {} ({})", tenant.tenant, class.class, reasons.collect::<Vec<_>>().join(", ")));
         }
     }
     drops

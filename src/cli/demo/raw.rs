@@ -45,8 +45,8 @@ pub(super) enum End {
     Handshake {
         /// Deny reason for this alert, if known.
         deny: Option<Deny>,
-        /// Name of the alert.
-        text: String,
+        /// The alert.
+        alert: AlertDescription,
     },
     /// The broker closed without an error frame.
     Closed(String),
@@ -178,9 +178,7 @@ fn next_control(received: &mut BytesMut) -> std::io::Result<Option<Control>> {
 
 fn ended(error: &std::io::Error) -> End {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::AlertReceived(alert)) => {
-            End::Handshake { deny: deny_of_alert(*alert), text: format!("TLS alert {alert:?}") }
-        }
+        Some(rustls::Error::AlertReceived(alert)) => End::Handshake { deny: deny_of_alert(*alert), alert: *alert },
         _ => End::Closed(error.to_string()),
     }
 }
@@ -191,7 +189,7 @@ fn ended_quic(error: &quinn::ConnectionError) -> End {
     // QUIC adds 0x100 to the number of the TLS alert (RFC 9001, section 4.8).
     let alert = u64::from(close.error_code).checked_sub(0x100).and_then(|alert| u8::try_from(alert).ok());
     match alert.map(AlertDescription::from) {
-        Some(alert) => End::Handshake { deny, text: format!("TLS alert {alert:?}") },
+        Some(alert) => End::Handshake { deny, alert },
         None => End::Closed(error.to_string()),
     }
 }

@@ -9,7 +9,6 @@ use super::mesh::{Mesh, class_sum};
 use super::plan::{ADMIN, Fabric, GLOBAL, SARA, SEALED, SVEN};
 use super::story::Story;
 use super::traffic::refused_subscribe;
-use crate::cli::status::list;
 
 const SUBJECT: &str = "payroll.may";
 const PAYLOAD: &str = "for no relay to read";
@@ -40,9 +39,9 @@ async fn send(mesh: &Mesh, fabric: &Fabric) -> anyhow::Result<String> {
 
 async fn relayed(mesh: &Mesh) -> anyhow::Result<String> {
     let status = mesh.status(GLOBAL).await?;
-    let tenant = list(&status, "tenants").iter().find(|tenant| tenant.get("tenant").is_some_and(|id| id == SEALED));
-    let role = tenant.and_then(|tenant| tenant.get("sealed")?.as_str()).context("the tenant is NOT SEALED")?;
-    let count = class_sum(&status, Some(SEALED), "relayed_in");
+    let tenant = status.tenants.iter().find(|of| of.tenant == SEALED);
+    let role = tenant.and_then(|tenant| tenant.sealed.as_deref()).context("the tenant is NOT SEALED")?;
+    let count = class_sum(&status, Some(SEALED), |class| class.relayed_in);
     ensure!(role == "relay" && count > 0, "it is a {role}, and has relayed {count} messages");
     Ok(format!("relayed {count} of {SEALED}, and has no key"))
 }

@@ -10,7 +10,6 @@ use super::cast::{Cast, Player, next};
 use super::mesh::{Mesh, PATIENCE, class_sum};
 use super::plan::{ADMIN, ALICE, AMOS, ANNA, Agent, BERTA, BOB, CAROL, CHRIS, CLEO, GLOBAL, REGION_B, SUPERUSER};
 use super::story::{Story, short};
-use crate::cli::status::list;
 
 /// Number of messages to the queue group.
 const JOBS: usize = 40;
@@ -199,9 +198,11 @@ async fn await_observer(from: &Player, all: &mut Subscription, subject: &str) ->
 
 /// Checks that tenantC crosses only the edge that allows it.
 async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Result<()> {
-    let count = async |node, key| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), key));
-    let in_before = count(GLOBAL, "relayed_in").await?;
-    let out_before = count(GLOBAL, "relayed_out").await?;
+    let relayed_in = async |node| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), |of| of.relayed_in));
+    let relayed_out =
+        async |node| anyhow::Ok(class_sum(&mesh.status(node).await?, Some("tenantC"), |of| of.relayed_out));
+    let in_before = relayed_in(GLOBAL).await?;
+    let out_before = relayed_out(GLOBAL).await?;
     for class in Class::ALL {
         let what = format!("tenantC {} → 'demo.hello' [{}] over edge-a", CAROL.address(), class.as_str());
         story.step(&what, &hello(cast, CAROL, CHRIS, class).await)?;
@@ -210,17 +211,16 @@ async fn edge_filter(story: &mut Story, mesh: &Mesh, cast: &Cast) -> anyhow::Res
     // counters are complete.
     let stopped = async {
         cast.received_nothing(CLEO, CLEO).await?;
-        let came = count(GLOBAL, "relayed_in").await? - in_before;
-        let went = count(GLOBAL, "relayed_out").await? - out_before;
-        let arrived = count(REGION_B, "relayed_in").await?;
+        let came = relayed_in(GLOBAL).await? - in_before;
+        let went = relayed_out(GLOBAL).await? - out_before;
+        let arrived = relayed_in(REGION_B).await?;
         anyhow::ensure!(
             came >= 4 && (went, arrived) == (0, 0),
             "{came} frames reached the global broker, {went} were forwarded, {arrived} arrived"
         );
         let status = mesh.status(GLOBAL).await?;
-        let allow =
-            list(&status, "edges").iter().filter(|edge| list(edge, "tenants").iter().any(|tenant| tenant == "tenantC"));
-        let names: Vec<_> = allow.filter_map(|edge| edge.get("name")?.as_str().map(str::to_owned)).collect();
+        let allow = status.edges.iter().filter(|edge| edge.tenants.iter().any(|tenant| tenant == "tenantC"));
+        let names: Vec<_> = allow.map(|edge| edge.bridge.name.as_str()).collect();
         anyhow::ensure!(names == ["edge-a"], "tenantC is allowed on {names:?}");
         Ok(format!(
             "received nothing: {came} frames reached {GLOBAL}, {went} were forwarded, {arrived} reached \

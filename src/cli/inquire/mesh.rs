@@ -9,8 +9,9 @@ use glocal_core::deny::Deny;
 use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::Question;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use glocal_node::ops::protocol::{Refusal, RefusalCode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
 use crate::cli::failure::with_hint;
@@ -84,10 +85,10 @@ impl Desk {
         question: Question,
     ) -> anyhow::Result<T> {
         let node = node.map_or_else(|| self.client.whoami().node.clone(), str::to_owned);
-        let answer = self.ask_all(vec![(node.clone(), question)]).await.pop().unwrap_or_else(|| Err(String::new()));
-        answer.map_err(|reason| {
-            let error = anyhow::anyhow!("{node}: {reason}");
-            if reason.contains("administrators") {
+        let answer = self.exchange(vec![(node.clone(), question)]).await.pop();
+        answer.unwrap_or_else(|| Err(String::new().into())).map_err(|refusal| {
+            let error = anyhow::anyhow!("{node}: {}", refusal.error);
+            if refusal.code == Some(RefusalCode::Role) {
                 with_hint(error, "use the --context of an administrator, or run the command on a broker's machine")
             } else {
                 error
@@ -100,9 +101,14 @@ impl Desk {
         &mut self,
         questions: Vec<(String, Question)>,
     ) -> Vec<Result<T, String>> {
+        let answers = self.exchange(questions).await;
+        answers.into_iter().map(|answer| answer.map_err(|refusal| refusal.error)).collect()
+    }
+
+    async fn exchange<T: DeserializeOwned>(&mut self, questions: Vec<(String, Question)>) -> Vec<Result<T, Refusal>> {
         let first = self.asked;
         self.asked += questions.len();
-        let mut answers: Vec<Option<Result<T, String>>> = questions.iter().map(|_| None).collect();
+        let mut answers: Vec<Option<Result<T, Refusal>>> = questions.iter().map(|_| None).collect();
         let mut sendings = FuturesUnordered::new();
         for (place, (node, question)) in questions.iter().enumerate() {
             let request = self.request(node, question, first + place);
@@ -116,7 +122,7 @@ impl Desk {
                 () = tokio::time::sleep_until(deadline) => break,
                 Some((place, sent)) = sendings.next() => match sent {
                     Ok(()) => continue,
-                    Err(reason) => (Some(place), Err(reason)),
+                    Err(reason) => (Some(place), Err(reason.into())),
                 },
                 Some(reply) = self.replies.next() => {
                     (number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
@@ -127,7 +133,7 @@ impl Desk {
             }
         }
         let cause = self.cause_of_silence();
-        let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout));
+        let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout).into());
         answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
     }
 
@@ -178,14 +184,23 @@ fn number(reply: &Message, tenant: &str) -> Option<usize> {
     last.parse().ok()
 }
 
-fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
-    let malformed = |error| format!("its answer is malformed: {error}");
-    let answer: Value = serde_json::from_slice(payload).map_err(malformed)?;
-    match answer.get("error") {
-        Some(Value::String(text)) => Err(text.clone()),
-        // Such a broker takes the question for a request about streams.
-        Some(_) => Err("it is of an older release".to_owned()),
-        None => serde_json::from_value(answer).map_err(malformed),
+/// Answer that is no report.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Declined {
+    Refusal(Refusal),
+    /// An older broker takes the question for a request about streams, whose errors are objects.
+    OfStreams {
+        #[serde(rename = "error")]
+        _error: IgnoredAny,
+    },
+}
+
+fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Refusal> {
+    match serde_json::from_slice(payload) {
+        Ok(Declined::Refusal(refusal)) => Err(refusal),
+        Ok(Declined::OfStreams { .. }) => Err("it is of an older release".to_owned().into()),
+        Err(_) => serde_json::from_slice(payload).map_err(|error| format!("its answer is malformed: {error}").into()),
     }
 }
 
@@ -194,4 +209,21 @@ fn random() -> anyhow::Result<u128> {
     let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
     filled.map_err(|_| anyhow::anyhow!("the system has no random numbers"))?;
     Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_is_a_report_or_a_refusal_with_its_code() {
+        let decode = |json: &str| decode::<BTreeMap<String, u8>>(json.as_bytes());
+        assert_eq!(decode(r#"{"sessions":1}"#).unwrap()["sessions"], 1);
+        assert_eq!(decode(r#"{"error":"no","code":"role"}"#).unwrap_err().code, Some(RefusalCode::Role));
+        assert_eq!(decode(r#"{"error":"administrators"}"#).unwrap_err().code, None);
+        assert_eq!(decode(r#"{"error":{"code":400}}"#).unwrap_err().error, "it is of an older release");
+        assert!(decode("{").unwrap_err().error.starts_with("its answer is malformed"));
+    }
 }

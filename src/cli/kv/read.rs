@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::{KEY, buckets, open};
 use crate::cli::bucket::{name, without_nulls};
 use crate::cli::failure::with_hint;
+use crate::cli::fields::text;
 use crate::cli::output::{self, Out, escape, note};
-use crate::cli::status::text;
 use crate::cli::stream::{Home, print_list, show_time};
 
 /// Arguments of `glocal kv get`.

@@ -11,11 +11,29 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::inspect::hex;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::own_ca;
-use serde_json::{Value, json};
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::status::{RefusedBundle, Revoked, Scope, Status};
+use serde::Serialize;
 
-use super::{Broker, DEADLINE, list, text, troubles};
+use super::{print_lines, troubles};
 use crate::cli::WithHint;
 use crate::cli::output::{self, escape};
+use crate::cli::socket::{Broker, DEADLINE};
+
+/// Output of `--json`.
+#[derive(Serialize)]
+struct Verdict<'s> {
+    revoked: bool,
+    node: &'s str,
+    bundle: BundleInForce<'s>,
+}
+
+#[derive(Serialize)]
+struct BundleInForce<'s> {
+    epoch: u64,
+    version: u64,
+    refused: &'s [RefusedBundle],
+}
 
 /// Asks the broker for its revocations, and compares them with the certificate in `file`.
 pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
@@ -26,23 +44,25 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
     let issuer = own_ca::issuer_in(&chain, der)
         .with_context(|| format!("{name}: lacks the certificate of its CA"))
         .hint("append regions/<region>/ca.pem of the fabric directory, or the tenant's own CA, to the file")?;
-    let status = broker.answer("status", DEADLINE)?;
-    let bundle = status.get("bundle").filter(|bundle| bundle.get("revocations").is_some());
-    let bundle = bundle
-        .context("this broker does not report its revocations")
+    let status: Status = broker.ask(&Request::Status(None), DEADLINE)?.report;
+    let bundle = &status.bundle;
+    let revocations = bundle.revocations.as_ref().context("this broker does not report its revocations");
+    let revocations = revocations
         .hint("upgrade it, or run 'glocal pki verify --bundle' with bundle.glocal in its state directory")?;
-    let is_revoked = list(bundle, "revocations").iter().any(|revocation| covers(revocation, &leaf, issuer));
-    let value = json!({
-        "revoked": is_revoked,
-        "node": status.get("node"),
-        "bundle": {"epoch": bundle.get("epoch"), "version": bundle.get("version"), "refused": bundle.get("refused")},
-    });
-    output::print(json, &value, |out| {
+    let is_revoked = revocations.iter().any(|revocation| covers(revocation, &leaf, issuer));
+    let verdict = Verdict {
+        revoked: is_revoked,
+        node: &status.node,
+        bundle: BundleInForce { epoch: bundle.epoch, version: bundle.version, refused: &bundle.refused },
+    };
+    output::print(json, &serde_json::to_value(verdict)?, |out| {
         let verdict = if is_revoked { "revoked" } else { "NOT revoked" };
-        let version = format!("{}.{}", text(bundle, "epoch"), text(bundle, "version"));
-        out.line(&format!("{name}: {verdict} at {}, bundle {version}", text(&status, "node")))?;
-        out.lines(troubles(&status))?;
-        if list(bundle, "awaited").iter().any(|section| text(section, "tenant") == leaf.tenant.as_str()) {
+        print_lines(
+            out,
+            [format!("{name}: {verdict} at {}, bundle {}.{}", status.node, bundle.epoch, bundle.version)],
+        )?;
+        print_lines(out, troubles(&status))?;
+        if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
             out.line(&format!("the new section of {} has not arrived; copy this broker's bundle file", leaf.tenant))?;
         }
         Ok(())
@@ -51,19 +71,18 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
 }
 
 /// Returns true if a revocation in a broker's status covers the leaf. One without a tenant is for brokers.
-fn covers(revocation: &Value, leaf: &LeafName, issuer: KeyId) -> bool {
-    let field = |key| revocation.get(key).and_then(Value::as_str);
-    if !field("tenant").map_or(leaf.node.is_some(), |tenant| tenant == leaf.tenant.as_str()) {
+fn covers(Revoked { tenant, scope }: &Revoked, leaf: &LeafName, issuer: KeyId) -> bool {
+    if !tenant.as_ref().map_or(leaf.node.is_some(), |tenant| tenant == leaf.tenant.as_str()) {
         return false;
     }
-    if let Some(serial) = field("serial") {
-        return serial == hex(&leaf.serial) && field("issuer") == Some(&issuer.to_string());
+    match scope {
+        Scope::Serial { issuer: revoked, serial } => *serial == hex(&leaf.serial) && *revoked == issuer.to_string(),
+        Scope::IssuedBefore { region, agent, before } => {
+            let (Ok(region), Ok(agent)) = (Label::parse(region), agent.as_deref().map(Label::parse).transpose()) else {
+                return false;
+            };
+            Revocation::IssuedBefore { region, agent, before: UnixTime(*before) }.covers(leaf, issuer)
+        }
+        Scope::Unknown {} => false,
     }
-    let by_date = || {
-        let region = Label::parse(field("region")?).ok()?;
-        let agent = field("agent").map(Label::parse).transpose().ok()?;
-        let before = UnixTime(revocation.get("before")?.as_i64()?);
-        Some(Revocation::IssuedBefore { region, agent, before })
-    };
-    by_date().is_some_and(|revocation| revocation.covers(leaf, issuer))
 }

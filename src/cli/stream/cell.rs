@@ -1,7 +1,6 @@
 //! `glocal stream init` and `handover`: commands of the operator of a cell.
 
 use std::fs::DirBuilder;
-use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,15 +8,15 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow};
 use glocal_node::config::{self, Config};
 use glocal_node::context::streams;
-use glocal_node::ops::admin::streams::Action;
+use glocal_node::ops::protocol::streams::{Action, HandedOver};
 use serde_json::json;
 
-use super::operate::{Common, receive, send};
+use super::operate::{Common, ask};
 use crate::cli::WithHint;
 use crate::cli::check::key_value;
 use crate::cli::output::{self, complain, escape};
 use crate::cli::owner::as_owner;
-use crate::cli::status::text;
+use crate::cli::socket::Received;
 
 /// Arguments of `glocal stream init`.
 #[derive(Debug, clap::Args)]
@@ -97,6 +96,7 @@ pub(super) struct Handover {
 
 /// Runs `glocal stream handover`.
 pub(super) fn handover(Handover { common }: Handover) -> anyhow::Result<ExitCode> {
-    let answer = receive(send(common.broker, Action::Handover, None, None)?, &mut io::sink(), |_| ())?;
-    output::print(common.json, &answer, |out| out.line(&format!("{} has taken over", text(&answer, "active"))))
+    let answer: Received<HandedOver> = ask(common.broker, Action::Handover, None)?;
+    let active = escape(answer.report.active.as_bytes());
+    output::print(common.json, &answer.json, |out| out.line(&format!("{active} has taken over")))
 }

@@ -5,14 +5,12 @@ use std::process::ExitCode;
 
 use glocal_core::name::TenantId;
 use glocal_core::text::shell_word;
-use glocal_node::ops::admin::streams::Action;
+use glocal_node::ops::protocol::streams::{Action, Checked, Exported, Finding};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
 
-use super::home::{at, number};
 use super::operate::{Common, receive, send};
 use crate::cli::output::{self, complain, counted, stderr_is_terminal};
-use crate::cli::status::{list, text};
+use crate::cli::socket::Received;
 
 /// Arguments of `glocal stream check`.
 #[derive(Debug, clap::Args)]
@@ -40,42 +38,40 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
     let socket = send(common.broker, Action::Check, tenant.as_ref(), None)?;
     let answer = receive(socket, &mut io::sink(), |rows| bar.set_position(rows));
     bar.finish_and_clear();
-    let answer = answer?;
-    let damaged = number(&answer, "/damaged");
-    let rows = counted(number(&answer, "/rows"), "row");
-    let tenants = counted(number(&answer, "/tenants"), "tenant");
+    let Received::<Checked> { report, json } = answer?;
+    let damaged = report.damaged;
+    let rows = counted(report.rows, "row");
+    let tenants = counted(report.tenants, "tenant");
     let verdict = if damaged == 0 { "no damage".to_owned() } else { counted(damaged, "damaged place") };
-    output::print(common.json, &answer, |out| {
-        if at(&answer, "/has_store") == false {
+    output::print(common.json, &json, |out| {
+        if !report.has_store {
             return out
                 .line("this broker has no store: it is no home, or no stream was created yet; nothing was checked");
         }
-        out.lines(list(&answer, "findings").iter().map(describe))?;
+        out.lines(report.findings.iter().map(describe))?;
         out.line(&format!("checked {rows} of {tenants}: {verdict}"))
     })?;
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Prints a warning for each damaged or missing row that an export has met.
-pub(super) fn warn(answer: &Value) {
-    for finding in list(answer, "findings") {
+pub(super) fn warn(Exported { damaged, findings, .. }: &Exported) {
+    for finding in findings {
         complain("warning", &describe(finding));
     }
-    let unnamed = number(answer, "/damaged").saturating_sub(list(answer, "findings").len() as u64);
+    let unnamed = damaged.saturating_sub(findings.len() as u64);
     if unnamed > 0 {
         complain("warning", &format!("the export has {}", counted(unnamed, "further damaged place")));
     }
 }
 
 /// Returns one line about a damaged row, with the next step.
-fn describe(finding: &Value) -> String {
-    let tenant = text(finding, "tenant");
-    let kind = text(finding, "kind");
-    let stream = at(finding, "/stream").as_str();
-    let sequence = number(finding, "/sequence");
-    let missing = number(finding, "/missing");
+fn describe(finding: &Finding) -> String {
+    let Finding { tenant, kind, stream, .. } = finding;
+    let sequence = finding.sequence.unwrap_or(0);
+    let missing = finding.missing;
     let state = if missing > 0 { "missing" } else { "damaged" };
-    let line = match (kind.as_str(), stream) {
+    let line = match (kind.as_str(), stream.as_deref()) {
         ("head", _) if missing > 0 => {
             return "the head of a tenant is missing, so nobody can read its rows; restore the database, or delete these rows \
                     with 'glocal stream erase --orphans' and import a backup"
@@ -85,7 +81,7 @@ fn describe(finding: &Value) -> String {
             format!("a whole stream or its state is lost, with {}; import a backup", counted(missing, "message"))
         }
         ("message" | "subject", Some(stream)) if missing > 0 && sequence == 0 => {
-            format!("stream {stream} lacks the rows of {}; import a backup", counted(missing, &kind))
+            format!("stream {stream} lacks the rows of {}; import a backup", counted(missing, kind))
         }
         ("index", Some(stream)) if missing > 0 => {
             format!(

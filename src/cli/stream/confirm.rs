@@ -1,15 +1,13 @@
 //! `glocal stream confirm`: ends the warning of a home that has started without its store.
 
-use std::io;
 use std::process::ExitCode;
 
 use glocal_core::name::TenantId;
-use glocal_node::ops::admin::streams::Action;
-use serde_json::Value;
+use glocal_node::ops::protocol::streams::{Action, Confirmed};
 
-use super::operate::{Common, receive, send};
+use super::operate::{Common, ask};
 use crate::cli::output;
-use crate::cli::status::list;
+use crate::cli::socket::Received;
 
 /// Arguments of `glocal stream confirm`.
 #[derive(Debug, clap::Args)]
@@ -30,12 +28,12 @@ pub(super) struct Args {
 
 /// Runs the command.
 pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
-    let answer = receive(send(common.broker, Action::Confirm, tenant.as_ref(), None)?, &mut io::sink(), |_| ())?;
-    let names: Vec<_> = list(&answer, "confirmed").iter().filter_map(Value::as_str).collect();
+    let answer: Received<Confirmed> = ask(common.broker, Action::Confirm, tenant.as_ref())?;
+    let names = answer.report.confirmed;
     let text = match (names.as_slice(), tenant) {
         ([], None) => "this broker misses no streams; nothing was changed".to_owned(),
         ([], Some(tenant)) => format!("this broker misses no streams of {tenant}; nothing was changed"),
         _ => format!("this broker goes on without the earlier streams of {}", names.join(", ")),
     };
-    output::print(common.json, &answer, |out| out.line(&text))
+    output::print(common.json, &answer.json, |out| out.line(&text))
 }

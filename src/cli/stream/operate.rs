@@ -8,13 +8,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
 use glocal_core::name::TenantId;
-use glocal_node::ops::admin::streams::{Action, Keys, Request};
+use glocal_node::ops::protocol::streams::{Action, Command, Done, Exported, Interim, Keys, TenantCount};
+use glocal_node::ops::protocol::{Refusal, Request};
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::home::number;
 use super::paced::Paced;
 use crate::cli::output::{self, counted};
-use crate::cli::status::Broker;
+use crate::cli::socket::{self, Broker, Received};
 use crate::cli::{WithHint, usage};
 
 /// Arguments of all commands for operators.
@@ -50,12 +52,13 @@ pub(super) struct Rotate {
 
 /// Runs `glocal stream rotate`.
 pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<ExitCode> {
-    let answer = receive(send(common.broker, Action::Rotate, tenant.as_ref(), None)?, &mut io::sink(), |_| ())?;
-    let text = match tenant {
-        Some(tenant) => format!("the streams of {tenant} have a new key"),
-        None => format!("the new master key protects {}", counted(number(&answer, "/tenants"), "tenant")),
+    let Some(tenant) = tenant else {
+        let answer: Received<TenantCount> = ask(common.broker, Action::Rotate, None)?;
+        let text = format!("the new master key protects {}", counted(answer.report.tenants, "tenant"));
+        return output::print(common.json, &answer.json, |out| out.line(&text));
     };
-    output::print(common.json, &answer, |out| out.line(&text))
+    let answer: Received<Done> = ask(common.broker, Action::Rotate, Some(&tenant))?;
+    output::print(common.json, &answer.json, |out| out.line(&format!("the streams of {tenant} have a new key")))
 }
 
 /// Arguments of `glocal stream erase`.
@@ -86,12 +89,12 @@ pub(super) fn erase(Erase { tenant, yes, common, .. }: Erase) -> anyhow::Result<
         return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
     }
     let Some(tenant) = tenant else {
-        let answer = receive(send(common.broker, Action::DeleteOrphans, None, None)?, &mut io::sink(), |_| ())?;
-        let text = format!("erased the rows of {} without a head", counted(number(&answer, "/tenants"), "tenant"));
-        return output::print(common.json, &answer, |out| out.line(&text));
+        let answer: Received<TenantCount> = ask(common.broker, Action::DeleteOrphans, None)?;
+        let text = format!("erased the rows of {} without a head", counted(answer.report.tenants, "tenant"));
+        return output::print(common.json, &answer.json, |out| out.line(&text));
     };
-    let answer = receive(send(common.broker, Action::Erase, Some(&tenant), None)?, &mut io::sink(), |_| ())?;
-    output::print(common.json, &answer, |out| out.line(&format!("erased the streams of {tenant}")))
+    let answer: Received<Done> = ask(common.broker, Action::Erase, Some(&tenant))?;
+    output::print(common.json, &answer.json, |out| out.line(&format!("erased the streams of {tenant}")))
 }
 
 /// Arguments of `glocal stream export`.
@@ -137,7 +140,7 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     let draft = tempfile::NamedTempFile::new_in(&directory).with_context(|| name(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
-    let answer = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
+    let answer: Received<Exported> = receive(socket, &mut Paced::new(draft.as_file()), |_| ())?;
 
     // The key is on stable storage before the export appears.
     if let Some((text, path)) = new_key {
@@ -150,8 +153,10 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         File::open(directory)?.sync_all()
     };
     keep().with_context(|| name(&file))?;
-    super::check::warn(&answer);
-    output::print(common.json, &answer, |out| out.line(&format!("{done} the streams of {tenant} to {}", name(&file))))
+    super::check::warn(&answer.report);
+    output::print(common.json, &answer.json, |out| {
+        out.line(&format!("{done} the streams of {tenant} to {}", name(&file)))
+    })
 }
 
 /// Returns a new key, and checks that its file can be created. The file is created only after a successful export: deleting it
@@ -210,11 +215,20 @@ pub(super) fn import(Import { tenant, file, key_file, replace, common }: Import)
         bail!("{}: {error}", name(&file));
     }
     let _ = socket.shutdown(std::net::Shutdown::Write);
-    let answer = receive(socket, &mut io::sink(), |_| ())?;
-    output::print(common.json, &answer, |out| out.line(&format!("imported the streams of {tenant}")))
+    let answer: Received<Done> = receive(socket, &mut io::sink(), |_| ())?;
+    output::print(common.json, &answer.json, |out| out.line(&format!("imported the streams of {tenant}")))
 }
 
-/// Sends a request over the operators' socket.
+/// Sends a command that needs no key, and returns its answer.
+pub(super) fn ask<T: DeserializeOwned>(
+    broker: Broker,
+    action: Action,
+    tenant: Option<&TenantId>,
+) -> anyhow::Result<Received<T>> {
+    receive(send(broker, action, tenant, None)?, &mut io::sink(), |_| ())
+}
+
+/// Sends a command over the operators' socket.
 pub(super) fn send(
     broker: Broker,
     action: Action,
@@ -226,27 +240,32 @@ pub(super) fn send(
     let mut socket = connected.hint("is the broker running, and is this its state_dir?")?;
     let tenant = tenant.map(ToString::to_string);
     let key = key.map(|key| key.text().to_string());
-    writeln!(socket, "stream {}", serde_json::to_string(&Request { action, tenant, key })?)?;
+    socket::send(&mut socket, &Request::Stream(Command { action, tenant, key }))?;
     Ok(socket)
 }
 
 /// Returns the broker's answer, and writes the pieces of an export to `out`. `progress` gets the rows of a check.
-pub(super) fn receive(socket: UnixStream, out: &mut impl Write, progress: impl Fn(u64)) -> anyhow::Result<Value> {
+pub(super) fn receive<T: DeserializeOwned>(
+    socket: UnixStream,
+    out: &mut impl Write,
+    progress: impl Fn(u64),
+) -> anyhow::Result<Received<T>> {
     let mut socket = BufReader::new(socket);
     loop {
         let mut line = Vec::new();
         let answer = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
         let answer: Value = answer
             .context("the broker did not answer, so the outcome is unknown; read its log, and repeat the command")?;
-        if let Some(error) = answer.get("error").and_then(Value::as_str) {
-            bail!("{error}");
+        if let Ok(refusal) = Refusal::deserialize(&answer) {
+            bail!("{}", refusal.error);
         }
-        if let Some(rows) = answer.get("progress").and_then(Value::as_u64) {
-            progress(rows);
-            continue;
+        match Interim::deserialize(&answer) {
+            Ok(Interim::Progress { progress: rows }) => progress(rows),
+            Ok(Interim::Piece { bytes }) => {
+                io::copy(&mut (&mut socket).take(bytes), out).context("the export cannot be written")?;
+            }
+            Err(_) => return Received::read(answer),
         }
-        let Some(bytes) = answer.get("bytes").and_then(Value::as_u64) else { return Ok(answer) };
-        io::copy(&mut (&mut socket).take(bytes), out).context("the export cannot be written")?;
     }
 }
 

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use super::consumer::state;
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
+use crate::cli::fields::cells;
 use crate::cli::output::{self, Out, escape, note};
-use crate::cli::status::{cells, further_table};
+use crate::cli::status::further_table;
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::home::{Home, at, name};
 use super::report::print_list;
 use crate::cli::failure::with_hint;
-use crate::cli::status::cells;
+use crate::cli::fields::cells;
 
 /// Arguments of `glocal stream schedules`.
 #[derive(Debug, clap::Args)]

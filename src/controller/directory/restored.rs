@@ -84,9 +84,7 @@ impl Directory {
             .map(|entry| entry.node.to_string());
         let removed: Vec<_> = tenants.chain(brokers).collect();
         // A section that has not arrived looks like a removed tenant.
-        let is_true =
-            |line: &String| line.strip_prefix("- tenant ").is_none_or(|name| removed.iter().any(|gone| gone == name));
-        let differences = diff::diff(&own, &newest).into_iter().filter(is_true).collect();
+        let differences = diff::diff_to_partial(&own, &newest, is_removed);
         Ok(Some(Missed { differences, removed, newest }))
     }
 }

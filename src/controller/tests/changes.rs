@@ -169,6 +169,20 @@ fn a_directory_from_a_backup_undoes_no_change_by_itself() {
 }
 
 #[test]
+fn a_restored_directory_names_a_removed_administrator_among_its_missed_changes() {
+    let fabric = Fabric::new();
+    let signed = fabric.directory.path("bundle/bundle.glocal");
+    let backup = std::fs::read(&signed).unwrap();
+    let plan = fabric.directory.edited_text().unwrap();
+    fabric.apply(&plan.replace("\"hq/admin\"", "\"hq/other\"")).unwrap();
+    std::fs::rename(&signed, fabric.directory.path("../bundle.glocal")).unwrap();
+    std::fs::write(&signed, backup).unwrap();
+
+    let differences = fabric.directory.missed(None).unwrap().unwrap().differences;
+    assert!(differences.contains(&"- tenant acme: administrator hq/admin".to_owned()), "{differences:?}");
+}
+
+#[test]
 fn a_removal_names_the_brokers_that_it_cuts_off() {
     let fabric = Fabric::new();
     add_plant(&fabric);

@@ -33,9 +33,9 @@ use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
-/// Message of the home for one requester.
+/// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter the mesh.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// Requester.
     pub to: Address,
     /// Subject that the client sees instead of its reply subject.
@@ -50,7 +50,7 @@ pub struct Answer {
     pub is_delivery: bool,
 }
 
-impl Answer {
+impl Response {
     const fn class(&self) -> Class {
         if self.is_delivery { Class::Bulk } else { Class::Ctrl }
     }
@@ -84,7 +84,7 @@ pub struct Port {
     announced: BTreeMap<Arc<str>, u32>,
     last_sid: u32,
     /// Answers that wait for room, each with the time at which it is given up.
-    outboxes: BTreeMap<(BrokerIndex, Class), VecDeque<(Time, Answer)>>,
+    outboxes: BTreeMap<(BrokerIndex, Class), VecDeque<(Time, Response)>>,
     /// Size of all waiting answers in bytes.
     bytes: usize,
     charge: Charge,
@@ -186,7 +186,7 @@ impl Port {
     }
 
     /// Sends an answer, after the waiting ones for the same broker and class.
-    pub fn send(&mut self, shared: &Shared, answer: Answer, now: Time, batch: &mut Batch) {
+    pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
         let key = (answer.to.origin, answer.class());
         let is_first = !self.outboxes.contains_key(&key);
         if is_first && let Ok(lost) = self.try_send(shared, &answer, now, batch) {
@@ -277,11 +277,11 @@ impl Port {
     fn try_send(
         &self,
         shared: &Shared,
-        answer: &Answer,
+        answer: &Response,
         now: Time,
         batch: &mut Batch,
     ) -> Result<Option<DropReason>, Full> {
-        let Answer { to, shown, reply, headers, payload, .. } = answer;
+        let Response { to, shown, reply, headers, payload, .. } = answer;
         // The next broker would close the bridge, for all tenants.
         if payload.len() > shared.max_payload_bytes as usize || headers.len() > HEADERS_BYTES_MAX {
             return Ok(Some(DropReason::TooLarge));
@@ -317,7 +317,7 @@ impl Port {
     }
 
     /// Counts and reports an answer if it was lost.
-    fn finish(&mut self, answer: Answer, lost: Option<DropReason>) {
+    fn finish(&mut self, answer: Response, lost: Option<DropReason>) {
         let Some(reason) = lost else { return };
         self.tenant.counters().class(answer.class()).dropped(reason, 1);
         // A message that can never be sent keeps its lease. Otherwise it would be the next message of its consumer for ever.

@@ -55,18 +55,19 @@ pub(super) fn prepare(
         now,
         items: Vec::new(),
         conflicts: Vec::new(),
+        needs_root_key: false,
         notes: Vec::new(),
         warnings: Vec::new(),
         leaves: Leaves::default(),
         early_keys: BTreeMap::new(),
     };
-    let Some(authorities) = work.authorities()? else { return Err(ApplyError::Conflicts(work.conflicts)) };
-    let Some(known) = work.known(&authorities.root)? else { return Err(ApplyError::Conflicts(work.conflicts)) };
+    let Some(authorities) = work.authorities()? else { return Err(work.refusal()) };
+    let Some(known) = work.known(&authorities.root)? else { return Err(work.refusal()) };
     let settled = work.settled_plan(&known)?;
     let mut work = Work { plan: &settled, ..work };
     match work.files(&authorities, &known)? {
         Some(applied) if work.conflicts.is_empty() => Ok(Prepared { items: work.items, applied }),
-        _ => Err(ApplyError::Conflicts(work.conflicts)),
+        _ => Err(work.refusal()),
     }
 }
 
@@ -79,6 +80,8 @@ struct Work<'a> {
     now: UnixTime,
     items: Vec<Item>,
     conflicts: Vec<FileError>,
+    /// True if one of the conflicts is the lack of the root's private key.
+    needs_root_key: bool,
     notes: Vec<String>,
     warnings: Vec<String>,
     leaves: Leaves,
@@ -116,6 +119,13 @@ struct Authority {
     ca: Option<Ca>,
     name: String,
     key_path: PathBuf,
+    is_root: bool,
+}
+
+/// Reason why a certificate cannot be made: the private key of its CA is stored elsewhere.
+struct MissingKey {
+    text: String,
+    is_of_root: bool,
 }
 
 impl Authority {
@@ -124,14 +134,26 @@ impl Authority {
     }
 
     /// Returns the CA with its key. Otherwise, returns why a certificate cannot be `made`.
-    fn signer(&self, made: &str) -> Result<&Ca, String> {
+    fn signer(&self, made: &str) -> Result<&Ca, MissingKey> {
         let name = &self.name;
         let path = self.key_path.display();
-        self.ca.as_ref().ok_or_else(|| format!("cannot be {made}: the private key of the {name} is needed ({path})"))
+        self.ca.as_ref().ok_or_else(|| MissingKey {
+            text: format!("cannot be {made}: the private key of the {name} is needed ({path})"),
+            is_of_root: self.is_root,
+        })
     }
 }
 
 impl Work<'_> {
+    /// Returns the error for the conflicts.
+    fn refusal(self) -> ApplyError {
+        if self.needs_root_key {
+            ApplyError::NeedsRootKey(self.conflicts)
+        } else {
+            ApplyError::Conflicts(self.conflicts)
+        }
+    }
+
     /// Reads or makes all CAs. Returns `None` after a conflict.
     fn authorities(&mut self) -> Result<Option<Authorities>, ApplyError> {
         let plan = self.plan;
@@ -225,7 +247,7 @@ impl Work<'_> {
         let remedy = if root.is_some() { RENEWAL_BY_ROOT } else { "set up a new fabric before then" };
         self.warn_of_age(Path::new(&format!("{stem}.pem")), &der, remedy)?;
         let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
-        Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path) }))
+        Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path), is_root: root.is_none() }))
     }
 
     /// Keeps or makes a certificate and its private key. The key may be stored elsewhere. Returns `None` after a conflict.
@@ -234,7 +256,7 @@ impl Work<'_> {
         certificate_file: Planned,
         key_file: Planned,
         check: impl FnOnce(&CertificateDer<'static>) -> Result<(), String>,
-        signer: Result<S, String>,
+        signer: Result<S, MissingKey>,
         new_key: fn() -> Result<KeyPair, PkiError>,
         make: impl FnOnce(S, &KeyPair) -> Result<Vec<CertificateDer<'static>>, PkiError>,
     ) -> Result<Option<Pair>, ApplyError> {
@@ -263,7 +285,10 @@ impl Work<'_> {
         // A missing key of the CA is a conflict only now that a certificate must be made.
         let signer = match signer {
             Ok(signer) => signer,
-            Err(text) => return self.refuse(&pem_path, text),
+            Err(MissingKey { text, is_of_root }) => {
+                self.needs_root_key |= is_of_root;
+                return self.refuse(&pem_path, text);
+            }
         };
         let key = match key {
             Some(key) => key,

@@ -69,7 +69,9 @@ impl Fabric {
 
     fn conflicts(&self, plan: &Plan) -> Vec<String> {
         let before = self.snapshot();
-        let Err(ApplyError::Conflicts(list)) = self.apply(plan) else { panic!("no conflict") };
+        let Err(ApplyError::Conflicts(list) | ApplyError::NeedsRootKey(list)) = self.apply(plan) else {
+            panic!("no conflict")
+        };
         assert_eq!(before, self.snapshot(), "a conflict changes nothing");
         let out = self.out().display().to_string() + "/";
         list.iter().map(|c| c.to_string().replace(&out, "")).collect()
@@ -361,7 +363,9 @@ fn keys_may_be_kept_elsewhere_until_they_are_needed() {
     )
     .replace(&(fabric.out().display().to_string() + "/"), "");
     assert_eq!(fabric.conflicts(&Plan::parse(&more, "p").unwrap()), [text]);
+    assert!(matches!(fabric.apply(&Plan::parse(&more, "p").unwrap()), Err(ApplyError::Conflicts(_))));
     let more = format!("{PLAN}\n[[region]]\nname = \"region-c\"\n");
+    assert!(matches!(fabric.apply(&Plan::parse(&more, "p").unwrap()), Err(ApplyError::NeedsRootKey(_))));
     let text = "regions/region-c/ca.pem: cannot be made: the private key of the root of fabric 'two-region' is needed \
                 (root/root.key)";
     assert_eq!(fabric.conflicts(&Plan::parse(&more, "p").unwrap()), [text]);

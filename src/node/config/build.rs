@@ -154,7 +154,8 @@ impl Rules<'_> {
         if self.table.get("tenant_id_form") == Some("opaque") {
             let text =
                 "'glocal fabric add tenant NAME --opaque' hides a tenant's name; \"opaque\" is not yet supported";
-            self.report("tenant_id_form", text);
+            let problem = Problem::new(self.place(self.table, "tenant_id_form"), "tenant_id_form", text);
+            self.walker.problems.push(problem.unsupported());
         }
         if self.table.get("strict") == Some(true) {
             for (key, value) in [("transition", true), ("tenant_namespacing", false)] {

@@ -28,7 +28,7 @@ pub struct Inspection {
 }
 
 /// Edge of the fabric.
-#[derive(Clone, Debug, serde::Serialize)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct KnownEdge {
     /// Name of the edge.
     pub name: String,

@@ -1,5 +1,6 @@
 //! Requests to the task of the home, which serves streams.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,23 @@ pub(crate) struct Figures {
     pub(crate) faults: Faults,
 }
 
+/// Reason why the home does not serve streams. It is shown as one line for operators.
+#[derive(Clone, Debug)]
+pub(crate) struct HomeRefusal {
+    /// Tenant of the streams, or `None` if the reason concerns the whole cell.
+    pub(crate) tenant: Option<TenantId>,
+    pub(crate) reason: String,
+}
+
+impl fmt::Display for HomeRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.tenant {
+            Some(tenant) => write!(f, "streams of '{tenant}': {}", self.reason),
+            None => f.write_str(&self.reason),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Answered when the subjects of all stored streams have their subscriptions.
@@ -52,7 +70,7 @@ pub(crate) enum Request {
     Reopen(TenantKey, oneshot::Sender<()>),
     /// Answered when [`Streams::figures`] is up to date.
     Figures(oneshot::Sender<()>),
-    Refusals(oneshot::Sender<Vec<String>>),
+    Refusals(oneshot::Sender<Vec<HomeRefusal>>),
     /// Answered after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
@@ -117,8 +135,8 @@ impl Streams {
         *self.figures.lock()
     }
 
-    /// Returns a line for each tenant whose streams are not available.
-    pub(crate) async fn refusals(&self) -> Vec<String> {
+    /// Returns the reasons why streams are not available.
+    pub(crate) async fn refusals(&self) -> Vec<HomeRefusal> {
         self.ask(Request::Refusals).await
     }
 

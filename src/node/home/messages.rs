@@ -7,8 +7,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_engine::session::home_port;
-use glocal_engine::session::home_port::{Port, Report};
+use glocal_engine::session::home_port::{Port, Report, Response};
 use glocal_engine::shared::caller::Caller;
 use glocal_engine::shared::home_queues::{Arrival, News, Request, Taken};
 use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
@@ -97,13 +96,14 @@ impl Task {
         for answer in answers {
             match answer {
                 Answer { awaits_interest: true, .. } if served.port.hold(&answer.payload) => served.held.push(answer),
-                Answer { target: Target::Requester { to, shown }, reply, headers, payload, is_delivery, .. } => {
-                    let answer = home_port::Answer { to, shown, reply, headers, payload, is_delivery };
-                    served.port.send(shared, answer, now, &mut self.batch);
-                }
                 Answer { target: Target::Subject(name), payload, .. } => {
                     if let Some(tenant) = shared.tenants().by_key(tenant) {
                         commands.extend(self.context.advisor.publish(tenant, &name, &payload, now));
+                    }
+                }
+                answer => {
+                    if let Some(response) = response(answer) {
+                        served.port.send(shared, response, now, &mut self.batch);
                     }
                 }
             }
@@ -120,15 +120,9 @@ impl Task {
         let shared = &self.context.shared;
         let Some(tenant) = shared.tenants().by_key(key).cloned() else { return };
         let now = self.context.clock.now();
-        for Answer { target, reply, headers, payload, is_delivery, .. } in answers {
-            let Target::Requester { to, shown } = target else { continue };
+        for response in answers.into_iter().filter_map(response) {
             let port = self.refusing.entry(key).or_insert_with(|| Port::open(shared, Arc::clone(&tenant)));
-            port.send(
-                shared,
-                home_port::Answer { to, shown, reply, headers, payload, is_delivery },
-                now,
-                &mut self.batch,
-            );
+            port.send(shared, response, now, &mut self.batch);
         }
         self.report_unserved(key);
     }
@@ -177,6 +171,12 @@ impl Task {
             }
         }
     }
+}
+
+/// Returns the response that a port sends for an answer, or `None` for an advisory, which has no requester.
+fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer) -> Option<Response> {
+    let Target::Requester { to, shown } = target else { return None };
+    Some(Response { to, shown, reply, headers, payload, is_delivery })
 }
 
 /// Rights of the sender of one message. Each refusal of a check is counted and logged.

@@ -1,9 +1,8 @@
-//! Operators' socket: a Unix socket in `state_dir`. Each connection carries one request line and one response line.
+//! Operators' socket: a Unix socket in `state_dir`. [`super::protocol`] has its requests and answers.
 //!
-//! Responses are JSON objects. `edges`, `routes` and `status` take an optional tenant. `ask` takes a tenant or `*`, and a
-//! question as JSON. Each user that can open the socket is an operator, but policy still checks every request.
+//! Each user that can open the socket is an operator, but policy still checks every request.
 
-pub mod streams;
+mod streams;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -14,12 +13,12 @@ use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Deny, Escaped};
 use glocal_core::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 use glocal_core::policy::{Administer, Permit};
-use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
+use crate::ops::protocol::{Refusal, Request, encode};
 use crate::ops::{inquiry, page, reports};
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
@@ -68,40 +67,36 @@ async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     tokio::time::timeout(DEADLINE, (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line)).await??;
-    if let Some(request) = line.strip_prefix("stream ") {
-        return streams::answer(context, request, stream).await;
+    let request = line.parse();
+    // These commands have no time limit, and use the connection for more than their answer.
+    if let Ok(Request::Stream(command)) = request {
+        return streams::answer(context, command, stream).await;
     }
     let respond = async {
-        let answer = report(context, &line).await.unwrap_or_else(|error| json!({ "error": error }));
+        let answer = report(context, request).await.unwrap_or_else(|refusal| encode(&refusal));
         stream.write_all(format!("{answer}\n").as_bytes()).await
     };
     tokio::time::timeout(DEADLINE, respond).await?
 }
 
-async fn report(context: &Context, request: &str) -> Result<Value, String> {
-    if let Some(request) = request.strip_prefix("ask ") {
-        let (tenant, question) = request.split_once(' ').unwrap_or_default();
-        let permit = permit(context, Some(tenant).filter(|tenant| *tenant != "*"))?;
-        return inquiry::answer_operator(context, &permit, question).await;
-    }
-    let mut words = request.split_whitespace();
-    Ok(match (words.next(), words.next(), words.next()) {
-        (Some("status"), tenant, None) => reports::status(context, &permit(context, tenant)?).await,
-        (Some("edges"), tenant, None) => reports::edges(context, &permit(context, tenant)?).await,
-        (Some("routes"), tenant, None) => reports::routes(context, &permit(context, tenant)?).await,
-        (Some("page"), None, None) => page::invite(context, &permit(context, None)?)?,
-        (Some("reload"), None, None) => {
+/// Returns the JSON of the answer to a request that is not about streams.
+async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<String, Refusal> {
+    Ok(match request? {
+        Request::Status(tenant) => encode(&reports::status(context, &permit(context, tenant.as_deref())?).await),
+        Request::Edges(tenant) => encode(&reports::edges(context, &permit(context, tenant.as_deref())?).await),
+        Request::Routes(tenant) => encode(&reports::routes(context, &permit(context, tenant.as_deref())?).await),
+        Request::Page => encode(&page::invite(context, &permit(context, None)?)?),
+        Request::Reload => {
             permit(context, None)?;
             // The reload runs in a task of its own, so it is completed even if the operator disconnects.
             let held = context.clone();
             let reload = context.tasks.spawn(async move { held.reloader.reload(&held).await });
-            json!(reload.await.map_err(|error| error.to_string())?)
+            encode(&reload.await.map_err(|error| error.to_string())?)
         }
-        _ => {
-            return Err(
-                "unknown request; known: status [tenant], edges [tenant], routes [tenant], page, reload".to_owned()
-            );
+        Request::Ask(tenant, question) => {
+            inquiry::answer_operator(context, &permit(context, tenant.as_deref())?, question).await?
         }
+        Request::Stream(_) => return Err(Refusal::from("a command about streams has no report".to_owned())),
     })
 }
 

@@ -101,7 +101,8 @@ async fn ready(State(context): State<Context>) -> Response {
     };
     let refusals = context.streams.refusals().await;
     if !refusals.is_empty() {
-        return (StatusCode::SERVICE_UNAVAILABLE, refusals.join("\n") + "\n").into_response();
+        let lines: String = refusals.iter().map(|refusal| format!("{refusal}\n")).collect();
+        return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response();
     }
     let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
     let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();

@@ -18,30 +18,30 @@ use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
 use glocal_engine::inquiry::{Asker, Question};
 use glocal_engine::shared::roster::{Roster, Samples};
-use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::context::Context;
+use crate::ops::protocol::encode;
 use crate::os::clock::Stopwatch;
 use crate::trust::unix_now;
 
-/// Answers a question on the operators' socket.
+/// Returns the JSON of the answer to a question on the operators' socket.
 ///
 /// # Errors
 /// A text for the operator.
 pub(crate) async fn answer_operator(
     context: &Context,
     permit: &Permit<Administer<'_>>,
-    question: &str,
-) -> Result<Value, String> {
+    question: Question,
+) -> Result<String, String> {
     let tenant = permit.tenant();
-    Ok(match (parse(question.as_bytes())?, tenant) {
-        (Question::Usage(query), _) => json!(usage(context, tenant, query).await?),
+    Ok(match (question, tenant) {
+        (Question::Usage(query), _) => encode(&usage(context, tenant, query).await?),
         (Question::Disconnect { session, run }, _) => {
-            json!(disconnect(context, tenant, session, run.as_deref(), "the operator")?)
+            encode(&disconnect(context, tenant, session, run.as_deref(), "the operator")?)
         }
-        (Question::Trace(probe), Some(tenant)) => json!(trace_as_operator(context, tenant, probe).await?),
-        (Question::Brokers, Some(tenant)) => json!(Job::free(context).brokers(tenant, false).await?),
+        (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
+        (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
         (Question::Trace(_) | Question::Brokers, None) => return Err("this question needs a tenant".to_owned()),
     })
 }
@@ -69,10 +69,6 @@ pub(crate) async fn usage_of(
 /// A text for the operator.
 pub(crate) async fn trace_as_operator(context: &Context, tenant: &Arc<Tenant>, probe: Probe) -> Result<Step, String> {
     Job::free(context).trace(tenant, Asker::operator(tenant), probe).await
-}
-
-fn parse(question: &[u8]) -> Result<Question, String> {
-    serde_json::from_slice(question).map_err(|error| format!("the broker does not understand the question: {error}"))
 }
 
 /// Ends a session of one tenant, or of any. `by` names the asker in the log.

@@ -35,13 +35,14 @@ use glocal_core::limits::PAGE_KEY_MS_MAX;
 use glocal_core::policy::{Administer, Permit};
 use glocal_engine::inquiry::trace::Probe;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub(crate) use self::guard::{LocalAddress, screen};
 use self::sampler::Sampler;
 use crate::context::Context;
 use crate::context::page_keys::Token;
 use crate::ops::inquiry;
+use crate::ops::protocol::Invitation;
 
 /// State of the routes.
 #[derive(Clone)]
@@ -73,10 +74,12 @@ pub(crate) fn start(context: &Context) -> Router {
         .with_state(page)
 }
 
-/// Returns the address of the page with a new key, for `glocal page`. The address is `null` if `ops_listen` is off.
-pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> Result<Value, String> {
+/// Returns the address of the page with a new key, for `glocal page`.
+pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> Result<Invitation, String> {
     let node = context.shared.node.to_string();
-    let Some(mut address) = context.page_keys.address else { return Ok(json!({ "node": node, "url": null })) };
+    let Some(mut address) = context.page_keys.address else {
+        return Ok(Invitation { node, url: None, address: None, valid_s: None });
+    };
     match address.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
@@ -86,7 +89,7 @@ pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> R
     // Browsers do not send the fragment, so the key reaches no proxy's log, and a preview of the link does not use it up.
     let url = format!("http://{address}/#key={}", key.as_str());
     context.page_keys.issue(key, context.clock.now());
-    Ok(json!({ "node": node, "url": url, "address": address, "valid_s": PAGE_KEY_MS_MAX / 1000 }))
+    Ok(Invitation { node, url: Some(url), address: Some(address), valid_s: Some(PAGE_KEY_MS_MAX / 1000) })
 }
 
 async fn secret(State(Page { context, .. }): State<Page>, headers: HeaderMap) -> Response {

@@ -11,11 +11,18 @@ use glocal_core::format::{self, UPGRADE_HINT};
 
 /// Reason why the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("state_dir: {}: {what}", path.display())]
+#[error("state_dir: {}", self.detail())]
 pub struct StateError {
     path: PathBuf,
     what: String,
     source: Option<std::io::Error>,
+}
+
+impl StateError {
+    /// Returns the text without the configuration key.
+    pub(crate) fn detail(&self) -> String {
+        format!("{}: {}", self.path.display(), self.what)
+    }
 }
 
 /// Name of the database of streams in the state directory.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use glocal_core::limits::{BUNDLE_AWAIT_NOTICE_SECONDS, BUNDLE_AWAIT_SECONDS_MAX};
 use glocal_core::time::UnixTime;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::trust::unix_now;
@@ -14,7 +14,7 @@ use crate::trust::unix_now;
 const NAMED: usize = 8;
 
 /// Tenant that awaits its newer section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitedSection {
     /// Tenant id.
     pub tenant: String,

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use glocal_core::name::Label;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
-use crate::context::reloader::{CONFIGURATION, Refused, Reloader};
+use crate::context::reloader::{CONFIGURATION, RefusedBundle, Reloader};
 use crate::start;
 use crate::trust::unix_now;
 
 /// Result of a reload.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// Descriptions of the changes.
     pub changed: Vec<String>,
@@ -24,7 +24,7 @@ pub struct Report {
     #[serde(skip)]
     outdated: Vec<String>,
     /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is applied.
-    pub restart: Vec<&'static str>,
+    pub restart: Vec<String>,
 }
 
 impl Report {
@@ -99,7 +99,7 @@ impl Reloader {
                 return;
             }
         };
-        report.restart = changed(FIXED, &held.raw, &new).collect();
+        report.restart = changed(FIXED, &held.raw, &new).map(str::to_owned).collect();
         let changes = changes(&held.raw, &new);
         if !report.restart.is_empty() || changes.is_empty() {
             return;
@@ -140,9 +140,9 @@ impl Reloader {
             };
             report.changed.push(line);
         }
-        if let Some(Refused { reason, text }) = outcome.refused {
-            let list = if reason.may_pass() { &mut report.refused } else { &mut report.outdated };
-            list.push(format!("{}: {}: {text}", context.config().bundle.display(), reason.code()));
+        if let Some(refused) = outcome.refused {
+            let list = if refused.reason.may_pass() { &mut report.refused } else { &mut report.outdated };
+            list.push(RefusedBundle::new(context.config().bundle.display().to_string(), &refused).to_string());
         }
     }
 }

@@ -25,7 +25,7 @@ impl Reloader {
         }
         let identity = start::identity(config)?;
         let renewed = trust.renew(Arc::clone(trust.bundle()), start::options(config), identity, unix_now());
-        let renewed = renewed.map_err(|source| StartError::Trust { place: start::place(config, &source), source })?;
+        let renewed = renewed.map_err(|source| StartError::of_trust(config, source))?;
         renewed.unlock(&context.shared.tenants(), context.clock.now());
         put_in_force(context, renewed);
         Ok(())

@@ -69,10 +69,8 @@ pub fn check_files(config: &Config) -> Findings {
     let has_state_dir = kept(&mut errors, check_state_dir(&config.state_dir)).is_some();
     let _ = kept(&mut errors, check_ready_file(config));
 
-    let mut errors: Vec<_> = errors.iter().map(|error| problem(config, error)).collect();
-    if lacks_files {
-        errors.extend(further_missing(config, &errors));
-    }
+    let further = if lacks_files { further_missing(config, &errors) } else { Vec::new() };
+    let mut errors: Vec<_> = errors.iter().map(|error| error.problem(config)).chain(further).collect();
     if let Some(database) = streams::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {
@@ -89,11 +87,11 @@ pub fn check_files(config: &Config) -> Findings {
 }
 
 /// Returns the missing files that were not read, because they depend on other missing ones.
-fn further_missing(config: &Config, known: &[Problem]) -> Vec<Problem> {
+fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
     let mut further = Vec::new();
     for (key, file) in config.files() {
         let name = file.display().to_string();
-        if !file.exists() && !known.iter().any(|problem| problem.message.contains(&name)) {
+        if !file.exists() && !known.iter().any(|error| error.input_file() == Some(name.as_str())) {
             further.push(Problem::new(Place::file(&config.file), key, format!("there is no file {name}")));
         }
     }
@@ -197,16 +195,4 @@ fn kept<T>(errors: &mut Vec<StartError>, result: Result<T, StartError>) -> Optio
 fn is_missing_file(error: &StartError) -> bool {
     let mut causes = error.causes().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
     causes.any(|error| error.kind() == ErrorKind::NotFound)
-}
-
-/// Converts an error of a start to a remark about its key.
-fn problem(config: &Config, error: &StartError) -> Problem {
-    let text = error.in_full();
-    let (line, text) = match error {
-        // This text begins with `file:line:`, which the problem shows by itself.
-        StartError::TenantLeaf { line, .. } => (*line, text.splitn(3, ':').nth(2).unwrap_or(&text).trim_start()),
-        _ => (0, text.as_str()),
-    };
-    let (key, message) = text.split_once(": ").unwrap_or(("", text));
-    Problem::new(Place::line(&config.file, line), key, message)
 }

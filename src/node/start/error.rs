@@ -3,20 +3,21 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use glocal_core::access::bundle::BundleError;
+
+use crate::config::{Config, Place, Problem};
 use crate::os::state::StateError;
-use crate::trust::{self, CredentialError};
+use crate::trust::{self, BundleFileError, CredentialError, TrustError};
 
 /// Reason why a node does not start.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.headline())]
 pub enum StartError {
     /// The system cannot start a thread for bridges.
-    #[error("bridge_threads: no thread can be started")]
     Threads(#[source] std::io::Error),
     /// The store of a cell cannot start its threads.
-    #[error("stream_store")]
     Store(#[source] glocal_store::StoreError),
     /// A certificate or key file cannot be used.
-    #[error("{key}")]
     Credential {
         /// Configuration key.
         key: &'static str,
@@ -24,26 +25,25 @@ pub enum StartError {
         source: CredentialError,
     },
     /// The bundle cannot be used.
-    #[error("bundle: {file}")]
     Bundle {
         /// Bundle file.
         file: String,
         /// Cause.
-        source: trust::BundleFileError,
+        source: BundleFileError,
     },
     /// The trust epoch cannot begin.
-    #[error("{place}")]
     Trust {
-        /// Configuration key with its file.
-        place: String,
+        /// Configuration key, with its value if that is the cause.
+        key: &'static str,
+        /// File that the key names.
+        file: Option<PathBuf>,
         /// Cause.
-        source: trust::TrustError,
+        source: TrustError,
     },
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
     /// The state directory cannot be made or written.
-    #[error("state_dir: {}: cannot be made or written", dir.display())]
     StateDir {
         /// The directory.
         dir: PathBuf,
@@ -54,7 +54,6 @@ pub enum StartError {
     #[error(transparent)]
     Tls(#[from] trust::tls::TlsError),
     /// A port or socket cannot be opened.
-    #[error("{key}: cannot listen on {address}")]
     Listen {
         /// Configuration key.
         key: &'static str,
@@ -64,7 +63,6 @@ pub enum StartError {
         source: std::io::Error,
     },
     /// The certificate for a tenant's connection cannot be used.
-    #[error("{}:{line}: edges: '{edge}': certificates", file.display())]
     TenantLeaf {
         /// Configuration file.
         file: PathBuf,
@@ -76,16 +74,11 @@ pub enum StartError {
         source: CredentialError,
     },
     /// A shared name belongs to a tenant or agent.
-    #[error(
-        "broker_shared_destinations: '{name}' begins with the name of a tenant or of an agent's inbox, whose flat names it \
-         would open to all tenants"
-    )]
     OwnedName {
         /// The name.
         name: String,
     },
     /// This node cannot sign link state.
-    #[error("node_key: {}", file.display())]
     LinkKey {
         /// File of the node's key.
         file: PathBuf,
@@ -93,7 +86,6 @@ pub enum StartError {
         source: trust::LinkKeyError,
     },
     /// The ready file cannot be written.
-    #[error("ready_file: {}: cannot be written", file.display())]
     ReadyFile {
         /// Ready file.
         file: PathBuf,
@@ -106,6 +98,75 @@ impl StartError {
     /// Returns the error with all its causes, in one line.
     pub fn in_full(&self) -> String {
         self.causes().fold(self.to_string(), |text, cause| format!("{text}: {cause}"))
+    }
+
+    /// Adds the key and the file to which an error of the trust epoch belongs.
+    pub(crate) fn of_trust(config: &Config, source: TrustError) -> Self {
+        let (key, file) = match source {
+            TrustError::NoCommonRoot => ("fabric_root", Some(&config.fabric_root)),
+            TrustError::OwnCertificate { .. } => ("node_certificate", Some(&config.node_certificate)),
+            TrustError::Anonymous { .. } => ("anonymous_tenant", None),
+            TrustError::Unchecked(_) => ("broker_security_enabled = false", None),
+            _ => ("bundle", Some(&config.bundle)),
+        };
+        Self::Trust { key, file: file.cloned(), source }
+    }
+
+    /// Converts the error to a remark about its key in a configuration.
+    pub(super) fn problem(&self, config: &Config) -> Problem {
+        let (key, detail) = self.parts();
+        let texts: Vec<_> = detail.into_iter().chain(self.causes().map(ToString::to_string)).collect();
+        let line = if let Self::TenantLeaf { line, .. } = self { *line } else { 0 };
+        let problem = Problem::new(Place::line(&config.file, line), key, texts.join(": "));
+        match self {
+            Self::Bundle { source: BundleFileError::Contents(BundleError::OpaqueTenantIds), .. } => {
+                problem.unsupported()
+            }
+            _ => problem,
+        }
+    }
+
+    /// Returns the name of the certificate, key or bundle that cannot be used.
+    pub(super) fn input_file(&self) -> Option<&str> {
+        match self {
+            Self::Credential { source, .. } | Self::TenantLeaf { source, .. } => Some(source.file()),
+            Self::Bundle { file, .. } => Some(file),
+            _ => None,
+        }
+    }
+
+    /// Returns the text without its causes.
+    fn headline(&self) -> String {
+        let (key, detail) = self.parts();
+        let text = detail.map_or_else(|| key.to_owned(), |detail| format!("{key}: {detail}"));
+        match self {
+            Self::TenantLeaf { file, line, .. } => format!("{}:{line}: {text}", file.display()),
+            _ => text,
+        }
+    }
+
+    /// Returns the configuration key, and the text between the key and the causes.
+    fn parts(&self) -> (&'static str, Option<String>) {
+        match self {
+            Self::Threads(_) => ("bridge_threads", Some("no thread can be started".to_owned())),
+            Self::Store(_) => ("stream_store", None),
+            Self::Credential { key, .. } => (*key, None),
+            Self::Bundle { file, .. } => ("bundle", Some(file.clone())),
+            Self::Trust { key, file, .. } => (*key, file.as_ref().map(|file| file.display().to_string())),
+            Self::State(error) => ("state_dir", Some(error.detail())),
+            Self::StateDir { dir, .. } => ("state_dir", Some(format!("{}: cannot be made or written", dir.display()))),
+            Self::Tls(error) => ("", Some(error.to_string())),
+            Self::Listen { key, address, .. } => (*key, Some(format!("cannot listen on {address}"))),
+            Self::TenantLeaf { edge, .. } => ("edges", Some(format!("'{edge}': certificates"))),
+            Self::OwnedName { name } => {
+                let text = format!(
+                    "'{name}' begins with the name of a tenant or of an agent's inbox, whose flat names it would open to all tenants"
+                );
+                ("broker_shared_destinations", Some(text))
+            }
+            Self::LinkKey { file, .. } => ("node_key", Some(file.display().to_string())),
+            Self::ReadyFile { file, .. } => ("ready_file", Some(format!("{}: cannot be written", file.display()))),
+        }
     }
 
     pub(super) fn causes(&self) -> impl Iterator<Item = &(dyn Error + 'static)> {

@@ -43,6 +43,11 @@ impl std::error::Error for CredentialError {
 }
 
 impl CredentialError {
+    /// Returns the name of the file.
+    pub(crate) fn file(&self) -> &str {
+        &self.file
+    }
+
     /// Returns true if the error concerns the private key and not a certificate.
     pub(crate) fn is_of_key(&self) -> bool {
         use Flaw::{Exposed, KeyMismatch, KeyNotPem, KeyUnreadable, NotEd25519, UnusableKey};

@@ -98,6 +98,7 @@ async fn status_and_check_report_a_store_that_cannot_be_used() {
         readiness(&node, 503, "tenantA").await;
         let status = printed(&fabric, "status --state-dir state --tenant tenantA").await;
         assert!(status.contains("not available: streams of 'tenantA'"), "{status}");
+        assert!(status.contains("next step: ") && node.status().unwrap()["store_failed"] == true, "{status}");
         assert!(status.contains("glocal stream import") && !status.contains("tenantB"), "{status}");
         stop(node);
     }

@@ -52,7 +52,7 @@ impl Pending {
     }
 
     /// Sets the changed keys that need a restart.
-    pub(crate) fn set_restart(&self, keys: &[&str]) {
+    pub(crate) fn set_restart(&self, keys: &[String]) {
         let text = format!("the configuration is not in force, because these keys need a restart: {}", keys.join(", "));
         self.0.lock().restart = (!keys.is_empty()).then_some(text);
     }

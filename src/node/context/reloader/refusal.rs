@@ -1,13 +1,14 @@
 //! Reasons why a bundle or a section was refused. Each reason is counted, and logged at most once a minute.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use glocal_core::access::bundle::Standing;
 use glocal_core::count::Counter;
 use glocal_core::deny::Escaped;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::os::reasons::reasons;
 use crate::trust::{BundleFileError, HeadError, TrustError};
@@ -101,14 +102,27 @@ impl Refused {
 }
 
 /// Last refusal of one source, for `glocal status`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedBundle {
     /// Path of the bundle file, or name of a neighbour.
     pub from: String,
     /// Code of the reason.
-    pub reason: &'static str,
+    pub reason: String,
     /// Description of the error.
     pub detail: String,
+}
+
+impl RefusedBundle {
+    pub(crate) fn new(from: String, refused: &Refused) -> Self {
+        Self { from, reason: refused.reason.code().to_owned(), detail: refused.text.clone() }
+    }
+}
+
+impl fmt::Display for RefusedBundle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { from, reason, detail } = self;
+        if detail.is_empty() { write!(f, "{from}: {reason}") } else { write!(f, "{from}: {reason}: {detail}") }
+    }
 }
 
 /// Source of updates that change only the configuration. Their refusals are not about a bundle.
@@ -145,9 +159,7 @@ impl BundleRefusals {
             counter.add(1);
         }
         if from != CONFIGURATION {
-            let entry =
-                RefusedBundle { from: from.to_owned(), reason: refused.reason.code(), detail: refused.text.clone() };
-            self.open.lock().by_source.insert(from.to_owned(), entry);
+            self.open.lock().by_source.insert(from.to_owned(), RefusedBundle::new(from.to_owned(), refused));
         }
         let is_alarm = refused.reason == BundleRefusal::Equivocation;
         if is_alarm {

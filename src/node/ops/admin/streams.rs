@@ -1,8 +1,4 @@
-//! Requests of operators about stored streams: `stream <JSON of a Request>`.
-//!
-//! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import follow its request
-//! line. An export comes before its response line, in pieces that each begin with a line `{"bytes":n}`. A check sends lines
-//! `{"progress":n}` with its number of rows.
+//! Commands of operators about stored streams. [`crate::ops::protocol::streams`] has their forms.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -10,92 +6,55 @@ use std::time::Duration;
 
 use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::TenantId;
-pub use glocal_store::Keys;
-use glocal_store::{EncryptedStore, Import, Inspection, StoreError};
-use glocal_stream::check::Finding;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use glocal_store::{EncryptedStore, Import, Inspection, Keys, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::ops::protocol::streams::{
+    Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
+};
+use crate::ops::protocol::{Refusal, encode};
 use crate::os::state::STORE_FILE;
 
-/// Request of an operator.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Request {
-    /// Work to do.
-    pub action: Action,
-    /// Tenant, or `None` to rotate the master key, or to check or confirm all tenants.
-    pub tenant: Option<String>,
-    /// Content of the key file for an export or import, or `None` for the master key.
-    pub key: Option<String>,
-}
-
-/// Work of a [`Request`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Action {
-    /// Replace a key, and answer when the old one is not needed any more.
-    Rotate,
-    /// Delete all streams.
-    Erase,
-    /// Send an export.
-    Export,
-    /// Stop serving the tenant, and then send an export.
-    Close,
-    /// Receive an export for a tenant without rows.
-    Import,
-    /// Receive an export that replaces the tenant's rows.
-    Replace,
-    /// Verify the stored rows.
-    Check,
-    /// Let another broker of the cell take over.
-    Handover,
-    /// Go on without the streams of a lost store.
-    Confirm,
-    /// Delete the rows whose head is missing.
-    DeleteOrphans,
-}
-
-/// Carries out a request, however long it takes, and answers it.
-pub(super) async fn answer(context: &Context, request: &str, stream: BufReader<UnixStream>) -> io::Result<()> {
+/// Carries out a command, however long it takes, and answers it.
+pub(super) async fn answer(context: &Context, command: Command, stream: BufReader<UnixStream>) -> io::Result<()> {
     let socket = Socket { stream: Arc::new(Mutex::new(stream)), stop: context.stop.clone() };
-    let Some(result) = context.stop.run_until_cancelled(run(context, request, socket.clone())).await else {
+    let Some(result) = context.stop.run_until_cancelled(run(context, command, socket.clone())).await else {
         return Ok(());
     };
-    let line = format!("{}\n", result.unwrap_or_else(|error| json!({ "error": error.report() })));
+    let line = format!("{}\n", result.unwrap_or_else(|error| encode(&Refusal::from(error.report()))));
     socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
 }
 
-async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Value, StoreError> {
+/// Returns the JSON of the answer.
+async fn run(context: &Context, command: Command, mut socket: Socket) -> Result<String, StoreError> {
     // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
     super::permit(context, None).map_err(refused)?;
-    let Request { action, tenant, key } = serde_json::from_str(request).map_err(refused)?;
+    let Command { action, tenant, key } = command;
     let store = context.streams.store();
     if action == Action::Handover {
         tracing::info!("an operator has asked for a handover");
-        return Ok(json!({ "active": store.run(EncryptedStore::hand_over).await? }));
+        return Ok(encode(&HandedOver { active: store.run(EncryptedStore::hand_over).await? }));
     }
     if action == Action::Rotate && tenant.is_none() {
         let tenants = store.run(EncryptedStore::rotate_master).await?;
         tracing::info!(tenants, "an operator has rotated the master key of streams");
-        return Ok(json!({ "tenants": tenants }));
+        return Ok(encode(&TenantCount { tenants }));
     }
     if action == Action::Check && tenant.is_none() {
         let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
-        return Ok(describe(context, &inspection));
+        return Ok(encode(&checked(context, &inspection)));
     }
     if action == Action::DeleteOrphans {
         let tenants = store.run(EncryptedStore::delete_orphans).await?;
         tracing::info!(tenants, "an operator has given up the rows whose head is missing");
-        return Ok(json!({ "tenants": tenants }));
+        return Ok(encode(&TenantCount { tenants }));
     }
     if action == Action::Confirm {
-        return confirm(context, tenant.as_deref());
+        return Ok(encode(&confirm(context, tenant.as_deref())?));
     }
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
@@ -125,15 +84,13 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
                 move |store: &EncryptedStore, tenant: &TenantId| store.export(tenant, key.as_ref(), &mut socket);
             let inspection = subject.run(export).await?;
             let findings = findings(&inspection);
-            return Ok(
-                json!({ "tenant": subject.tenant.as_str(), "damaged": inspection.damaged, "findings": findings }),
-            );
+            return Ok(encode(&Exported { tenant: subject.tenant.to_string(), damaged: inspection.damaged, findings }));
         }
         Action::Check => {
             let check = move |store: &EncryptedStore, tenant: &TenantId| {
                 store.check(Some(tenant), &mut |rows| socket.report(rows))
             };
-            return Ok(describe(context, &subject.run(check).await?));
+            return Ok(encode(&checked(context, &subject.run(check).await?)));
         }
         Action::Import | Action::Replace => {
             let elsewhere = format!("this broker is not the home of '{}'; name it in the plan first", subject.tenant);
@@ -150,32 +107,34 @@ async fn run(context: &Context, request: &str, mut socket: Socket) -> Result<Val
     {
         tracing::warn!("the list of missing streams cannot be written: {error}");
     }
-    Ok(json!({ "tenant": subject.tenant.as_str() }))
+    Ok(encode(&Done { tenant: subject.tenant.to_string() }))
 }
 
-fn confirm(context: &Context, tenant: Option<&str>) -> Result<Value, StoreError> {
+fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, StoreError> {
     let tenant = tenant.map(TenantId::parse).transpose().map_err(refused)?;
     let settled = context.streams.missing.settle(tenant.as_ref());
     let settled =
         settled.map_err(|error| refused(format!("the list of missing streams cannot be written: {error}")))?;
     tracing::info!(tenants = settled.len(), "an operator has confirmed the loss of streams");
-    Ok(json!({ "confirmed": Vec::from_iter(settled.iter().map(TenantId::as_str)) }))
+    Ok(Confirmed { confirmed: settled.iter().map(TenantId::to_string).collect() })
 }
 
-fn describe(context: &Context, inspection: &Inspection) -> Value {
-    let Inspection { tenants, rows, damaged, .. } = inspection;
+fn checked(context: &Context, inspection: &Inspection) -> Checked {
+    let &Inspection { tenants, rows, damaged, .. } = inspection;
     let config = context.config();
-    let has_store = *tenants > 0 || config.stream_store.is_some() || config.state_dir.join(STORE_FILE).exists();
-    let findings = findings(inspection);
-    json!({ "tenants": tenants, "rows": rows, "damaged": damaged, "findings": findings, "has_store": has_store })
+    let has_store = tenants > 0 || config.stream_store.is_some() || config.state_dir.join(STORE_FILE).exists();
+    Checked { has_store, tenants, rows, damaged, findings: findings(inspection) }
 }
 
-fn findings(inspection: &Inspection) -> Vec<Value> {
-    let describe = |(tenant, one): &(String, Finding)| {
-        let Finding { kind, stream, sequence, missing } = one;
-        json!({ "tenant": tenant, "kind": kind, "stream": stream, "sequence": sequence, "missing": missing })
-    };
-    inspection.findings.iter().map(describe).collect()
+fn findings(inspection: &Inspection) -> Vec<Finding> {
+    let findings = inspection.findings.iter().map(|(tenant, found)| Finding {
+        tenant: tenant.clone(),
+        kind: found.kind.to_owned(),
+        stream: found.stream.clone(),
+        sequence: found.sequence,
+        missing: found.missing,
+    });
+    findings.collect()
 }
 
 /// Tenant of a request.
@@ -223,7 +182,7 @@ struct Socket {
 impl Socket {
     /// Sends the progress of a check. It fails if the operator has gone.
     fn report(&self, rows: u64) -> Result<(), StoreError> {
-        self.send(format!("{}\n", json!({ "progress": rows })).as_bytes()).map_err(refused)
+        self.send(format!("{}\n", encode(&Interim::Progress { progress: rows })).as_bytes()).map_err(refused)
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
@@ -244,7 +203,7 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = [format!("{}\n", json!({ "bytes": bytes.len() })).as_bytes(), bytes].concat();
+        let piece = [format!("{}\n", encode(&Interim::Piece { bytes: bytes.len() as u64 })).as_bytes(), bytes].concat();
         self.send(&piece)?;
         Ok(bytes.len())
     }

@@ -16,13 +16,13 @@ use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::Report;
 use glocal_engine::inquiry::{Asker, Question, Rank};
 use glocal_engine::session::client::Effects;
-use glocal_engine::session::home_port::{Answer, Port};
+use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::inquiries::{Inquiry, QueueKey};
-use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::{Job, disconnect, parse};
+use super::{Job, disconnect};
 use crate::context::Context;
+use crate::ops::protocol::{Refusal, RefusalCode, encode, parse_question};
 
 /// Starts a task for each new queue, until the node ends.
 pub(crate) async fn serve(context: Context) {
@@ -45,42 +45,42 @@ async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
     while let Some(inquiry) = context.shared.inquiries.take(key) {
         let payload = match answer(&job, &tenant, &inquiry).await {
             Ok(payload) if payload.len() <= context.shared.max_payload_bytes as usize => payload,
-            Ok(_) => refusal("the answer is larger than the fabric's max_payload"),
-            Err(text) => refusal(&text),
+            Ok(_) => encode(&Refusal::from("the answer is larger than the fabric's max_payload".to_owned())).into(),
+            Err(refusal) => encode(&refusal).into(),
         };
         let to = inquiry.reply;
         let answer =
-            Answer { to, shown: None, reply: String::new(), headers: Bytes::new(), payload, is_delivery: false };
+            Response { to, shown: None, reply: String::new(), headers: Bytes::new(), payload, is_delivery: false };
         send(&context, &tenant, &mut port, answer).await;
         tokio::time::sleep(Duration::from_millis(INQUIRY_PAUSE_MS)).await;
     }
 }
 
-async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, String> {
+async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, Refusal> {
     let context = job.context;
-    let question = parse(&inquiry.payload)?;
+    let question = parse_question(&inquiry.payload)?;
     let role = context.trust().role_of(inquiry.sender.tenant());
     let asker = Asker::of(tenant, &inquiry.sender, role).filter(|asker| asker.may_ask(&question));
     let Some(asker) = asker else { return Err(refuse(context, tenant, inquiry)) };
 
     let answer = match question {
         Question::Usage(query) => return Ok(fitted(context, job.usage(Some(tenant), query).await?)),
-        Question::Trace(probe) => json!(job.trace(tenant, asker, probe).await?),
+        Question::Trace(probe) => encode(&job.trace(tenant, asker, probe).await?),
         Question::Disconnect { session, run } => {
-            json!(disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
+            encode(&disconnect(context, Some(tenant), session, run.as_deref(), &inquiry.sender.to_string())?)
         }
         Question::Brokers => {
             // The names of other tenants must cross no edge.
             let is_local = inquiry.reply.origin == context.shared.own;
             let is_own_tenant = inquiry.sender.tenant() == tenant.id();
-            json!(job.brokers(tenant, asker.rank == Rank::Superuser && is_local && is_own_tenant).await?)
+            encode(&job.brokers(tenant, asker.rank == Rank::Superuser && is_local && is_own_tenant).await?)
         }
     };
-    Ok(encode(&answer))
+    Ok(answer.into())
 }
 
-/// Counts and logs a question that the sender may not ask. Returns the text for the sender.
-fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> String {
+/// Counts and logs a question that the sender may not ask. Returns the answer.
+fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     tenant.counters().deny(Access::Read, Deny::Role);
     let name = inquiry_name(&context.shared.node);
     let line =
@@ -88,7 +88,7 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> String {
     if let Some(line) = line.within_limit(tenant, context.clock.now()) {
         tracing::warn!("{line}");
     }
-    "only the tenant's administrators and superusers may ask this".to_owned()
+    Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
 /// Encodes a report. Its lists are halved until it fits into one message.
@@ -104,16 +104,8 @@ fn fitted(context: &Context, mut report: Report) -> Bytes {
     }
 }
 
-fn refusal(text: &str) -> Bytes {
-    encode(&json!({ "error": text }))
-}
-
-fn encode(answer: &Value) -> Bytes {
-    answer.to_string().into()
-}
-
 /// Sends an answer. Without room, it waits until the port gives it up.
-async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Answer) {
+async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Response) {
     let shared = &context.shared;
     let mut effects = Effects::default();
     port.send(shared, answer, context.clock.now(), &mut effects.batch);

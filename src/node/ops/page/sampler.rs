@@ -16,6 +16,7 @@ use super::incidents::{Incidents, Source};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
 use crate::context::control_queue::KnownEdge;
+use crate::context::streams::HomeRefusal;
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ pub(super) struct Samples {
     /// True if the home has not answered, so that the survey is an older one.
     pub(super) is_home_silent: bool,
     /// A line for each tenant whose streams are not available.
-    pub(super) refused_streams: Vec<String>,
+    pub(super) refused_streams: Vec<HomeRefusal>,
     pub(super) charts: Charts,
 }
 

@@ -15,7 +15,7 @@ use glocal_core::quota::rate::RateLimits;
 use super::*;
 use crate::fixtures::{filter, grant, label, node};
 use crate::session::advisory::Advisor;
-use crate::session::home_port::{Answer, Port, Report};
+use crate::session::home_port::{Port, Report, Response};
 use crate::session::nats::{Listening, NatsSession, info};
 use crate::shared::home_queues::{Arrival, Request};
 use crate::testing::{NODES, principal};
@@ -106,7 +106,7 @@ impl Line {
         let shown = Some("x.y".into());
         let reply = ACK.to_owned();
         let payload = Bytes::from_static(payload);
-        let answer = Answer { to: to.clone(), shown, reply, headers: Bytes::new(), payload, is_delivery: true };
+        let answer = Response { to: to.clone(), shown, reply, headers: Bytes::new(), payload, is_delivery: true };
         self.at_home(|shared, batch| port.send(shared, answer, self.now, batch));
     }
 
@@ -330,7 +330,7 @@ fn nats_clients_see_stored_subjects_and_statuses_in_every_naming_mode() {
         line.deliver(&mut port, &to, b"job");
         let headers = Bytes::from_static(b"NATS/1.0 404\r\n\r\n");
         let status =
-            Answer { to, shown: None, reply: String::new(), headers, payload: Bytes::new(), is_delivery: true };
+            Response { to, shown: None, reply: String::new(), headers, payload: Bytes::new(), is_delivery: true };
         line.at_home(|shared, batch| port.send(shared, status, NOW, batch));
         // Both are retransmitted.
         line.reconnect(1, [7, 7]);

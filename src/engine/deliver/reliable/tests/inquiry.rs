@@ -14,7 +14,7 @@ use crate::inquiry::reach::Edges;
 use crate::inquiry::trace::{Probe, Step, Tracer};
 use crate::inquiry::usage::Query;
 use crate::inquiry::{Asker, Question};
-use crate::session::home_port::{Answer, Port};
+use crate::session::home_port::{Port, Response};
 use crate::shared::inquiries::Inquiry;
 use crate::testing::{NODES, denied, head, principal};
 
@@ -89,7 +89,7 @@ fn no_subscriber_gets_an_inquiry_or_its_answer() {
 
     let shared = Arc::clone(&line.nodes[B].shared);
     let (reply, headers, payload) = (String::new(), Bytes::new(), Bytes::from("answer"));
-    let answer = Answer { to: inquiry.reply, shown: None, reply, headers, payload, is_delivery: false };
+    let answer = Response { to: inquiry.reply, shown: None, reply, headers, payload, is_delivery: false };
     let mut batch = Batch::default();
     Port::open(&shared, line.nodes[B].tenant("tenantA")).send(&shared, answer, line.now, &mut batch);
     flush(&mut batch, &shared, line.now);

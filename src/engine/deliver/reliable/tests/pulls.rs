@@ -4,7 +4,7 @@ use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SES
 
 use super::home::{LARGE, PULL};
 use super::*;
-use crate::session::home_port::{Answer, Report};
+use crate::session::home_port::{Report, Response};
 
 impl Line {
     /// Does a client's work for its pulls, as the node does after a wake-up.
@@ -112,7 +112,7 @@ fn a_client_gets_a_timeout_in_place_of_a_leadership_change() {
     let mut alice = line.nats_puller("4");
     let to = line.requests().remove(0).reply.unwrap();
     let headers = "NATS/1.0 409 Leadership Change\r\n\r\n".into();
-    let status = Answer { to, shown: None, reply: String::new(), headers, payload: "".into(), is_delivery: true };
+    let status = Response { to, shown: None, reply: String::new(), headers, payload: "".into(), is_delivery: true };
     line.at_home(|shared, batch| port.send(shared, status, NOW, batch));
     line.carry();
     assert!(line.nats_text(&mut alice, NOW).contains("408 Request Timeout\r\nNats-Pending-Messages: 4\r\n"));
@@ -146,7 +146,7 @@ fn a_pull_for_one_message_is_repeated_after_a_leadership_change_unless_it_has_ex
         let mut alice = line.nats_puller(&format!(r#"{{"batch":1,"expires":{expires_ms}000000}}"#));
         let to = line.requests().remove(0).reply.unwrap();
         let headers = "NATS/1.0 409 Leadership Change\r\n\r\n".into();
-        let status = Answer { to, shown: None, reply: String::new(), headers, payload: "".into(), is_delivery: true };
+        let status = Response { to, shown: None, reply: String::new(), headers, payload: "".into(), is_delivery: true };
         line.at_home(|shared, batch| port.send(shared, status, NOW, batch));
         line.carry();
         assert!(!line.nats_text(&mut alice, NOW).contains("NATS/1.0"));

@@ -61,8 +61,8 @@ fn find_in_store(scene: &Scene<'_>, attention: &mut Attention) {
     attention.add_first(scene.context.streams.warnings(&scene.context.trust(), None), |line| {
         Problem::new(Level::Critical, "Stored messages are missing", line, &status)
     });
-    attention.add_first(&scene.samples.refused_streams, |line| {
-        Problem::new(Level::Critical, "A tenant cannot use its streams", line, &status)
+    attention.add_first(&scene.samples.refused_streams, |refusal| {
+        Problem::new(Level::Critical, "A tenant cannot use its streams", refusal.to_string(), &status)
     });
 }
 

@@ -1,0 +1,19 @@
+//! Fields of a JSON value, as text for tables. Reports of the operators' socket are structs, see [`super::socket`].
+
+use serde_json::Value;
+
+use super::output::escape;
+
+/// Returns the text of a field. It is empty for `null` and for a missing field.
+pub(crate) fn text(value: &Value, key: &str) -> String {
+    match value.get(key) {
+        Some(Value::String(text)) => escape(text.as_bytes()),
+        Some(Value::Null) | None => String::new(),
+        Some(other) => other.to_string(),
+    }
+}
+
+/// Returns the cells of a row.
+pub(crate) fn cells(value: &Value, keys: &[&str]) -> Vec<String> {
+    keys.iter().map(|key| text(value, key)).collect()
+}

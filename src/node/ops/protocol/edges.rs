@@ -1,0 +1,156 @@
+//! Report of `glocal edges`.
+
+use serde::{Deserialize, Serialize};
+
+/// Edges of one broker, and its unacknowledged messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Edges {
+    /// Name of the broker.
+    pub node: String,
+    /// Its edges, sorted by name.
+    pub edges: Vec<Edge>,
+    /// Its messages of `ctrl` and `bulk` that are not acknowledged.
+    pub windows: Vec<Window>,
+}
+
+/// State of an edge's bridge. The status has these fields, too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Bridge {
+    /// Name of the edge.
+    pub name: String,
+    /// Broker at the other end.
+    pub peer: String,
+    /// `up`, `connecting`, or the code of the failure: `unreachable`, `wrong-ca`, `not-in-bundle`, `wrong-name`, …
+    pub state: String,
+    /// Description of the failure.
+    pub detail: String,
+    /// Seconds in this state.
+    pub since_s: u64,
+    /// Address of the peer.
+    pub remote: String,
+    /// True if this side dialled.
+    pub dialled: bool,
+    /// `shared` or `dedicated`.
+    pub mode: String,
+    /// Smoothed round-trip time in microseconds.
+    pub rtt_us: u64,
+    /// Frames from the peer that the edge does not allow.
+    pub refused: u64,
+    /// Attempts to dial.
+    pub dials: u64,
+}
+
+/// One edge in detail.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Edge {
+    /// State of its bridge.
+    #[serde(flatten)]
+    pub bridge: Bridge,
+    /// Tenants' connections, sorted by tenant. Empty unless the bridge of a dedicated edge is up.
+    pub connections: Vec<Connection>,
+    /// Cost of the edge, as both ends have announced it; `null` if they have not.
+    pub cost: Option<u32>,
+    /// Value that this side's configuration adds to the cost.
+    pub metric: u32,
+    /// Tenants that may cross it.
+    pub tenants: Allowed,
+    /// Sum of the bytes in `lanes`.
+    pub queued_bytes: usize,
+    /// Lanes with queued frames.
+    pub lanes: Vec<Lane>,
+    /// Frames to the peer that were lost here since the start.
+    pub drops: Vec<Loss>,
+    /// Bridges that came up.
+    pub ups: u64,
+}
+
+/// Tenants of an edge, by the party that allows them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Allowed {
+    /// Names and prefixes in this side's configuration. For one tenant, those that match it.
+    pub configured: Vec<String>,
+    /// Tenants that the bundle allows.
+    pub bundle: Vec<String>,
+    /// Tenants that the peer does not allow or has not agreed to yet; empty while the edge is down.
+    pub not_by_peer: Vec<String>,
+    /// Tenants that the edge carries now.
+    pub effective: Vec<String>,
+}
+
+/// Connection of one tenant on a dedicated edge.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Connection {
+    /// Tenant id.
+    pub tenant: String,
+    /// One of the codes of [`Bridge::state`].
+    pub state: String,
+    /// Description of the failure.
+    pub detail: String,
+    /// Seconds in this state.
+    pub since_s: u64,
+    /// Address of the peer.
+    pub remote: String,
+    /// Certificate of the peer: `node` or `tenant`; `null` while the connection is down.
+    pub certificate: Option<String>,
+    /// Smoothed round-trip time in microseconds.
+    pub rtt_us: u64,
+    /// Number of times that the connection came up since the bridge is up.
+    pub ups: u64,
+}
+
+/// Queue of one tenant and class towards the peer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Lane {
+    /// Tenant id.
+    pub tenant: String,
+    /// Name of the class.
+    pub class: String,
+    /// Queued bytes.
+    pub bytes: usize,
+    /// True for messages that agents of other tenants have published under a grant.
+    #[serde(default)]
+    pub granted: bool,
+    /// True if the frames wait because the class or the tenant is above a cap.
+    pub above_cap: bool,
+}
+
+/// Lost frames of one tenant, class and reason.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Loss {
+    /// Tenant id.
+    pub tenant: String,
+    /// Name of the class.
+    pub class: String,
+    /// Code of the reason.
+    pub reason: String,
+    /// Number of frames.
+    pub frames: u64,
+}
+
+/// Unacknowledged messages of one tenant and class to one broker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Window {
+    /// Tenant id.
+    pub tenant: String,
+    /// Name of the class.
+    pub class: String,
+    /// True for messages that agents of other tenants have published under a grant.
+    #[serde(default)]
+    pub granted: bool,
+    /// Broker that sends.
+    pub origin: String,
+    /// Broker that acknowledges.
+    pub target: String,
+    /// Next edge on the route; `null` if there is no route.
+    pub edge: Option<String>,
+    /// Sent bytes without acknowledgement.
+    pub in_flight_bytes: usize,
+    /// Limit of these bytes.
+    pub window_bytes: usize,
+    /// Messages without acknowledgement, including unsent ones.
+    pub unacknowledged: usize,
+    /// Size of these messages.
+    pub unacknowledged_bytes: usize,
+    /// Age of the oldest of them.
+    pub oldest_ms: u64,
+}

@@ -1,0 +1,40 @@
+//! Report of `glocal routes`.
+
+use serde::{Deserialize, Serialize};
+
+pub use crate::context::control_queue::KnownEdge;
+
+/// Edges of the fabric and routes of the tenants, as one broker knows them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Routes {
+    /// Name of the broker.
+    pub node: String,
+    /// All edges of the fabric.
+    pub edges: Vec<KnownEdge>,
+    /// Routes of each tenant.
+    pub tenants: Vec<TenantRoutes>,
+}
+
+/// Routes of one tenant.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TenantRoutes {
+    /// Tenant id.
+    pub tenant: String,
+    /// True if the broker knows all subscribers of the tenant, so that "no responders" is certain.
+    pub in_sync: bool,
+    /// One entry for each other broker.
+    pub brokers: Vec<Route>,
+}
+
+/// Route to one broker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Route {
+    /// Name of the target.
+    pub broker: String,
+    /// Next edge on the route; `null` if there is no route.
+    pub edge: Option<String>,
+    /// Cost of the whole route.
+    pub cost: Option<u32>,
+    /// Incarnation of the target; 0 if it is unknown.
+    pub incarnation: u64,
+}

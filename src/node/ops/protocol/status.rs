@@ -1,0 +1,214 @@
+//! Report of `glocal status`.
+
+use serde::{Deserialize, Serialize};
+
+use super::edges::Bridge;
+pub use crate::context::reloader::RefusedBundle;
+pub use crate::reload::AwaitedSection;
+
+/// State of one broker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// Name of the broker.
+    pub node: String,
+    /// `global`, `region` or `agent`.
+    pub role: String,
+    /// Name of the fabric.
+    pub fabric: String,
+    /// Version of the program.
+    pub version: String,
+    /// Number that grows with every start.
+    pub incarnation: u64,
+    /// Seconds since the start.
+    pub uptime_s: u64,
+    /// True while the broker leaves.
+    pub lame_duck: bool,
+    /// Bundle in force.
+    pub bundle: BundleStatus,
+    /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one tenant.
+    #[serde(default)]
+    pub pending: Vec<String>,
+    /// Advice in the last third of the validity of the broker's certificate, and after it.
+    pub certificate: Option<String>,
+    /// Problems of the controller, or of the contact to it. Empty in a report for one tenant.
+    #[serde(default)]
+    pub enrolment: Vec<String>,
+    /// Names that two running brokers use. Empty in a report for one tenant.
+    #[serde(default)]
+    pub duplicates: Vec<String>,
+    /// True while a controller waits for a neighbour's bundle after its start.
+    #[serde(default)]
+    pub settling: bool,
+    /// A line for each tenant whose streams this home cannot serve, as in `/readyz`.
+    #[serde(default)]
+    pub refused_streams: Vec<String>,
+    /// A line for each sign that stored messages are missing, while the home serves the others.
+    #[serde(default)]
+    pub stream_warnings: Vec<String>,
+    /// True while the embedded store cannot be used, because its files are damaged, unreadable or of a later release.
+    #[serde(default)]
+    pub store_failed: bool,
+    /// True while the store refuses messages because its disk is full.
+    #[serde(default)]
+    pub disk_full: bool,
+    /// `null` unless the broker has `stream_store`.
+    pub cell: Option<Cell>,
+    /// Number of sessions.
+    pub sessions: usize,
+    /// Queued bytes that are charged. A report for one tenant contains only its own.
+    pub memory_used_bytes: usize,
+    /// Limit of these bytes for the broker.
+    pub memory_bytes_max: usize,
+    /// Limit of these bytes for one tenant.
+    pub tenant_memory_bytes_max: usize,
+    /// Subscriptions of local sessions.
+    pub subscriptions: usize,
+    /// Edges of this broker, followed by configured edges that the bundle does not contain.
+    pub edges: Vec<EdgeSummary>,
+    /// Tenants that have been active on this broker.
+    pub tenants: Vec<TenantStatus>,
+}
+
+/// State of the bundle in force.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BundleStatus {
+    /// Epoch of its key.
+    pub epoch: u64,
+    /// Version within the epoch.
+    pub version: u64,
+    /// End of its validity, in seconds since 1970.
+    pub expires: i64,
+    /// `fresh`, `ageing`, `grace` or `dead`.
+    pub state: String,
+    /// Tenants that await their newer sections.
+    #[serde(default)]
+    pub awaited: Vec<AwaitedSection>,
+    /// Bundles from the file or from neighbours that are not in force.
+    #[serde(default)]
+    pub refused: Vec<RefusedBundle>,
+    /// Tenants with changes by their administrators that this bundle lacks.
+    #[serde(default)]
+    pub undone: Vec<String>,
+    /// Revocations in force. `None` if the broker is too old to report them.
+    pub revocations: Option<Vec<Revoked>>,
+}
+
+/// One revocation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revoked {
+    /// Tenant of the agents; `null` for brokers.
+    pub tenant: Option<String>,
+    /// Certificates that it covers.
+    #[serde(flatten)]
+    pub scope: Scope,
+}
+
+/// Certificates that a revocation covers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Scope {
+    /// One certificate.
+    Serial {
+        /// Key id of its CA.
+        issuer: String,
+        /// Serial number in hexadecimal.
+        serial: String,
+    },
+    /// All certificates of a name that were issued before a time.
+    IssuedBefore {
+        /// Region of the name.
+        region: String,
+        /// Agent of the name; `null` for all of the region.
+        agent: Option<String>,
+        /// Seconds since 1970.
+        before: i64,
+    },
+    /// A kind of a later release.
+    Unknown {},
+}
+
+/// State of a broker in its cell. The operators' page shows the same.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Cell {
+    /// `active` or `standby`.
+    pub role: String,
+    /// Term, while this broker is active.
+    pub term: Option<u64>,
+    /// Broker that the database names as active.
+    pub active: Option<String>,
+    /// True if this broker is active and its lease holds.
+    pub answers: bool,
+    /// True if no tenant names this broker as its home.
+    pub spare: bool,
+    /// Number of times that this broker has become active.
+    pub takeovers: u64,
+    /// The role in words.
+    pub summary: String,
+    /// Reason why this broker cannot serve the streams, or could not take them over.
+    pub problem: Option<String>,
+}
+
+/// One edge in short.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct EdgeSummary {
+    /// State of its bridge.
+    #[serde(flatten)]
+    pub bridge: Bridge,
+    /// True if the edge is up.
+    pub up: bool,
+    /// Tenants that the edge carries now.
+    pub tenants: Vec<String>,
+    /// Tenants that the edge should carry; empty while it is up.
+    #[serde(default)]
+    pub cut_off: Vec<String>,
+    /// Queued bytes of all tenants.
+    pub queued_bytes: usize,
+}
+
+/// State of one tenant at this broker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TenantStatus {
+    /// Tenant id.
+    pub tenant: String,
+    /// Filters in the tenant's table, local and remote.
+    pub filters: usize,
+    /// Filters from other brokers. They are known while a local session publishes.
+    pub remote_filters: usize,
+    /// Other brokers with subscribers.
+    pub present: usize,
+    /// Refused operations.
+    pub denied: u64,
+    /// `member`, `relay` or `no-key`; `null` if the tenant is not sealed.
+    pub sealed: Option<String>,
+    /// Rate limits for the tenant and its sessions, from bundle and configuration.
+    pub limits: String,
+    /// Weight of the tenant on every edge.
+    pub weight: u32,
+    /// Weights of its classes on edges, and its caps.
+    pub edge_terms: String,
+    /// Queued bytes that are charged to the tenant.
+    pub memory_used_bytes: usize,
+    /// Limit of these bytes: the lower one of bundle and configuration.
+    pub memory_bytes_max: usize,
+    /// Classes whose counters are not all zero.
+    pub classes: Vec<ClassCounts>,
+}
+
+/// Counters of one class of a tenant.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClassCounts {
+    /// Name of the class.
+    pub class: String,
+    /// Messages accepted from local clients.
+    pub published: u64,
+    /// Copies written to local sessions.
+    pub delivered: u64,
+    /// Copies made for other brokers, also if a lane has lost them.
+    pub relayed_out: u64,
+    /// Copies received from other brokers.
+    pub relayed_in: u64,
+    /// Copies lost here: the drops, except copies that are sent again.
+    pub dropped: u64,
+    /// Code of each reason for drops, with their number.
+    pub drops: Vec<(String, u64)>,
+}

@@ -1,0 +1,142 @@
+//! Report about a node's edges and unacknowledged messages.
+
+use std::sync::Arc;
+
+use glocal_core::delivery::reliable::outgoing::Snapshot;
+use glocal_core::keys::TenantKey;
+use glocal_core::name::{Class, TenantId};
+use glocal_core::policy::{Administer, Permit};
+use glocal_core::tenant::Tenant;
+use glocal_engine::shared::link::Link;
+
+use super::{bridge, names, permitted};
+use crate::context::Context;
+use crate::context::control_queue::KnownEdge;
+use crate::context::edge_status::{EdgeStatus, State};
+use crate::ops::protocol::edges::{Allowed, Connection, Edge, Edges, Lane, Loss, Window};
+
+pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
+    let known = context.control.inspect().await.edges;
+    let tenants = permitted(context, permit);
+    let one = permit.tenant().and(tenants.first());
+    let mut edges: Vec<_> =
+        context.edges.list().iter().map(|status| edge(context, status, &tenants, one, &known)).collect();
+    edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
+    let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
+    Edges { node: context.shared.node.to_string(), edges, windows }
+}
+
+fn edge(
+    context: &Context,
+    status: &EdgeStatus,
+    tenants: &[Arc<Tenant>],
+    one: Option<&Arc<Tenant>>,
+    known: &[KnownEdge],
+) -> Edge {
+    let edge = status.edge();
+    let effective = edge.effective();
+    let config = context.config();
+    let trust = context.trust();
+    let configured = config.edges.iter().find(|e| e.name == *edge.name());
+    let by_configuration = |tenant: &Tenant| configured.is_none_or(|e| e.tenants.matches(tenant.id()));
+    let by_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
+    let crosses = |tenant: &Tenant| effective.contains(tenant.key());
+    let lacks_peer = |t: &Tenant| edge.is_up() && by_bundle(t) && by_configuration(t) && !crosses(t);
+    let globs = configured.into_iter().flat_map(|e| e.tenants.globs());
+    let globs = globs.filter(|glob| one.is_none_or(|tenant| glob.matches(tenant.id())));
+    let link = context.shared.link(edge.key());
+    let lanes = link.as_ref().map_or_else(Vec::new, |link| lanes(link, tenants));
+    Edge {
+        connections: connections(context, status, tenants),
+        cost: known.iter().find(|k| k.name == edge.name().as_str()).and_then(|k| k.cost),
+        metric: edge.metric(),
+        tenants: Allowed {
+            configured: globs.map(ToString::to_string).collect(),
+            bundle: names(tenants, by_bundle),
+            not_by_peer: names(tenants, lacks_peer),
+            effective: names(tenants, crosses),
+        },
+        queued_bytes: lanes.iter().map(|lane| lane.bytes).sum(),
+        lanes,
+        drops: link.map_or_else(Vec::new, |link| losses(&link, tenants)),
+        ups: status.ups.value(),
+        bridge: bridge(context, status),
+    }
+}
+
+fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) -> Vec<Connection> {
+    let states = status.tenants();
+    let now = context.clock.now();
+    let mut found: Vec<_> = tenants.iter().filter_map(|t| Some((t.id(), states.get(&t.key())?))).collect();
+    found.sort_by_key(|(tenant, _)| tenant.as_str());
+    let connection = |(tenant, state): (&TenantId, &State)| Connection {
+        tenant: tenant.to_string(),
+        state: state.code().to_owned(),
+        detail: state.detail.clone(),
+        since_s: now.micros_since(state.since) / 1_000_000,
+        remote: state.remote.clone(),
+        certificate: state.up.then(|| if state.under_tenant { "tenant" } else { "node" }.to_owned()),
+        rtt_us: state.rtt_micros,
+        ups: state.ups,
+    };
+    found.into_iter().map(connection).collect()
+}
+
+fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Lane> {
+    let mut found = Vec::new();
+    link.inbox().with(|lanes| {
+        let sched = lanes.sched();
+        for tenant in tenants.iter().filter(|tenant| sched.tenant_backlog(tenant.key()) > 0) {
+            for (key, class) in tenant.key().lanes() {
+                let bytes = sched.lane_backlog(key, class);
+                if bytes > 0 {
+                    found.push(Lane {
+                        tenant: tenant.id().to_string(),
+                        class: class.as_str().to_owned(),
+                        bytes,
+                        granted: key.is_granted(),
+                        above_cap: sched.rests(key, class),
+                    });
+                }
+            }
+        }
+    });
+    found
+}
+
+fn losses(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Loss> {
+    let lost: Vec<_> = link.inbox().with(|lanes| lanes.lost().collect());
+    let loss = |(key, class, reason, frames): (TenantKey, Class, &str, u64)| {
+        let tenant = tenants.iter().find(|tenant| tenant.key() == key)?.id().to_string();
+        Some(Loss { tenant, class: class.as_str().to_owned(), reason: reason.to_owned(), frames })
+    };
+    let mut losses: Vec<_> = lost.into_iter().filter_map(loss).collect();
+    losses.sort_unstable();
+    losses
+}
+
+fn windows(context: &Context, tenant: &Tenant) -> Vec<Window> {
+    let shared = &context.shared;
+    let table = tenant.table();
+    let brokers = shared.brokers();
+    let report = |key: TenantKey, class: Class, window: Snapshot| Window {
+        tenant: tenant.id().to_string(),
+        class: class.as_str().to_owned(),
+        granted: key.is_granted(),
+        origin: shared.node.to_string(),
+        target: brokers.name(window.target).map(ToString::to_string).unwrap_or_default(),
+        edge: table.routes().hop(window.target).map(|hop| hop.edge.name().to_string()),
+        in_flight_bytes: window.in_flight_bytes,
+        window_bytes: window.window_bytes,
+        unacknowledged: window.unacknowledged,
+        unacknowledged_bytes: window.unacknowledged_bytes,
+        oldest_ms: window.oldest_micros / 1000,
+    };
+    let mut reports = Vec::new();
+    for key in tenant.key().both() {
+        for (class, window) in shared.reliable.windows(key, context.clock.now()) {
+            reports.push(report(key, class, window));
+        }
+    }
+    reports
+}

@@ -1,0 +1,32 @@
+//! Report about the edges of the fabric and the routes of the tenants, as a node knows them.
+
+use std::sync::Arc;
+
+use glocal_core::name::NodeId;
+use glocal_core::policy::{Administer, Permit};
+use glocal_core::tenant::Tenant;
+
+use super::permitted;
+use crate::context::Context;
+use crate::ops::protocol::routes::{Route, Routes, TenantRoutes};
+
+pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
+    let edges = context.control.inspect().await.edges;
+    let brokers = context.shared.brokers();
+    let of_tenant = |tenant: &Arc<Tenant>| {
+        let table = tenant.table();
+        let route = |(name, index): (&NodeId, _)| {
+            let hop = table.routes().hop(index);
+            Route {
+                broker: name.to_string(),
+                edge: hop.map(|hop| hop.edge.name().to_string()),
+                cost: hop.map(|hop| hop.cost),
+                incarnation: table.routes().incarnation(index),
+            }
+        };
+        let others = brokers.iter().filter(|(_, index)| *index != context.shared.own);
+        TenantRoutes { tenant: tenant.id().to_string(), in_sync: table.in_sync(), brokers: others.map(route).collect() }
+    };
+    let tenants = permitted(context, permit).iter().map(of_tenant).collect();
+    Routes { node: context.shared.node.to_string(), edges, tenants }
+}
