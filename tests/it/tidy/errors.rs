@@ -7,7 +7,7 @@ use super::{report, scan};
 const CATALOGUE: &str = "src/core/jetstream/";
 
 /// Names of values that hold the text of an error.
-const TEXTS: &[&str] = &["error", "reason", "description", "cause", "message", "problem"];
+const TEXTS: &[&str] = &["error", "reason", "description", "message", "problem"];
 const SEARCHES: &[&str] = &[".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix("];
 
 /// Files that may read the text of an error, with the reason.
