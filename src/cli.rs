@@ -24,6 +24,7 @@ mod edges;
 mod fabric;
 mod failure;
 mod fields;
+mod first_process;
 mod init;
 mod input;
 mod inquire;
@@ -187,9 +188,10 @@ pub(crate) fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    // A broker configures its own log.
+    // A broker configures its own log, and handles its own signals.
     if !matches!(cli.command, Command::Run(_)) {
         log_to_stderr(cli.verbose);
+        first_process::end_on_signals();
     }
     match dispatch(cli.command) {
         Ok(code) => code,

@@ -306,6 +306,7 @@ pub(crate) fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> a
 /// Waits for SIGINT or SIGTERM.
 pub(crate) async fn interrupted() {
     use tokio::signal::unix::{SignalKind, signal};
+    super::first_process::leave_signals_to_command();
     match signal(SignalKind::terminate()) {
         Ok(mut terminate) => {
             tokio::select! {
